@@ -2,7 +2,7 @@
 """Runs the storage tests on disks that really fail.
 
 Each disk is an image file in a temporary folder; no device that was there before is touched. The driver of a scenario
-is a test of `cargo test --test storage` or `--test streaming`; what it has been told is acknowledged stays in its
+is a test of `cargo test --test integration`; what it has been told is acknowledged stays in its
 memory, off that disk. A scenario for which this machine lacks something is skipped with the name of what is missing.
 
   kill        kill -9 of a process that publishes, again and again
@@ -76,15 +76,16 @@ class Control:
 
 
 class Tests:
-    """The binaries with the drivers, and how long they are to be."""
+    """The binary with the drivers, and how long they are to be."""
 
-    def __init__(self, binaries: dict[str, str], rounds: int | None, seed: int) -> None:
-        self.binaries, self.rounds, self.seed = binaries, rounds, seed
+    def __init__(self, binary: str, rounds: int | None, seed: int) -> None:
+        self.binary, self.rounds, self.seed = binary, rounds, seed
 
     def __call__(self, *names: str, suite: str = "storage", exact: bool = True, **environment: pathlib.Path) -> str:
         settings = {"LEAT_STORAGE_SEED": self.seed, "LEAT_STORAGE_ROUNDS": self.rounds, **environment}
         variables = {name: str(value) for name, value in settings.items() if value is not None}
-        command = [self.binaries[suite], "--nocapture", "--include-ignored", "--test-threads=1", *names]
+        command = [self.binary, "--nocapture", "--include-ignored", "--test-threads=1"]
+        command += [f"{suite}::{name}" for name in names]
         done = subprocess.run(
             command + ["--exact"] * exact,
             env=os.environ | variables,
@@ -235,24 +236,18 @@ SCENARIOS = {
     "jetstream-writes": jetstream_writes,
     "jetstream-flushes": jetstream_flushes,
 }
-SUITES = ("storage", "streaming")
 
 
-def build(debug: bool) -> dict[str, str]:
-    """The test binaries by suite."""
-    command = ["cargo", "test", "--no-run", "--locked", "--message-format=json"]
-    command += [word for suite in SUITES for word in ("--test", suite)]
+def build(debug: bool) -> str:
+    """The binary of the integration tests."""
+    command = ["cargo", "test", "--test", "integration", "--no-run", "--locked", "--message-format=json"]
     done = subprocess.run(
         command + ["--release"] * (not debug), cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False
     )
     if done.returncode != 0:
         sys.exit(f"the tests do not build: {' '.join(command)}")
-    messages = map(json.loads, done.stdout.splitlines())
-    return {
-        message["target"]["name"]: message["executable"]
-        for message in messages
-        if message.get("reason") == "compiler-artifact" and message["target"]["name"] in SUITES
-    }
+    built = (message for message in map(json.loads, done.stdout.splitlines()) if message.get("executable"))
+    return next(str(message["executable"]) for message in built if message["target"]["name"] == "integration")
 
 
 def main() -> None:
@@ -261,13 +256,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, help="rounds of each (each has its own default)")
     parser.add_argument("--seed", type=int, default=random.getrandbits(32), help="where chance begins (anywhere)")
     parser.add_argument("--debug", action="store_true", help="use a debug build")
-    parser.add_argument(
-        "--binary",
-        nargs=2,
-        action="append",
-        metavar=("SUITE", "FILE"),
-        help="use this test binary for that suite (storage, streaming) and build none",
-    )
+    parser.add_argument("--binary", metavar="FILE", help="use this test binary and build none")
     options = parser.parse_args()
     for name in options.scenarios:
         if name not in SCENARIOS:
@@ -276,7 +265,7 @@ def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
     # nbdfuse aborts when its server has gone.
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
-    tests = Tests(dict(options.binary or ()) or build(options.debug), options.rounds, options.seed)
+    tests = Tests(options.binary or build(options.debug), options.rounds, options.seed)
     failed = False
     for name in options.scenarios or SCENARIOS:
         begun = time.monotonic()

@@ -37,8 +37,8 @@ macro_rules! script_suite {
         )*
     };
     ($run:ident) => {
-        crate::cases::script_suite!(@access $run);
-        crate::cases::script_suite!(@cases $run {
+        crate::clients::cases::script_suite!(@access $run);
+        crate::clients::cases::script_suite!(@cases $run {
             /// Every message comes once, in order and unchanged, to each of several connections.
             messages_arrive_in_order_with_their_content = "publish_subscribe", [], |server| server;
             /// `*` stands for one token, `>` for one or more at the end, and nothing else matches.

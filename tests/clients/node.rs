@@ -5,9 +5,9 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cases::script_suite;
-use crate::node_scripts::node_script;
-use crate::scripts::run_case;
+use crate::clients::cases::script_suite;
+use crate::support::node_scripts::node_script;
+use crate::support::scripts::run_case;
 use crate::support::tls::{Authority, inside_tls};
 use crate::support::{Server, ServerBuilder};
 

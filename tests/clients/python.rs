@@ -3,10 +3,10 @@
 
 use serde_json::Value;
 
-use crate::cases::script_suite;
-use crate::python_scripts::python_script;
-use crate::scripts::run_case;
+use crate::clients::cases::script_suite;
 use crate::support::ServerBuilder;
+use crate::support::python_scripts::python_script;
+use crate::support::scripts::run_case;
 use crate::support::tls::inside_tls;
 
 script_suite!(run);

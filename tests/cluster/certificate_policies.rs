@@ -9,8 +9,8 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{Site, tls};
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{Site, tls};
 use crate::support::tls::{Authority, TlsStream, certificates};
 
 /// Certificates from the root down to the client. A letter is a policy and `*` is `anyPolicy`; `a>b` maps; `E`, `M` and

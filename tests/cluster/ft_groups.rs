@@ -6,10 +6,10 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use crate::nodes::{Kind, Node, await_mesh};
-use crate::scripts::run_case_with;
-use crate::streaming::{assert_refused, await_service, in_node, takeover};
+use crate::cluster::nodes::{Kind, Node, await_mesh};
+use crate::cluster::streaming::{assert_refused, await_service, in_node, takeover};
 use crate::support::config::Config;
+use crate::support::scripts::run_case_with;
 use crate::support::{PATIENCE, Server, ServerBuilder, free_port, side_by_side, wait_for, wait_until};
 
 fn store() -> TempDir {

@@ -1,7 +1,7 @@
 //! Clusters of Leat and of the reference find each other by gateways, and their clients reach each other.
 
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::{Site, cluster, in_each_role, passing, reach, talk, tls};
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::{Site, cluster, in_each_role, passing, reach, talk, tls};
 use crate::support::config::Config;
 use crate::support::tls::Authority;
 use crate::support::{Client, PATIENCE, side_by_side, wait_until};

@@ -6,8 +6,8 @@ use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt as _;
 use tempfile::TempDir;
 
-use crate::nodes::Kind;
-use crate::sites::{Site, cluster, talk};
+use crate::cluster::nodes::Kind;
+use crate::cluster::sites::{Site, cluster, talk};
 use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
 
 /// The two use different routes of a pool.

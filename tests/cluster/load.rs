@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::nodes::{Kind, cluster};
+use crate::cluster::nodes::{Kind, cluster};
 use crate::support::{Server, shard_suite};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { publishers_here_and_subscribers_there });

@@ -10,9 +10,9 @@ use data_encoding::BASE64URL_NOPAD;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
-use crate::callouts::service::{Service, admission, refusal};
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::{Site, tls};
+use crate::cluster::callouts::service::{Service, admission, refusal};
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::{Site, tls};
 use crate::support::tls::{Authority, TlsStream, clear_line};
 use crate::support::{PATIENCE, free_port, jwt, side_by_side, wait_until};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::gateways::gateway;
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::{Site, cluster, sync, talk};
+use crate::cluster::gateways::gateway;
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::{Site, cluster, sync, talk};
 use crate::support::{free_port, side_by_side};
 
 /// Runs a test from one server to another over each kind of link, which has to last.

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use serde_json::json;
 
-use crate::installs::{installed, output_of};
+use crate::support::installs::{installed, output_of};
 use crate::support::{Client, PATIENCE, Server, ServerBuilder, wait_until};
 
 /// The version of the reference, unless `LEAT_TEST_REFERENCE_VERSION` names another one that PyPI has.

@@ -1,9 +1,9 @@
 //! Servers that staple take only routes and gateways that are not revoked, and `ocsp_peer` judges clients, leafnodes
 //! and hubs as the reference does.
 
-use crate::gateways::gateway;
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{Site, cluster, in_each_role};
+use crate::cluster::gateways::gateway;
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{Site, cluster, in_each_role};
 use crate::support::ocsp::{Answer, Responder};
 use crate::support::tls::TlsStream;
 use crate::support::{free_port, side_by_side};

@@ -1,8 +1,8 @@
 //! A server that cannot join those in its configuration, because their JetStream cannot be one, is not ready and says why.
 
-use crate::gateways::gateway;
-use crate::nodes::Kind::Leat;
-use crate::sites::{Site, cluster};
+use crate::cluster::gateways::gateway;
+use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::sites::{Site, cluster};
 use crate::support::{PATIENCE, free_port, wait_until};
 
 const JETSTREAM: &str = "jetstream {}\n";

@@ -8,7 +8,7 @@ mod services;
 
 use serde_json::json;
 
-use crate::nodes::{Kind, Node, await_mesh, cluster};
+use crate::cluster::nodes::{Kind, Node, await_mesh, cluster};
 use crate::support::js_api::JsApi;
 use crate::support::{Client, PATIENCE, shard_suite, wait_until};
 

@@ -3,8 +3,8 @@
 
 use serde_json::json;
 
-use crate::nodes::{Kind, Node, cluster};
-use crate::sites::{self, Site};
+use crate::cluster::nodes::{Kind, Node, cluster};
+use crate::cluster::sites::{self, Site};
 use crate::support::config::Config;
 use crate::support::{Client, PATIENCE, Server, free_port, side_by_side, wait_until};
 

@@ -4,10 +4,10 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use crate::gateways::gateway;
-use crate::logins::{read_through, upgrade};
-use crate::nodes::Kind::Leat;
-use crate::sites::{Site, cluster};
+use crate::cluster::gateways::gateway;
+use crate::cluster::logins::{read_through, upgrade};
+use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::sites::{Site, cluster};
 use crate::support::{PATIENCE, free_port, raise_open_files, wait_until};
 
 const PATIENT: &str = "authorization { timeout: 600 }";

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::nodes::{Kind, Node};
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::tls::Authority;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, side_by_side, wait_for, wait_until};

@@ -5,13 +5,13 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::c_programs::c_script;
-use crate::node_scripts::node_script;
-use crate::nodes::{Kind, Node};
-use crate::python_scripts::python_streaming_script;
-use crate::scripts::{run_case, run_case_with};
+use crate::cluster::nodes::{Kind, Node};
+use crate::support::c_programs::c_script;
 use crate::support::config::{self, Config};
 use crate::support::jwt::Credentials;
+use crate::support::node_scripts::node_script;
+use crate::support::python_scripts::python_streaming_script;
+use crate::support::scripts::{run_case, run_case_with};
 use crate::support::tls::Authority;
 use crate::support::{PATIENCE, Server, ServerBuilder, free_port, side_by_side, wait_until};
 

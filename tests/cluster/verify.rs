@@ -7,7 +7,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use crate::nodes::reference;
+use crate::cluster::nodes::reference;
 use crate::support::Server;
 use crate::support::cluster::Cluster;
 use crate::support::js_api::JsApi;

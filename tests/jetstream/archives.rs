@@ -3,11 +3,11 @@
 use prost::encoding::encode_varint;
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{HOUR, Worker, request};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::copies;
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::worker::{HOUR, Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     flaws_are_named_and_leave_nothing,

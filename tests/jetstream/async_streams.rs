@@ -4,8 +4,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, request};
 use crate::support::shard_suite;
-use crate::worker::{Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { nothing_is_pushed_after_the_answer_to_its_removal });
 

@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, request};
 use crate::support::js_api::error_of;
 use crate::support::{PATIENCE, wait_until};
-use crate::worker::{Worker, request};
 
 /// No limit counts what backups hold, so they keep one earlier state of a stream in memory at most.
 ///

@@ -6,8 +6,8 @@
 
 use serde_json::{Value, json};
 
-use crate::cases::{Cases, Message, Part};
-use crate::differential::FILES;
+use crate::jetstream::cases::{Cases, Message, Part};
+use crate::jetstream::differential::FILES;
 use crate::support::config::Config;
 use crate::support::{Client, Server, shard_suite};
 

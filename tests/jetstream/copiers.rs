@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{HOUR, MS, Worker, seq_of, status};
 use crate::support::js_api::error_of;
 use crate::support::{Client, Msg, PATIENCE, shard_suite, skip_on_peer, wait_until};
-use crate::worker::{HOUR, MS, Worker, seq_of, status};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     the_retention_decides_on_the_kind_of_consumer,

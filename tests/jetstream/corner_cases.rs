@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
-use crate::worker::Worker;
 
 #[test]
 fn a_batch_gets_the_first_error_of_its_first_faulty_message() {

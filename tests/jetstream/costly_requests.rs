@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::Worker;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, wait_until};
-use crate::worker::Worker;
 
 const CONFIG: &str = "jetstream { store_dir: jetstream }";
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::answers::{differences, shown};
-use crate::cases::{Case, Cases, Message, Part};
+use crate::jetstream::answers::{differences, shown};
+use crate::jetstream::cases::{Case, Cases, Message, Part};
 use crate::support::config::Config;
 use crate::support::replicated::{cases_left_out, replicas};
 use crate::support::{Client, Msg, PATIENCE, Server, shard_suite};

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::worker::Worker;
+use crate::jetstream::worker::Worker;
 
 /// The consumer `c` waits for the acknowledgements of messages that its filter does not match. Returns their subjects.
 fn deliver_and_change_filter(worker: &mut Worker, count: usize) -> Vec<String> {

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, seq_of};
 use crate::support::shard_suite;
-use crate::worker::{Worker, seq_of};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { positions_survive_restarts });
 

@@ -271,7 +271,7 @@ fn gets_whose_answers_would_not_fit_are_refused() {
     api.0.send("PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n".repeat(300));
     let refused: Vec<_> = api.0.next_msgs(300).into_iter().filter(|one| one.payload.is_empty()).collect();
     assert!((200..290).contains(&refused.len()), "{}", refused.len());
-    assert!(refused.iter().all(|one| crate::worker::status(one) == "429 Too Many Requests"));
+    assert!(refused.iter().all(|one| crate::jetstream::worker::status(one) == "429 Too Many Requests"));
     assert_eq!(api.expect("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["seq"], 1);
     assert_eq!(server.get_json("/varz")["slow_consumers"], 0);
 }

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use crate::jetstream::worker::{request, status};
 use crate::support::Server;
 use crate::support::js_api::JsApi;
-use crate::worker::{request, status};
 
 #[test]
 fn overlapping_and_countless_filters_find_each_subject_once() {

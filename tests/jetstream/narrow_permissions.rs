@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{request, status};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::shard_suite;
-use crate::worker::{request, status};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_request_acts_on_what_its_subject_names,

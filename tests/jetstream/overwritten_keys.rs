@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, request, seq_of, status};
 use crate::support::js_api::error_of;
 use crate::support::{Client, PATIENCE, shard_suite};
-use crate::worker::{Worker, request, seq_of, status};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     gets_and_new_watchers_find_every_key,

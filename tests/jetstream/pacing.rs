@@ -4,11 +4,11 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::status;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::replicated::lead_here;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};
-use crate::worker::status;
 
 const MAX_PENDING: u64 = 8 << 20;
 /// Three times that, and more than it and the buffers of a socket.
@@ -60,7 +60,8 @@ fn a_large_fetch_is_paced_and_others_are_served_meanwhile() {
         api.0.send(format!("PUB $JS.API.{next} _JS 1\r\n5\r\n"));
         let mut got = api.0.next_msgs(5);
         got.extend(slow.next_msgs(MESSAGES - 5));
-        let mut seqs: Vec<_> = got.iter().map(|one| crate::worker::seq_of(one.reply.as_ref().unwrap())).collect();
+        let mut seqs: Vec<_> =
+            got.iter().map(|one| crate::jetstream::worker::seq_of(one.reply.as_ref().unwrap())).collect();
         seqs.sort_unstable();
         assert!(seqs.into_iter().eq(1..=MESSAGES as u64));
     }
@@ -115,7 +116,10 @@ fn a_get_does_not_see_the_put_behind_it() {
 }
 
 fn seqs_of(messages: &[Msg]) -> Vec<usize> {
-    messages.iter().map(|one| crate::worker::seq_of(one.reply.as_ref().expect("a reply subject")) as usize).collect()
+    messages
+        .iter()
+        .map(|one| crate::jetstream::worker::seq_of(one.reply.as_ref().expect("a reply subject")) as usize)
+        .collect()
 }
 
 fn push_to(api: &mut JsApi, name: &str, subject: &str) {

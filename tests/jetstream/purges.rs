@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, request, seq_of};
 use crate::support::js_api::JsApi;
-use crate::worker::{Worker, request, seq_of};
 
 /// The messages of the filter have to be searched for, and another one is stored meanwhile.
 #[test]

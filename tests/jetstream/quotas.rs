@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::archives::{entry, restore};
+use crate::jetstream::archives::{entry, restore};
 use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};

@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
+use crate::jetstream::worker::{Worker, request};
 use crate::support::js_api::error_of;
 use crate::support::shard_suite;
-use crate::worker::{Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { only_one_client_gets_a_push_consumer });
 

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
+use crate::jetstream::worker::{HOUR, MS, Worker, seq_of};
 use crate::support::shard_suite;
-use crate::worker::{HOUR, MS, Worker, seq_of};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { long_delays_hold, a_short_delay_ends_after_a_restart });
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{Worker, request};
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::worker::{Worker, request};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     skipped_jobs_stay,

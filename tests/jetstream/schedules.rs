@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::worker::Worker;
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_refusal_or_duplicate_moves_no_schedule, a_message_ends_a_schedule_only_if_it_is_stored

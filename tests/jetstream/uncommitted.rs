@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
 use crate::support::shard_suite;
-use crate::worker::Worker;
 
 shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed, a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages });
 

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::{HOUR, MS, Worker, request, status};
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::worker::{HOUR, MS, Worker, request, status};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_shutdown_is_announced,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::{PATIENCE, Server, shard_suite, show};
-use crate::transcripts::{
+use crate::messaging::transcripts::{
     MAX_CONTROL_LINE, MAX_PAYLOAD, MAX_SUBSCRIPTIONS, QUIET, Row, TOO_LONG, UNAUTHORIZED, UNKNOWN, closed, open, rows,
 };
+use crate::support::{PATIENCE, Server, shard_suite, show};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     transcripts_do_not_depend_on_how_the_bytes_arrive,

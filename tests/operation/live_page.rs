@@ -6,11 +6,11 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::metrics::{Metrics, create_many, slow_client};
-use crate::node_scripts::node_script;
-use crate::scripts::run_case_with;
 use crate::support::cluster::Cluster;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
+use crate::support::node_scripts::node_script;
+use crate::support::scripts::run_case_with;
 use crate::support::{PATIENCE, Server, skip_on_peer, wait_for, wait_until};
 
 /// Names that would do something if they were taken for markup.

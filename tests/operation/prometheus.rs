@@ -9,8 +9,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::metrics::{Metrics, promtool};
-use crate::scripts::KillOnDrop;
 use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::scripts::KillOnDrop;
 use crate::support::{PATIENCE, free_port, http_get, skip_on_peer, wait_until};
 
 const RULES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/monitoring/alerts.yml");

@@ -12,7 +12,7 @@ use leat::storage::log::recovery::Repair;
 use leat::storage::log::{Incarnation, Kind, Note};
 
 use super::content::{Face, ask, get, message, open, options, publish, state, streams};
-use crate::disk;
+use crate::support::disk;
 
 /// What was in the store when it was whole: the numbers of the messages of each stream.
 struct Whole {

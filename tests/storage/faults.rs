@@ -13,7 +13,7 @@ use leat::storage::store::Notice;
 use super::content::options;
 use super::journal::Journal;
 use super::life::Life;
-use crate::disk::{self, Control};
+use crate::support::disk::{self, Control};
 
 const OWN_PROCESS: &str = "LEAT_STORAGE_OWN_PROCESS";
 /// Messages that wait for their flush.
@@ -62,7 +62,7 @@ fn nothing_is_acknowledged_while_writes_fail() {
     }
     // A pipe takes its output: the limit is for files.
     let own = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "faults::nothing_is_acknowledged_while_writes_fail", "--nocapture"])
+        .args(["--exact", "storage::faults::nothing_is_acknowledged_while_writes_fail", "--nocapture"])
         .env(OWN_PROCESS, "1")
         .output()
         .unwrap();

@@ -13,7 +13,7 @@ use leat::storage::stream::RefusalReason;
 use super::content::options;
 use super::journal::Journal;
 use super::life::Life;
-use crate::disk;
+use crate::support::disk;
 
 /// Where there is no small disk.
 const BYTES_MAX: u64 = 16 << 20;

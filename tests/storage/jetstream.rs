@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::disk::{self, Control};
-use crate::jetstream_features::{self, Batches, Copies, Counters, Restores};
+use crate::storage::jetstream_features::{self, Batches, Copies, Counters, Restores};
+use crate::support::disk::{self, Control};
 use crate::support::{PATIENCE, Server};
 
 /// A connection that may end at any moment.

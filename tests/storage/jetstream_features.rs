@@ -1,4 +1,4 @@
-//! What the clients of [`jetstream`](crate::jetstream) do beside plain publishes while the server fails: counters, atomic
+//! What the clients of [`jetstream`](crate::storage::jetstream) do beside plain publishes while the server fails: counters, atomic
 //! batches, copies of streams, and streams that are restored from an archive.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::jetstream::{Connection, Workload};
+use crate::storage::jetstream::{Connection, Workload};
 use crate::support::PATIENCE;
 
 /// Streams that these workloads need.

@@ -16,7 +16,7 @@ use leat::storage::stream::Purge;
 
 use super::content::{Face, message, open, options, publish, streams};
 use super::journal::{Journal, KEPT};
-use crate::disk::{self, Control};
+use crate::support::disk::{self, Control};
 
 const CHILD_DIR: &str = "LEAT_KILL_CHILD_DIR";
 const CHILD_SEED: &str = "LEAT_KILL_CHILD_SEED";
@@ -80,7 +80,7 @@ fn child_of_the_kill_loop() {
 fn start(dir: &Path, seed: u64) -> (Child, BufReader<UnixStream>) {
     let (ours, theirs) = UnixStream::pair().unwrap();
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "kill::child_of_the_kill_loop", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "storage::kill::child_of_the_kill_loop", "--nocapture", "--test-threads=1"])
         .env(CHILD_DIR, dir)
         .env(CHILD_SEED, seed.to_string())
         .stdin(Stdio::from(OwnedFd::from(theirs)))

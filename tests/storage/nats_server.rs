@@ -8,7 +8,7 @@ use leat::io::disk::store_directory::StoreDirectory;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::store_tool::content;
+use crate::storage::store_tool::content;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{Finished, PATIENCE, Server, run, skip_on_peer, wait_until};

@@ -16,10 +16,10 @@ use leat::storage::stream::{Config, Inbound};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::storage::writer::{STORE, Writer, log_path, new_directory, segment_path, write_identity};
 use crate::support::config;
 use crate::support::js_api::JsApi;
 use crate::support::{Finished, PATIENCE, skip_on_peer};
-use crate::writer::{STORE, Writer, log_path, new_directory, segment_path, write_identity};
 
 /// Runs `leat store` on a directory.
 fn tool(command: &str, directory: &Path, more: &[&str]) -> Finished {

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use crate::node::run;
-use crate::stan::{Stan, channels, sequences, streaming_on_files, texts};
+use crate::streaming::node::run;
+use crate::streaming::stan::{Stan, channels, sequences, streaming_on_files, texts};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{PATIENCE, Server, ServerBuilder, shard_suite, skip_on_peer, wait_for};

@@ -1,9 +1,9 @@
 //! Promises kept towards the streaming client for C, the `stan` part of `nats.c`. The cases are in
 //! `tests/c/streaming.c`.
 
-use crate::c_programs::c_script;
-use crate::scripts::run_case;
-use crate::stan::{streaming, streaming_on_files};
+use crate::streaming::stan::{streaming, streaming_on_files};
+use crate::support::c_programs::c_script;
+use crate::support::scripts::run_case;
 use crate::support::{ServerBuilder, shard_suite};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {

@@ -10,11 +10,11 @@ use prost::Message as _;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::released::unpack;
-use crate::scripts::KillOnDrop;
-use crate::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
+use crate::streaming::released::unpack;
+use crate::streaming::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
+use crate::streaming::wire::{Ack, MsgProto};
+use crate::support::scripts::KillOnDrop;
 use crate::support::{Finished, Server, leat_command, run_with, shard_suite, skip_on_peer};
-use crate::wire::{Ack, MsgProto};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     everything_is_where_it_was,

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::stan::{Stan, sequences, streaming_on_files};
+use crate::streaming::stan::{Stan, sequences, streaming_on_files};
 use crate::support::skip_on_peer;
 
 fn output(command: &mut Command) -> String {

@@ -1,6 +1,6 @@
 //! What operators read in the log, in the reference's words.
 
-use crate::stan::{Stan, streaming};
+use crate::streaming::stan::{Stan, streaming};
 use crate::support::Server;
 
 /// The lines of the service, without process and time.

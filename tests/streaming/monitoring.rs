@@ -2,10 +2,12 @@
 
 use serde_json::{Value, json};
 
-use crate::stan::{CLUSTER, Stan, Subscription, await_pending, channels, sequences, streaming, streaming_on_files};
+use crate::streaming::stan::{
+    CLUSTER, Stan, Subscription, await_pending, channels, sequences, streaming, streaming_on_files,
+};
+use crate::streaming::wire::PubAck;
 use crate::support::config::Config;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::wire::PubAck;
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     the_documents_have_their_fields,

@@ -1,9 +1,9 @@
 //! Promises kept towards the streaming client for Node, `node-nats-streaming`. The cases are in
 //! `tests/node/streaming.mjs`.
 
-use crate::node_scripts::node_script;
-use crate::scripts::run_case;
-use crate::stan::{channels, streaming, streaming_on_files};
+use crate::streaming::stan::{channels, streaming, streaming_on_files};
+use crate::support::node_scripts::node_script;
+use crate::support::scripts::run_case;
 use crate::support::{ServerBuilder, shard_suite};
 
 /// Plays a case on one channel, or with several shards on several.

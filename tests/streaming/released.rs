@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
+use crate::streaming::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{ServerBuilder, shard_suite, skip_on_peer};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use crate::disk::{self, Control};
-use crate::stan::{
+use crate::streaming::stan::{
     Stan, await_pending, channel_state, channels, sequences, streaming, streaming_on_files, subscription_state, texts,
 };
+use crate::support::disk::{self, Control};
 use crate::support::{PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {

@@ -10,7 +10,7 @@ use std::thread;
 
 use leat::config::{IoMethod, Options, PortSpec};
 
-use crate::stan::{Stan, streaming, streaming_on_files};
+use crate::streaming::stan::{Stan, streaming, streaming_on_files};
 use crate::support::sandbox::{ControlGroup, Sandbox};
 use crate::support::seccomp::{self, Answer, IO_URING};
 use crate::support::{PATIENCE, Server, ServerBuilder, skip_on_peer};

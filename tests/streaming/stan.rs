@@ -13,11 +13,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use prost::Message;
 use serde_json::Value;
 
-use crate::support::{Client, Msg, PATIENCE, Server, ServerBuilder, wait_for, wait_until};
-use crate::wire::{
+use crate::streaming::wire::{
     Ack, CloseRequest, ConnectRequest, ConnectResponse, ErrorResponse, MsgProto, Ping, PubAck, PubMsg, Start,
     SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
 };
+use crate::support::{Client, Msg, PATIENCE, Server, ServerBuilder, wait_for, wait_until};
 
 /// The cluster id of the servers under test.
 pub(crate) const CLUSTER: &str = "test-cluster";

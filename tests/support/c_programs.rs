@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::scripts::{installed, output_of};
+use super::installs::{installed, output_of};
 
 /// One case of a program in `tests/c` against a server.
 pub(crate) fn c_script(name: &str, case: &str, url: &str) -> Command {

@@ -15,17 +15,21 @@
 //! Nothing here waits for a fixed time: whatever takes time is awaited by condition with [`wait_until`] or by a read
 //! with a deadline.
 
-#![allow(dead_code, unused_imports, unused_macros, reason = "each test crate uses its own part of the harness")]
-
+pub(crate) mod c_programs;
 mod client;
 pub(crate) mod cluster;
 pub(crate) mod config;
+pub(crate) mod disk;
 mod http;
+pub(crate) mod installs;
 pub(crate) mod js_api;
 pub(crate) mod jwt;
+pub(crate) mod node_scripts;
 pub(crate) mod ocsp;
+pub(crate) mod python_scripts;
 pub(crate) mod replicated;
 pub(crate) mod sandbox;
+pub(crate) mod scripts;
 pub(crate) mod seccomp;
 mod server;
 pub(crate) mod small_disk;

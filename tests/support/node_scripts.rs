@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::scripts::{installed, output_of};
+use super::installs::{installed, output_of};
 
 /// One case of a script in `tests/node` against a server.
 pub(crate) fn node_script(file: &str, case: &str, url: &str) -> Command {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use crate::scripts::{installed, output_of};
+use super::installs::{installed, output_of};
 
 /// The interpreter of a virtual environment, or why it could not be installed.
 type Interpreter = OnceLock<Result<PathBuf, String>>;
@@ -16,7 +16,6 @@ pub(crate) fn python_script(file: &str, case: &str, url: &str) -> Command {
 
 /// One case of `tests/python/streaming.py`. The streaming client has an environment of its own, since it needs an older
 /// package of the name `nats`.
-#[allow(dead_code, reason = "not each test crate runs the streaming client")]
 pub(crate) fn python_streaming_script(case: &str, url: &str) -> Command {
     static PYTHON: Interpreter = OnceLock::new();
     script(interpreter(&PYTHON, "python-streaming", "requirements-streaming.txt"), "streaming.py", case, url)

@@ -1,9 +1,6 @@
 //! What the tests with clients in other languages share: running one case of a script against a server that the script may
 //! ask to have stopped and started.
 
-#[path = "installs.rs"]
-pub(crate) mod installs;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -13,7 +10,6 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::support::{PATIENCE, Server};
-pub(crate) use installs::{installed, output_of};
 
 /// The time one case may take, the stops and starts of its server included.
 const CASE_LIMIT: Duration = Duration::from_secs(60);

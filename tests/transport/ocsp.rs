@@ -10,7 +10,7 @@ use crate::support::config::Config;
 use crate::support::ocsp::{Answer, Responder, must_staple};
 use crate::support::tls::TlsStream;
 use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
-use crate::ws::Ws;
+use crate::transport::ws::Ws;
 
 const BRIEF: Answer = Answer::Timed { age: 0, lifetime: 3 };
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::tls::{Authority, TlsStream};
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::ws::{BINARY, CLOSE, CONNECT, PING, PONG, UPGRADE, Ws, builder, frame, plain};
+use crate::transport::ws::{BINARY, CLOSE, CONNECT, PING, PONG, UPGRADE, Ws, builder, frame, plain};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     frames_carry_the_protocol,

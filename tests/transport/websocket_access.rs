@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::jwt::{self, World};
 use crate::support::tls::{Authority, TlsStream};
 use crate::support::{Server, shard_suite};
-use crate::ws::{BINARY, Ws, builder, frame, plain};
+use crate::transport::ws::{BINARY, Ws, builder, frame, plain};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     credentials_of_the_listener,

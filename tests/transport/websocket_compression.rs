@@ -6,7 +6,9 @@ use std::thread;
 
 use crate::support::tls::{Authority, TlsStream};
 use crate::support::{Server, shard_suite};
-use crate::ws::{BINARY, CONNECT, DEFLATED, PING, PONG, Ws, builder, deflated, deflated_frame, frame, inflated, plain};
+use crate::transport::ws::{
+    BINARY, CONNECT, DEFLATED, PING, PONG, Ws, builder, deflated, deflated_frame, frame, inflated, plain,
+};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     both_sides_compress,

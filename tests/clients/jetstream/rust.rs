@@ -20,8 +20,8 @@ use tokio::io::AsyncReadExt;
 
 use super::scripts::ending;
 use super::{server, two_accounts};
-use crate::async_client::{await_event, watched};
-use crate::rust::in_runtime;
+use crate::clients::async_client::{await_event, watched};
+use crate::clients::rust::in_runtime;
 use crate::support::{PATIENCE, Server, shard_suite};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {

@@ -4,9 +4,9 @@
 use std::process::Command;
 
 use super::{server, two_accounts};
-use crate::scripts::run_case;
 use crate::support::Server;
 use crate::support::config::Config;
+use crate::support::scripts::run_case;
 
 /// Plays each case against a new server.
 macro_rules! played {
@@ -22,19 +22,19 @@ macro_rules! played {
     };
 }
 
-played!(python, |case, url| crate::python_scripts::python_script("jetstream.py", case, url) => {
+played!(python, |case, url| crate::support::python_scripts::python_script("jetstream.py", case, url) => {
     streams, limits, retention, publishing, republishing, counters, batches, schedules, pull, push, ordered,
     acknowledgements, selections, consumers, restart, key_value, key_value_watch, key_value_expiry, key_value_markers,
     object_store, accounts,
 });
 
-played!(node, |case, url| crate::node_scripts::node_script("jetstream.mjs", case, url) => {
+played!(node, |case, url| crate::support::node_scripts::node_script("jetstream.mjs", case, url) => {
     streams, direct_get, direct_get_batch, limits, retention, publishing, republishing, counters, batches, schedules,
     priority_groups, pull, push, ordered, acknowledgements, selections, consumers, advisories, restart, key_value,
     key_value_watch, key_value_expiry, key_value_markers, object_store, accounts, domain,
 });
 
-played!(c, |case, url| crate::c_programs::c_script("jetstream", case, url) => {
+played!(c, |case, url| crate::support::c_programs::c_script("jetstream", case, url) => {
     streams, retention, publishing, pull, push, ordered, acknowledgements, selections, restart, key_value,
     key_value_watch, accounts,
 });

@@ -10,9 +10,9 @@ use nkeys::{KeyPair, XKey};
 use serde_json::{Value, json};
 
 use self::service::{Service, admission, refusal, response, text, user};
-use crate::nodes::Kind::{Leat, Reference};
-use crate::resolvers::Realm;
-use crate::sites::{Site, cluster, in_each_role, talk};
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::resolvers::Realm;
+use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::Caller;
 use crate::support::{Client, PATIENCE, Server, jwt, side_by_side, wait_until};
 

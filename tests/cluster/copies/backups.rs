@@ -68,7 +68,7 @@ fn a_restored_copy_does_not_fetch_what_it_has_given_away() {
         pair.copier.await_subjects(name, &numbered(name, 4..=4));
 
         // The reference takes such a backup too.
-        if crate::nodes::reference_version() >= (2, 15) {
+        if crate::cluster::nodes::reference_version() >= (2, 15) {
             pair.origin.api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
             request["config"]["sources"] = Value::Null;
             pair.origin.api.restore(name, &request, &chunks);

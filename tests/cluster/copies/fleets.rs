@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::network::{Flow, Network};
+use crate::cluster::network::{Flow, Network};
 use crate::support::{PATIENCE, free_port, wait_until};
 
 #[test]

@@ -17,7 +17,7 @@ mod updates;
 use serde_json::{Value, json};
 
 use self::servers::{Pair, Site, Way};
-use crate::nodes::Kind::{Leat, Reference};
+use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::support::side_by_side;
 
 const LEAT_FROM_LEAT: Way = Way { copier: Leat(1), origin: Leat(2) };

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::network::Flow;
+use crate::cluster::network::Flow;
 use crate::support::{PATIENCE, wait_until};
 
 /// The hub collects, and ends while messages are under way and the link is down.

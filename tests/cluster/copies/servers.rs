@@ -6,9 +6,9 @@ use data_encoding::BASE64;
 use serde_json::{Value, json};
 
 use super::RETENTIONS;
-use crate::network::{Flow, Network};
-use crate::nodes::{Kind, Node, reference_version};
-use crate::sites::sync;
+use crate::cluster::network::{Flow, Network};
+use crate::cluster::nodes::{Kind, Node, reference_version};
+use crate::cluster::sites::sync;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{PATIENCE, Server, free_port, wait_until};

@@ -1,7 +1,7 @@
 //! Start positions, transforms and headers of copies. What is expected here is what nats-server does with nats-server.
 
 use super::*;
-use crate::nodes::reference_version;
+use crate::cluster::nodes::reference_version;
 use crate::support::{PATIENCE, wait_until};
 
 fn transforms(pairs: &[(&str, &str)]) -> Value {

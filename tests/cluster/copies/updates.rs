@@ -138,7 +138,7 @@ fn leat_loses_no_job_of_a_queue_that_is_created_again() {
 #[ignore = "waits for timeouts of the reference"]
 fn the_reference_loses_no_job_of_a_queue_that_is_created_again() {
     // Older sources do not notice it.
-    if crate::nodes::reference_version() >= (2, 15) {
+    if crate::cluster::nodes::reference_version() >= (2, 15) {
         the_queue_is_created_again(REFERENCE_FROM_LEAT);
     }
 }

@@ -5,8 +5,8 @@
 
 mod pair;
 
-use crate::network::Flow;
-use crate::nodes::Kind;
+use crate::cluster::network::Flow;
+use crate::cluster::nodes::Kind;
 use crate::support::{PATIENCE, side_by_side};
 use pair::{Link, Pair, with_queue};
 

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::network::Network;
-use crate::nodes::{Kind, Node};
+use crate::cluster::network::Network;
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};
 

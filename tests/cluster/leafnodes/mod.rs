@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::nodes::Node;
-use crate::sites::{self, in_each_role, sync};
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::nodes::Node;
+use crate::cluster::sites::{self, in_each_role, sync};
 use crate::support::config::Config;
 use crate::support::{Client, Msg, PATIENCE, Server, free_port, side_by_side, wait_until};
 

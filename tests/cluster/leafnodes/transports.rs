@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use super::*;
-use crate::sites::tls;
+use crate::cluster::sites::tls;
 use crate::support::tls::{Authority, clear_line};
 use crate::support::wait_for;
 

@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::task::block_in_place;
 
 use super::{PATIENT, Run, Sides, consumer_info, create, create_consumer, info, messages};
-use crate::nodes::{Kind, Node, reference_version};
+use crate::cluster::nodes::{Kind, Node, reference_version};
 use crate::support::cluster::{Caller, Cluster, ELECTION, Settings};
 use crate::support::config::Config;
 use crate::support::{free_port, wait_until};

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Sides, consume, consumer_info, create, create_consumer, fetch, fill, info, messages};
-use crate::nodes::reference_version;
+use crate::cluster::nodes::reference_version;
 use crate::support::cluster::Caller;
 use crate::support::{PATIENCE, wait_until};
 

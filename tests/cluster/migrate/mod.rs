@@ -14,7 +14,7 @@ use std::process::{Child, Stdio};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::nodes::{Kind, Node};
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::cluster::{Caller, ELECTION};
 use crate::support::js_api::error_of;
 use crate::support::{Server, ServerBuilder, leat_command, wait_for, wait_until};

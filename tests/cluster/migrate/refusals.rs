@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{PATIENT, Run, Sides, consume, create, create_consumer, fetch, fill, info};
-use crate::nodes::reference_version;
+use crate::cluster::nodes::reference_version;
 use crate::support::PATIENCE;
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use serde_json::Value;
 
 use super::{Volume, api, fill, seen};
-use crate::scripts::KillOnDrop;
+use crate::support::scripts::KillOnDrop;
 use crate::support::{PATIENCE, free_port, http_get, leat_command, wait_for};
 
 const STREAMS: [&str; 4] = ["A", "B", "C", "D"];

@@ -9,9 +9,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::fill;
-use crate::nodes::reference;
-use crate::scripts::KillOnDrop;
+use crate::cluster::nodes::reference;
 use crate::support::js_api::JsApi;
+use crate::support::scripts::KillOnDrop;
 use crate::support::{Client, PATIENCE, free_port, http_get, wait_until};
 
 const PAGE: &str = include_str!("../../../src/cli/manual/moving.md");

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::nodes::reference;
+use crate::cluster::nodes::reference;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::jwt::{World, limits};

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 use serde_json::json;
 
 use super::{Volume, api, fill};
-use crate::nodes::reference;
+use crate::cluster::nodes::reference;
 use crate::support::{Server, free_port, run};
 
 /// A server that has written nothing since its start has no file open.

@@ -13,10 +13,10 @@ use serde_json::json;
 
 use super::superclusters::Layout;
 use super::{assert_each_replica_has, texts};
-use crate::node_scripts::node_script;
-use crate::python_scripts::python_script;
-use crate::scripts::run_case_with;
 use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::node_scripts::node_script;
+use crate::support::python_scripts::python_script;
+use crate::support::scripts::run_case_with;
 
 const MESSAGES: u64 = 40;
 

@@ -5,8 +5,8 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
-use crate::nodes::reference;
-use crate::sites::tls;
+use crate::cluster::nodes::reference;
+use crate::cluster::sites::tls;
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::js_api::error_of;
 use crate::support::tls::Authority;

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use serde_json::{Value, json};
 
 use super::{contents, create, create_consumer, fetch, fill, info, texts};
-use crate::network::{Flow, Network};
+use crate::cluster::network::{Flow, Network};
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
 use crate::support::config::Config;
 use crate::support::js_api::error_of;

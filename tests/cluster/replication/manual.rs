@@ -5,8 +5,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::python_scripts::python_env;
 use crate::support::cluster::ELECTION;
+use crate::support::python_scripts::python_env;
 use crate::support::{free_port, wait_for};
 
 /// A shell that leads a process group, which has the servers too and ends with this.

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::{
     MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, servers_of, texts,
 };
-use crate::network::{Flow, Network};
-use crate::sites::tls;
+use crate::cluster::network::{Flow, Network};
+use crate::cluster::sites::tls;
 use crate::support::cluster::{Caller, Cluster, ELECTION, preferring};
 use crate::support::js_api::error_of;
 use crate::support::tls::Authority;

@@ -10,9 +10,9 @@ use rustls::{ServerConnection, StreamOwned};
 use serde_json::json;
 
 use super::{Realm, stored};
-use crate::logins::read_through;
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{Site, cluster, in_each_role, talk};
+use crate::cluster::logins::read_through;
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::tls::Authority;
 use crate::support::{PATIENCE, jwt, side_by_side, wait_until};

@@ -6,8 +6,8 @@ use nkeys::KeyPair;
 use serde_json::{Value, json};
 
 use super::{Realm, UPDATE, stored};
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{Site, cluster, in_each_role, talk};
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::Caller;
 use crate::support::jwt::{self, World};
 use crate::support::{PATIENCE, side_by_side, wait_until};

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::runtime::Runtime;
 
-use crate::c_programs::c_script;
-use crate::node_scripts::node_script;
-use crate::python_scripts::python_script;
-use crate::scripts::KillOnDrop;
+use crate::support::c_programs::c_script;
+use crate::support::node_scripts::node_script;
+use crate::support::python_scripts::python_script;
+use crate::support::scripts::KillOnDrop;
 
 /// The names of the clients.
 pub(super) const LIBRARIES: [&str; 4] = ["rust", "python", "node", "c"];

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::nodes::reference;
-use crate::scripts::KillOnDrop;
+use crate::cluster::nodes::reference;
+use crate::support::scripts::KillOnDrop;
 use crate::support::{PATIENCE, free_port, http_get, wait_for};
 
 const PAGE: &str = include_str!("../../../src/cli/manual/rolling.md");

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{Site, cluster, tls};
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{Site, cluster, tls};
 use crate::support::tls::Authority;
 use crate::support::{Client, PATIENCE, free_port, side_by_side, wait_until};
 

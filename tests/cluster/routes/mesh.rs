@@ -5,8 +5,8 @@ use std::net::TcpStream;
 
 use serde_json::json;
 
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
 use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
 
 /// A pool of three, and the system account.

@@ -1,8 +1,8 @@
 //! A reload changes routes under clients that stay connected.
 
-use crate::nodes::Kind;
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
+use crate::cluster::nodes::Kind;
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
 use crate::support::{Client, PATIENCE, free_port, side_by_side, wait_until};
 
 fn subscriber(site: &Site, subjects: &[&str]) -> Client {

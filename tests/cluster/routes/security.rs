@@ -3,8 +3,8 @@
 use sha2::{Digest, Sha256};
 use x509_parser::parse_x509_certificate;
 
-use crate::nodes::Kind::Leat;
-use crate::sites::{Site, cluster, in_each_role, tls};
+use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::sites::{Site, cluster, in_each_role, tls};
 use crate::support::tls::{Authority, certificates};
 use crate::support::{Client, free_port};
 

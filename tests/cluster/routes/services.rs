@@ -2,9 +2,9 @@
 
 use serde_json::json;
 
-use crate::gateways::gateway;
-use crate::nodes::Kind::Leat;
-use crate::sites::{Site, cluster, reach};
+use crate::cluster::gateways::gateway;
+use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::sites::{Site, cluster, reach};
 use crate::support::js_api::JsApi;
 use crate::support::side_by_side;
 

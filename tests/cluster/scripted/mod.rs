@@ -27,7 +27,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
 use sha2::{Digest, Sha256};
 
-use crate::nodes::{Kind, Node};
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::{PATIENCE, free_port, side_by_side, wait_for};
 use peer::Peer;

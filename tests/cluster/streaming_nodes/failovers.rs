@@ -2,14 +2,14 @@
 
 use prost::Message as _;
 
-use super::stan::{channel_state, is_registered, sequences};
 use super::{Cluster, PEERS, WAYS, Way, assert_numbers, others};
-use crate::nodes::Kind;
-use crate::scripts::run_case_with;
-use crate::streaming::takeover;
+use crate::cluster::nodes::Kind;
+use crate::cluster::streaming::takeover;
+use crate::streaming::stan::{channel_state, is_registered, sequences};
+use crate::streaming::wire::CloseRequest;
 use crate::support::config::Config;
+use crate::support::scripts::run_case_with;
 use crate::support::{PATIENCE, side_by_side, wait_until};
-use crate::wire::CloseRequest;
 
 #[test]
 fn clients_keep_their_durables_and_groups() {

@@ -5,12 +5,12 @@ use std::fs;
 use prost::Message as _;
 use tempfile::TempDir;
 
-use super::stan::{Stan, command, sequences};
 use super::{Cluster, NAMES, PEERS, WAYS, Way, assert_numbers};
-use crate::nodes::Kind;
-use crate::streaming::assert_refused;
+use crate::cluster::nodes::Kind;
+use crate::cluster::streaming::assert_refused;
+use crate::streaming::stan::{Stan, command, sequences};
+use crate::streaming::wire::{PubMsg, SubscriptionRequest};
 use crate::support::{PATIENCE, side_by_side};
-use crate::wire::{PubMsg, SubscriptionRequest};
 
 const BOOTSTRAP: [&str; 1] = ["--cluster_bootstrap"];
 

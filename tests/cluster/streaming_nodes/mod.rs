@@ -3,15 +3,12 @@
 mod failovers;
 mod members;
 mod requests;
-#[allow(dead_code, reason = "the tests of a single server use the rest")]
-#[path = "../../streaming/stan.rs"]
-mod stan;
 
 use serde_json::Value;
 
-use self::stan::{Stan, channel_state};
-use crate::nodes::{Kind, Node};
-use crate::streaming::await_service;
+use crate::cluster::nodes::{Kind, Node};
+use crate::cluster::streaming::await_service;
+use crate::streaming::stan::{self, Stan, channel_state};
 use crate::support::{PATIENCE, Server, ServerBuilder, free_port, wait_for, wait_until};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::stan::{Stan, await_pending, is_registered};
 use super::{Cluster, NAMES, WAYS, Way, assert_numbers, others};
+use crate::streaming::stan::{Stan, await_pending, is_registered};
+use crate::streaming::wire::SubscriptionRequest;
 use crate::support::{PATIENCE, side_by_side, wait_until};
-use crate::wire::SubscriptionRequest;
 
 #[test]
 fn all_nodes_show_what_the_leader_has() {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::{HUB_BLOCK, KINDS, Site, ask, cluster_block, event, gateway_block, leaf_block, listener};
-use crate::nodes::Kind;
+use crate::cluster::nodes::Kind;
 use crate::support::{PATIENCE, wait_until};
 
 /// Ends of paths of which only the type is compared: times, ids, ports, load, and counts that include what the

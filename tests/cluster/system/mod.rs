@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde_json::{Value, json};
 
-use crate::nodes::{Kind, Node};
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::{Client, Msg, PATIENCE, Server, wait_until};
 

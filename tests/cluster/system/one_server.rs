@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::{ACCOUNTS, KINDS, Site, ask, document, event, listener, login, request};
-use crate::nodes::Kind;
+use crate::cluster::nodes::Kind;
 use crate::support::jwt::World;
 use crate::support::{Client, PATIENCE, wait_until};
 

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{HUB_BLOCK, Site, ask, document, event, gateway_block, leaf_block, listener, login, mesh, request};
-use crate::nodes::Kind::{Leat, Reference};
-use crate::sites::reach;
+use crate::cluster::nodes::Kind::{Leat, Reference};
+use crate::cluster::sites::reach;
 use crate::support::{Client, PATIENCE, wait_for, wait_until};
 
 const FULL: &str = "-ERR 'maximum account active connections exceeded'\r\n";

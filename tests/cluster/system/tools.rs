@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use serde_json::Value;
 
 use super::mesh;
-use crate::nodes::Kind::{Leat, Reference};
+use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::support::PATIENCE;
 
 const BY_NAME: &str = r#"{"server_name":"n0","exact_match":true}"#;

@@ -4,8 +4,8 @@ use nkeys::KeyPair;
 use serde_json::{Value, json};
 
 use super::{ONLY, PARENT, assert_same, client, document, records, send, trace};
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::{Site, cluster, talk};
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::{Site, cluster, talk};
 use crate::support::jwt::{World, user_jwt};
 use crate::support::{Client, PATIENCE, side_by_side, wait_until};
 

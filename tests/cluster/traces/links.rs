@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{ONLY, PARENT, TRACED, assert_same, client, records, trace};
-use crate::gateways::gateway;
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::{Site, cluster, talk};
+use crate::cluster::gateways::gateway;
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::{Site, cluster, talk};
 use crate::support::cluster::Caller;
 use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
 

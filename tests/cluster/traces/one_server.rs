@@ -6,8 +6,8 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use super::{ONLY, PARENT, TRACED, assert_same, client, document, field, records, send, trace};
-use crate::nodes::Kind::{self, Leat, Reference};
-use crate::sites::Site;
+use crate::cluster::nodes::Kind::{self, Leat, Reference};
+use crate::cluster::sites::Site;
 use crate::support::js_api::JsApi;
 use crate::support::{Client, PATIENCE, side_by_side};
 

@@ -18,8 +18,8 @@ use tempfile::TempDir;
 
 use self::picture::{Picture, differences};
 use self::workload::{COPIES, FINISHED, ORIGINS, Workload, catch_up, finish_jobs};
-use crate::installs::{installed, output_of};
 use crate::support::config::Config;
+use crate::support::installs::{installed, output_of};
 use crate::support::js_api::JsApi;
 use crate::support::{PATIENCE, Server, run_with, skip_on_peer, wait_until};
 

@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::stan::{
+use crate::streaming::stan::{
     Stan, Subscription, await_pending, channels, is_registered, sequences, streaming, streaming_on_files,
     subscription_state,
 };
+use crate::streaming::wire::SubscriptionRequest;
 use crate::support::config::Config;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::wire::SubscriptionRequest;
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     max_in_flight_is_kept,
@@ -227,7 +227,7 @@ fn subscriptions_end_by_either_inbox(shards: usize) {
     // A client that has given up waiting closes with the inbox for messages and wants no answer.
     let request = stan.wants("orders.0");
     let subscription = stan.subscribe(&request);
-    let payload = prost::Message::encode_to_vec(&crate::wire::UnsubscribeRequest {
+    let payload = prost::Message::encode_to_vec(&crate::streaming::wire::UnsubscribeRequest {
         client_id: "c1".to_owned(),
         subject: "orders.0".to_owned(),
         inbox: subscription.inbox.clone(),

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::stan::{CLUSTER, Stan, is_registered, streaming};
+use crate::streaming::stan::{CLUSTER, Stan, is_registered, streaming};
+use crate::streaming::wire::{ConnectRequest, ConnectResponse};
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::wire::{ConnectRequest, ConnectResponse};
 
 /// What a ping is told whose connection is not registered.
 const REPLACED: &str = "client has been replaced or is no longer registered";

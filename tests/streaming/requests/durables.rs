@@ -1,10 +1,10 @@
 //! Durable subscriptions.
 
-use crate::stan::{
+use crate::streaming::stan::{
     Stan, Subscription, await_pending, channel_state, channels, is_registered, sequences, streaming, subscription_state,
 };
+use crate::streaming::wire::{MsgProto, Start};
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::wire::{MsgProto, Start};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_durable_resumes_with_what_is_unacknowledged,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::stan::{Stan, channel_state, sequences, streaming, streaming_on_files};
+use crate::streaming::stan::{Stan, channel_state, sequences, streaming, streaming_on_files};
 use crate::support::{PATIENCE, Server, wait_until};
 
 fn await_empty(server: &Server, channel: &str) {

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::stan::{Stan, channels, sequences, streaming, texts, unix_ns};
+use crate::streaming::stan::{Stan, channels, sequences, streaming, texts, unix_ns};
+use crate::streaming::wire::Start;
 use crate::support::{PATIENCE, shard_suite, wait_until};
-use crate::wire::Start;
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     each_position_begins_where_it_says,

@@ -2,9 +2,9 @@
 
 use prost::Message;
 
-use crate::stan::{Stan, channel_state, channels, command, streaming, streaming_on_files, texts, unix_ns};
+use crate::streaming::stan::{Stan, channel_state, channels, command, streaming, streaming_on_files, texts, unix_ns};
+use crate::streaming::wire::PubMsg;
 use crate::support::shard_suite;
-use crate::wire::PubMsg;
 
 /// What a publish is told that cannot be taken.
 const INVALID: &str = "stan: invalid publish request";

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::stan::{
+use crate::streaming::stan::{
     Stan, Subscription, await_pending, channel_state, channels, sequences, streaming, subscription_state,
 };
+use crate::streaming::wire::Start;
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::wire::Start;
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     equal_members_share_equally,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::stan::{Stan, Subscription, streaming_on_files};
+use crate::streaming::stan::{Stan, Subscription, streaming_on_files};
+use crate::streaming::wire::{ConnectRequest, Start, SubscriptionRequest};
 use crate::support::shard_suite;
-use crate::wire::{ConnectRequest, Start, SubscriptionRequest};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     names_may_be_larger_than_a_record_of_the_log,
@@ -104,7 +104,7 @@ fn reply_subjects_are_bounded(shards: usize) {
         [(30_000, ""), (40_000, "stan: invalid publish request"), (900_000, "stan: invalid publish request")]
     {
         let message = stan.message("foo", "m");
-        let message = crate::wire::PubMsg { reply: "r".repeat(bytes), ..message };
+        let message = crate::streaming::wire::PubMsg { reply: "r".repeat(bytes), ..message };
         assert_eq!(stan.publish_message(&message).error, error, "{bytes} bytes");
     }
     assert_eq!(stan.ping(), "");

@@ -5,6 +5,4 @@ mod delivery;
 mod hostile;
 mod limits;
 mod one_server;
-#[path = "../support/mod.rs"]
-mod support;
 mod transcripts;

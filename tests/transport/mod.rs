@@ -3,8 +3,6 @@
 mod certificates;
 mod listeners;
 mod ocsp;
-#[path = "../support/mod.rs"]
-mod support;
 mod tls;
 mod websocket;
 mod websocket_access;

@@ -14,14 +14,7 @@ mod load_generator;
 mod load_report;
 mod metrics;
 mod monitoring;
-#[path = "../support/node_scripts.rs"]
-mod node_scripts;
 mod package;
 mod prometheus;
 mod reload;
 mod reload_access;
-#[path = "../support/scripts.rs"]
-#[allow(dead_code, reason = "the scripts here ask for things of their own")]
-mod scripts;
-#[path = "../support/mod.rs"]
-mod support;

@@ -7,6 +7,4 @@ mod permissions;
 mod sharing;
 mod storage;
 mod store_files;
-#[path = "../support/mod.rs"]
-mod support;
 mod users;

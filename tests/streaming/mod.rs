@@ -5,24 +5,14 @@
 
 mod bridge;
 mod c;
-#[path = "../support/c_programs.rs"]
-mod c_programs;
-#[path = "../support/disk.rs"]
-mod disk;
 mod import;
 mod install;
 mod log_lines;
 mod monitoring;
 mod node;
-#[path = "../support/node_scripts.rs"]
-mod node_scripts;
 mod released;
 pub(crate) mod requests;
 mod restart;
 mod sandboxes;
-#[path = "../support/scripts.rs"]
-mod scripts;
-mod stan;
-#[path = "../support/mod.rs"]
-mod support;
-mod wire;
+pub(crate) mod stan;
+pub(crate) mod wire;

@@ -8,14 +8,10 @@ mod compression;
 mod content;
 mod damage;
 mod data_dirs;
-#[path = "../support/disk.rs"]
-mod disk;
 mod encryption;
 mod faults;
 mod full;
 mod grown;
-#[path = "../support/installs.rs"]
-mod installs;
 mod jetstream;
 mod jetstream_features;
 mod journal;
@@ -26,6 +22,4 @@ mod nats_server;
 mod released;
 mod services;
 mod store_tool;
-#[path = "../support/mod.rs"]
-mod support;
 mod writer;

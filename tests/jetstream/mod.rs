@@ -33,8 +33,6 @@ mod retention;
 mod rollups;
 mod schedules;
 mod space;
-#[path = "../support/mod.rs"]
-mod support;
 mod uncommitted;
 mod waiting_pulls;
 mod worker;
