@@ -130,10 +130,17 @@
     reason = "the documentation is for those who change the code: see tests/README.md"
 )]
 
+#[cfg(test)]
+#[macro_use]
+extern crate leat_test_attribute;
+
 pub mod auth;
 pub mod base;
 pub mod cli;
 pub mod config;
+#[cfg(test)]
+#[path = "../tests/harness/mod.rs"]
+mod harness;
 pub mod host;
 pub mod io;
 mod jetstream;
@@ -148,3 +155,8 @@ mod streaming;
 mod topology;
 pub mod verify;
 pub mod wire;
+
+#[cfg(test)]
+fn main() -> std::process::ExitCode {
+    harness::run(1)
+}

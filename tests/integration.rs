@@ -1,9 +1,13 @@
 //! The tests of the real executables. They are one crate, so that `support` is compiled once and all of them are taken
 //! from one queue.
 
+#[macro_use]
+extern crate leat_test_attribute;
+
 mod access;
 mod clients;
 mod cluster;
+mod harness;
 mod jetstream;
 mod messaging;
 mod operation;
@@ -11,3 +15,8 @@ mod storage;
 mod streaming;
 mod support;
 mod transport;
+
+fn main() -> std::process::ExitCode {
+    // These tests spend much of their time waiting for servers.
+    harness::run(2)
+}

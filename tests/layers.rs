@@ -41,6 +41,15 @@ fn no_module_imports_a_later_one() {
     assert!(upward.is_empty(), "move what is shared down, or change the table in src/lib.rs:\n{}", upward.join("\n"));
 }
 
+/// That attribute expands to the built-in `#[test]`, whose functions `tests/harness` would never see.
+#[test]
+fn no_test_has_the_attribute_of_tokio() {
+    for file in [src(), src().with_file_name("tests")].iter().flat_map(|folder| sources(folder)) {
+        let is_hidden = fs::read_to_string(&file).unwrap().lines().any(|line| line.trim().starts_with("#[tokio::test"));
+        assert!(!is_hidden, "{}: write #[test] and #[tokio::main]", file.display());
+    }
+}
+
 #[test]
 fn imports_are_found_in_every_notation() {
     let text = "\

@@ -60,7 +60,7 @@ def run(executable: str, scenario: str, seed: int, count: int) -> tuple[bool, st
     """Whether those seeds pass, and what the test says."""
     environment = os.environ | {"LEAT_SIM_SEED": str(seed), "LEAT_SIM_SEEDS": str(count), "RUST_BACKTRACE": "0"}
     environment.setdefault("GLIBC_TUNABLES", MALLOC)
-    command = [executable, "--exact", scenario, "--nocapture"]
+    command = [executable, "--in-process", scenario]
     done = subprocess.run(
         command, env=environment, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
     )

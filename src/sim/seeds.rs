@@ -5,7 +5,6 @@
 //! goes on in order from the fixed seeds until the time is up, so that no run meets seeds of its own.
 
 use std::env;
-use std::io::Write as _;
 use std::iter;
 use std::mem;
 use std::ops::Range;
@@ -84,9 +83,7 @@ impl Drop for Seeds {
             eprintln!("seed {seed} failed; again with: LEAT_SIM_SEED={seed} LEAT_SIM_SEEDS=1 cargo test --lib {test}");
         } else if self.until.is_some() {
             let ran = self.ran.iter().map(|ran| format!("{} to {}", ran.start, ran.end.saturating_sub(1)));
-            let line = format!("{test}: seeds {}\n", ran.collect::<Vec<_>>().join(", "));
-            // Past the harness, which shows what a test prints only if it fails. Nobody has to read it.
-            let _ = std::io::stderr().write_all(line.as_bytes());
+            eprintln!("{test}: seeds {}", ran.collect::<Vec<_>>().join(", "));
         }
     }
 }

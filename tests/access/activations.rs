@@ -141,9 +141,7 @@ fn activations_open_what_is_private(shards: usize) {
 /// An activation that expires takes the import with it, and one that was taken back lets nobody import.
 #[test]
 fn activations_end() {
-    if skip_on_peer("activations_end: it looks at an import when somebody subscribes only") {
-        return;
-    }
+    skip_on_peer("activations_end: it looks at an import when somebody subscribes only");
     let (world, second) = (World::new(), KeyPair::new_account());
     let until = now() + 2;
     let claims = json!({"type": "activation", "subject": "ev.>", "kind": "stream"});

@@ -672,9 +672,7 @@ fn starts_are_refused() {
 /// looks.
 #[test]
 fn resolvers_and_callouts_that_cannot_work_are_refused() {
-    if skip_on_peer("resolvers_and_callouts_that_cannot_work_are_refused: it has other words for some") {
-        return;
-    }
+    skip_on_peer("resolvers_and_callouts_that_cannot_work_are_refused: it has other words for some");
     let world = World::new();
     let operator = format!("operator: \"{}\"\n", world.operator_jwt);
     let preload = world.text(&[(&world.account, world.account(&json!({})))], "");

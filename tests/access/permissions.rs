@@ -65,9 +65,7 @@ fn permissions_to_subscribe(shards: usize) {
 
 /// Also if what is allowed matches their text, token by token.
 fn wider_subscriptions_than_allowed_are_refused(shards: usize) {
-    if skip_on_peer("nats-server accepts them") {
-        return;
-    }
+    skip_on_peer("nats-server accepts them");
     let allowing = |pattern: &str| {
         format!(
             "authorization {{ users: [ {{ user: u, password: x, permissions: {{ subscribe: \"{pattern}\" }} }} ] }}"
@@ -277,9 +275,7 @@ fn requests_may_be_answered(shards: usize) {
 }
 
 fn the_right_to_answer_opens_no_api(shards: usize) {
-    if skip_on_peer("nats-server allows any reply subject") {
-        return;
-    }
+    skip_on_peer("nats-server allows any reply subject");
     let config = Config::new(
         "authorization { users: [{ user: service, password: x, permissions: { publish: me, allow_responses: true } }] }",
     );

@@ -235,9 +235,7 @@ fn tokens_limit_by_replicas(shards: usize) {
 
 #[test]
 fn the_system_account_has_no_streams() {
-    if skip_on_peer("the_system_account_has_no_streams") {
-        return;
-    }
+    skip_on_peer("the_system_account_has_no_streams");
     let text = config(": enabled") + "system_account: L\n";
     const REFUSED: &str = "Not allowed to enable JetStream on the system account";
     assert!(Config::new(&text).test().stderr.contains(REFUSED));

@@ -35,9 +35,7 @@ fn serve(store: &Path, keys: &str) -> String {
 
 #[test]
 fn new_imported_and_converted_stores_are_private() {
-    if skip_on_peer("new_imported_and_converted_stores_are_private") {
-        return;
-    }
+    skip_on_peer("new_imported_and_converted_stores_are_private");
     let dir = tempfile::tempdir().unwrap();
     let [parent, imported] = ["parent", "imported"].map(|name| dir.path().join(name));
     for keys in ["", "key: one", "key: two, prev_key: one"] {
@@ -51,9 +49,7 @@ fn new_imported_and_converted_stores_are_private() {
 
 #[test]
 fn a_store_that_is_open_to_all_is_served_with_a_warning() {
-    if skip_on_peer("a_store_that_is_open_to_all_is_served_with_a_warning") {
-        return;
-    }
+    skip_on_peer("a_store_that_is_open_to_all_is_served_with_a_warning");
     let dir = tempfile::tempdir().unwrap();
     // At first it is empty, like a new volume.
     for (mode, warns) in [("a+rX", false), ("a+rX", true), ("go=", false)] {

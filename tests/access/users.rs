@@ -469,9 +469,7 @@ fn a_login_takes_no_longer_than_it_may(shards: usize) {
 #[test]
 fn clients_that_have_left_delay_nobody() {
     // The reference computes all at the same time.
-    if skip_on_peer("clients_that_have_left_delay_nobody") {
-        return;
-    }
+    skip_on_peer("clients_that_have_left_delay_nobody");
     const LEFT: usize = 40;
     let slow = bcrypt::hash("slow", 11).expect("a hash");
     let config =

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_mirror_keeps_the_numbers_of_its_origin,
@@ -432,10 +432,8 @@ fn two_consumers_of_one_origin_are_two_sources(shards: usize) {
 }
 
 fn a_source_goes_on_when_one_with_a_consumer_comes_or_leaves(shards: usize) {
+    skip_on_peer("only Leat promises this");
     let server = server(shards);
-    if !server.is_leat() {
-        return;
-    }
     let mut api = JsApi::new(server.client());
     api.expect("STREAM.CREATE.O", &json!({ "name": "O", "subjects": ["O.*"] }));
     api.create_consumer("O", "c", &json!({ "deliver_subject": "to", "ack_policy": "flow_control" }));
@@ -453,10 +451,8 @@ fn a_source_goes_on_when_one_with_a_consumer_comes_or_leaves(shards: usize) {
 }
 
 fn sources_that_are_merged_keep_what_was_held_for_them(shards: usize) {
+    skip_on_peer("only Leat promises this");
     let server = server(shards);
-    if !server.is_leat() {
-        return;
-    }
     let mut api = JsApi::new(server.client());
     api.expect("STREAM.CREATE.O", &json!({ "name": "O", "subjects": ["O.*"], "retention": "interest" }));
     let source = |filter: &str| json!({ "name": "O", "filter_subject": filter });
@@ -474,10 +470,8 @@ fn sources_that_are_merged_keep_what_was_held_for_them(shards: usize) {
 }
 
 fn consumers_with_one_deliver_subject_copy_nothing(shards: usize) {
+    skip_on_peer("only Leat promises this");
     let server = server(shards);
-    if !server.is_leat() {
-        return;
-    }
     let mut api = JsApi::new(server.client());
     let [a, b] = ["A", "B"].map(|name| {
         api.create_stream(name, &json!({ "retention": "workqueue" }));

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 
 use super::async_client::{await_event, connect, next, publish, received, round_trip, subscribed, text, watched};
 use super::rust::in_runtime;
-use crate::support::{Server, raise_open_files, shard_suite};
+use crate::support::{Server, require, shard_suite};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     oversized_messages_are_refused,
@@ -125,8 +125,7 @@ async fn flood_until_cut_off(url: String) {
 fn two_thousand_connections_receive_one_publish(shards: usize) {
     const CONNECTIONS: usize = 2000;
     const DIALS_AT_ONCE: usize = 64;
-    let open_files = raise_open_files();
-    assert!(open_files >= 4096, "this test needs 4,096 open files, the hard limit is {open_files}: raise `ulimit -Hn`");
+    require::open_files(4096);
     in_runtime(async move {
         let server = Server::builder().shards(shards).start();
         let publisher = connect(&server).await;

@@ -8,14 +8,14 @@ use crate::cluster::gateways::gateway;
 use crate::cluster::logins::{read_through, upgrade};
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, cluster};
-use crate::support::{PATIENCE, free_port, raise_open_files, wait_until};
+use crate::support::{PATIENCE, free_port, require, wait_until};
 
 const PATIENT: &str = "authorization { timeout: 600 }";
 const WEBSOCKET: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true, handshake_timeout: \"10m\" }";
 
 /// Opens more than `limit` sockets that say only `first`, and waits until the server has closed the excess.
 fn crowd(port: u16, limit: usize, first: &str) -> Vec<TcpStream> {
-    assert!(raise_open_files() > 10_000, "these tests need many open files");
+    require::open_files(10_001);
     let connect = |_| {
         let mut socket = TcpStream::connect(SocketAddr::from(([127, 0, 0, 1], port))).expect("the port accepts");
         socket.write_all(first.as_bytes()).and_then(|()| socket.set_nonblocking(true)).expect("the socket is open");

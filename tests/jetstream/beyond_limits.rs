@@ -4,22 +4,16 @@
 //! more than 70,000 bytes, three messages, and consumers with 70,000 times `x` as their filter and deliver subject.
 //! Stream `B` has one message, a source with such a name and one with a malformed filter.
 
-use std::process::Command;
-
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{shard_suite, skip_on_peer};
+use crate::support::{shard_suite, skip_on_peer, unpack_store};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { a_released_store_is_served });
 
 fn a_released_store_is_served(shards: usize) {
-    if skip_on_peer("a store of Leat") {
-        return;
-    }
+    skip_on_peer("a store of Leat");
     let dir = tempfile::tempdir().expect("a temporary directory should be creatable");
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/jetstream/stores/beyond-limits.tar.xz");
-    let unpacked = Command::new("python3").args(["-m", "tarfile", "-e", archive]).arg(dir.path()).status();
-    assert!(unpacked.expect("python3 should start").success());
+    unpack_store("jetstream/stores/beyond-limits", dir.path());
     let store = dir.path().join("store");
     let config = Config::new(&format!("max_control_line: 100KB\njetstream {{ store_dir: \"{}\" }}", store.display()));
     let server = config.server().shards(shards).monitor().start();

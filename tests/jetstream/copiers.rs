@@ -131,9 +131,7 @@ fn a_copier_that_asks_again_gets_what_it_has_not_acknowledged(shards: usize) {
 }
 
 fn a_copier_that_is_ahead_acknowledges_what_is_sent_again(shards: usize) {
-    if skip_on_peer("it takes each number as it comes") {
-        return;
-    }
+    skip_on_peer("it takes each number as it comes");
     let mut worker = Worker::start(shards, "workqueue");
     worker.api.store("s.a", 5);
     join(&mut worker, "a", "", &json!({"max_ack_pending": 2}));
@@ -148,9 +146,7 @@ fn a_copier_that_is_ahead_acknowledges_what_is_sent_again(shards: usize) {
 }
 
 fn an_ephemeral_consumer_makes_way_when_messages_depend_on_it(shards: usize) {
-    if skip_on_peer("it goes on without acknowledgements") {
-        return;
-    }
+    skip_on_peer("it goes on without acknowledgements");
     let mut worker = Worker::start(shards, "limits");
     worker.api.store("s.a", 2);
     // The first message is copied, and the second is only sent.
@@ -175,9 +171,7 @@ fn copiers_of_earlier_versions_are_served(shards: usize) {
     assert_eq!(error_of(&join(&mut worker, "a", "", &of_nats_server).0), 0);
     listen(&worker, "a").next_msg();
     await_messages(&mut worker, 0);
-    if skip_on_peer("it does not know the copiers of Leat") {
-        return;
-    }
+    skip_on_peer("it does not know the copiers of Leat");
 
     let mut create = |mut config: Value| {
         (config["direct"], config["deliver_subject"]) = (json!(true), json!("b"));

@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 
+use crate::harness::require_right_to_mount;
 use crate::jetstream::archives::{entry, restore};
 use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::{copies, replicas};
-use crate::support::small_disk::{SmallDisk, long_subjects, with_right_to_mount};
+use crate::support::small_disk::{SmallDisk, long_subjects};
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
@@ -81,115 +82,110 @@ fn pipelined_publishes_stop_at_the_limit(shards: usize) {
 }
 
 fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
-    with_right_to_mount(|| {
-        let disk = SmallDisk::mount();
-        let server =
-            Server::builder().shards(shards).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
-        let mut api = JsApi::new(server.requester());
-        let others = Vec::from_iter((0..20).map(|nth| format!("U{nth}")));
-        others.iter().for_each(|name| drop(api.create_stream(name, &json!({}))));
-        api.create_stream("S", &json!({}));
-        let payload = "x".repeat(100_000);
-        let mut refusals = 0;
-        wait_until("the disk is full", PATIENCE, || {
-            refusals = if error_of(&api.ask("S", &payload)) == 10023 { refusals + 1 } else { 0 };
-            refusals == 20
-        });
-        let consumer = api.create_consumer("U0", "C", &json!({"filter_subjects": long_subjects("U0")}));
-        assert_eq!(error_of(&consumer), 10023, "a consumer");
-        let stream = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
-        assert_eq!(error_of(&stream), 10023, "a stream");
-        for name in &others {
-            let config = json!({"name": name, "metadata": {"text": "x".repeat(120_000)}}).to_string();
-            api.0.send(format!("PUB $JS.API.STREAM.UPDATE.{name} _JS {}\r\n{config}\r\n", config.len()));
-        }
-        let errors = api
-            .0
-            .next_msgs(others.len())
-            .into_iter()
-            .map(|answer| error_of(&serde_json::from_str(answer.text()).expect("a document")));
-        assert!(errors.filter(|error| *error == 10023).count() >= 10, "updates that come at once");
-        let is_refused =
-            |length| error_of(&api.update_stream("S", &json!({"metadata": {"a": "x".repeat(length)}}))) == 10023;
-        assert!((0..60_000).step_by(200).any(is_refused), "small steps");
-        api.expect("STREAM.UPDATE.S", &json!({"name": "S", "max_msgs": 1000}));
-        api.expect("STREAM.PURGE.S", &Value::Null);
-        for _ in 0..50 {
-            wait_until("there is room", PATIENCE, || error_of(&api.ask("S", &payload)) == 0);
-        }
-        let large = json!({"name": "U19", "metadata": {"text": "x".repeat(120_001)}});
-        wait_until("an update finds room", PATIENCE, || error_of(&api.request("STREAM.UPDATE.U19", &large)) == 0);
+    require_right_to_mount();
+    let disk = SmallDisk::mount();
+    let server = Server::builder().shards(shards).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
+    let mut api = JsApi::new(server.requester());
+    let others = Vec::from_iter((0..20).map(|nth| format!("U{nth}")));
+    others.iter().for_each(|name| drop(api.create_stream(name, &json!({}))));
+    api.create_stream("S", &json!({}));
+    let payload = "x".repeat(100_000);
+    let mut refusals = 0;
+    wait_until("the disk is full", PATIENCE, || {
+        refusals = if error_of(&api.ask("S", &payload)) == 10023 { refusals + 1 } else { 0 };
+        refusals == 20
     });
+    let consumer = api.create_consumer("U0", "C", &json!({"filter_subjects": long_subjects("U0")}));
+    assert_eq!(error_of(&consumer), 10023, "a consumer");
+    let stream = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
+    assert_eq!(error_of(&stream), 10023, "a stream");
+    for name in &others {
+        let config = json!({"name": name, "metadata": {"text": "x".repeat(120_000)}}).to_string();
+        api.0.send(format!("PUB $JS.API.STREAM.UPDATE.{name} _JS {}\r\n{config}\r\n", config.len()));
+    }
+    let errors = api
+        .0
+        .next_msgs(others.len())
+        .into_iter()
+        .map(|answer| error_of(&serde_json::from_str(answer.text()).expect("a document")));
+    assert!(errors.filter(|error| *error == 10023).count() >= 10, "updates that come at once");
+    let is_refused =
+        |length| error_of(&api.update_stream("S", &json!({"metadata": {"a": "x".repeat(length)}}))) == 10023;
+    assert!((0..60_000).step_by(200).any(is_refused), "small steps");
+    api.expect("STREAM.UPDATE.S", &json!({"name": "S", "max_msgs": 1000}));
+    api.expect("STREAM.PURGE.S", &Value::Null);
+    for _ in 0..50 {
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("S", &payload)) == 0);
+    }
+    let large = json!({"name": "U19", "metadata": {"text": "x".repeat(120_001)}});
+    wait_until("an update finds room", PATIENCE, || error_of(&api.request("STREAM.UPDATE.U19", &large)) == 0);
 }
 
 #[test]
 fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
-    with_right_to_mount(|| {
-        let disk = SmallDisk::mount();
-        let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
-        let mut api = JsApi::new(server.requester());
-        api.create_stream("B", &json!({}));
-        let payload = "x".repeat(100_000);
-        let entries: Vec<_> = (1..=550).map(|seq| entry("a", seq, 1, &payload)).collect();
-        let answer = restore(&mut api, &json!({"name": "A", "subjects": ["a"]}), &entries);
-        assert!(answer["error"]["description"].as_str().unwrap().contains("insufficient resources"), "{answer}");
-        for _ in 0..50 {
-            wait_until("there is room", PATIENCE, || error_of(&api.ask("B", &payload)) == 0);
-        }
-    });
+    require_right_to_mount();
+    let disk = SmallDisk::mount();
+    let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("B", &json!({}));
+    let payload = "x".repeat(100_000);
+    let entries: Vec<_> = (1..=550).map(|seq| entry("a", seq, 1, &payload)).collect();
+    let answer = restore(&mut api, &json!({"name": "A", "subjects": ["a"]}), &entries);
+    assert!(answer["error"]["description"].as_str().unwrap().contains("insufficient resources"), "{answer}");
+    for _ in 0..50 {
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("B", &payload)) == 0);
+    }
 }
 
 #[test]
 fn a_full_disk_ends_the_updates_of_consumers_but_not_the_moves_of_a_copier() {
-    with_right_to_mount(|| {
-        let disk = SmallDisk::of_mebibytes(12);
-        let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
-        let mut api = JsApi::new(server.requester());
-        api.create_stream("U", &json!({}));
-        api.create_stream("Q", &json!({"retention": "workqueue"}));
-        let copier = |nth: usize| {
-            let config = json!({
-                "name": "copy", "direct": true, "sourcing": true, "ack_policy": "none", "flow_control": true,
-                "idle_heartbeat": 1_000_000_000, "deliver_subject": format!("to.{nth}"),
-            });
-            json!({"stream_name": "Q", "config": config})
-        };
-        let large = |nth: usize| json!({"metadata": {"text": format!("{nth:04}").repeat(500)}});
-        api.expect("CONSUMER.CREATE.Q.copy", &copier(0));
-        assert_eq!(error_of(&api.create_consumer("U", "C", &large(0))), 0);
-        // Another program takes the space, and messages find that out.
-        let _ = std::fs::write(format!("{}/other", disk.path()), vec![0; 12 << 20]);
-        wait_until("the disk is full", PATIENCE, || error_of(&api.ask("U", &"x".repeat(100_000))) == 10023);
-        let mut is_refused = |name: &str, nth| error_of(&api.create_consumer("U", name, &large(nth))) == 10023;
-        assert!((1..2000).any(|nth| is_refused(&format!("C{nth}"), nth) && is_refused("C", nth)), "the allowance ends");
-        (1..100).for_each(|nth| drop(api.expect("CONSUMER.CREATE.Q.copy", &copier(nth))));
-    });
+    require_right_to_mount();
+    let disk = SmallDisk::of_mebibytes(12);
+    let server = Server::builder().shards(1).args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("U", &json!({}));
+    api.create_stream("Q", &json!({"retention": "workqueue"}));
+    let copier = |nth: usize| {
+        let config = json!({
+            "name": "copy", "direct": true, "sourcing": true, "ack_policy": "none", "flow_control": true,
+            "idle_heartbeat": 1_000_000_000, "deliver_subject": format!("to.{nth}"),
+        });
+        json!({"stream_name": "Q", "config": config})
+    };
+    let large = |nth: usize| json!({"metadata": {"text": format!("{nth:04}").repeat(500)}});
+    api.expect("CONSUMER.CREATE.Q.copy", &copier(0));
+    assert_eq!(error_of(&api.create_consumer("U", "C", &large(0))), 0);
+    // Another program takes the space, and messages find that out.
+    let _ = std::fs::write(format!("{}/other", disk.path()), vec![0; 12 << 20]);
+    wait_until("the disk is full", PATIENCE, || error_of(&api.ask("U", &"x".repeat(100_000))) == 10023);
+    let mut is_refused = |name: &str, nth| error_of(&api.create_consumer("U", name, &large(nth))) == 10023;
+    assert!((1..2000).any(|nth| is_refused(&format!("C{nth}"), nth) && is_refused("C", nth)), "the allowance ends");
+    (1..100).for_each(|nth| drop(api.expect("CONSUMER.CREATE.Q.copy", &copier(nth))));
 }
 
 /// Cleaning takes the segments that such messages share with garbage, and each of them moves as a whole.
 #[test]
 fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge() {
-    with_right_to_mount(|| {
-        let disk = SmallDisk::mount();
-        let server = Config::new("max_payload: 8MB")
-            .server()
-            .shards(1)
-            .args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"])
-            .start();
-        let mut api = JsApi::new(server.requester());
-        api.create_stream("A", &json!({}));
-        api.create_stream("B", &json!({}));
-        let small = "x".repeat(200_000);
-        for bytes in [4_000_000, 3_500_000, 4_500_000] {
-            let large = "x".repeat(bytes);
-            wait_until("there is room", PATIENCE, || error_of(&api.ask("A", &large)) == 0);
-            while error_of(&api.ask("B", &small)) == 0 && error_of(&api.ask("A", &large)) == 0 {}
-            api.expect("STREAM.PURGE.B", &Value::Null);
-            let state = api.stream_state("A");
-            for seq in state["first_seq"].as_u64().unwrap()..=state["last_seq"].as_u64().unwrap() {
-                api.expect("STREAM.MSG.GET.A", &json!({"seq": seq}));
-            }
-            api.expect("STREAM.PURGE.A", &Value::Null);
+    require_right_to_mount();
+    let disk = SmallDisk::mount();
+    let server = Config::new("max_payload: 8MB")
+        .server()
+        .shards(1)
+        .args(&["-js", "-sd", disk.path(), "--segment_size", "1MiB"])
+        .start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({}));
+    api.create_stream("B", &json!({}));
+    let small = "x".repeat(200_000);
+    for bytes in [4_000_000, 3_500_000, 4_500_000] {
+        let large = "x".repeat(bytes);
+        wait_until("there is room", PATIENCE, || error_of(&api.ask("A", &large)) == 0);
+        while error_of(&api.ask("B", &small)) == 0 && error_of(&api.ask("A", &large)) == 0 {}
+        api.expect("STREAM.PURGE.B", &Value::Null);
+        let state = api.stream_state("A");
+        for seq in state["first_seq"].as_u64().unwrap()..=state["last_seq"].as_u64().unwrap() {
+            api.expect("STREAM.MSG.GET.A", &json!({"seq": seq}));
         }
-    });
+        api.expect("STREAM.PURGE.A", &Value::Null);
+    }
 }

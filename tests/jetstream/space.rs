@@ -37,9 +37,7 @@ fn is_on_disk(server: &Server, text: &str) -> bool {
 
 #[test]
 fn an_idle_server_gives_the_space_of_deleted_streams_back() {
-    if skip_on_peer("the files are Leat's") {
-        return;
-    }
+    skip_on_peer("the files are Leat's");
     let (server, mut api, _config) = start("");
     let (names, payload) = (["A", "B", "C", "D"], "x".repeat(200_000));
     for name in names {
@@ -58,9 +56,7 @@ fn an_idle_server_gives_the_space_of_deleted_streams_back() {
 
 #[test]
 fn files_stay_near_the_limit_while_keys_are_overwritten() {
-    if skip_on_peer("the files are Leat's") {
-        return;
-    }
+    skip_on_peer("the files are Leat's");
     let (server, mut api, _config) = start("max_file_store: 20MB");
     api.create_stream("KEYS", &json!({"subjects": ["key.*"], "max_msgs_per_subject": 1}));
     let (mut rng, payload) = (fastrand::Rng::with_seed(1), "x".repeat(100_000));
@@ -97,9 +93,7 @@ fn a_reload_raises_the_limits_of_the_server() {
 
 #[test]
 fn compression_leaves_no_original() {
-    if skip_on_peer("the files are Leat's") {
-        return;
-    }
+    skip_on_peer("the files are Leat's");
     let (server, mut api, _config) = start("");
     api.create_stream("A", &json!({"compression": "s2"}));
     let payload = "a secret ".repeat(5000);
@@ -112,9 +106,7 @@ fn compression_leaves_no_original() {
 
 #[test]
 fn erased_messages_leave_the_disk_also_after_a_kill() {
-    if skip_on_peer("the files are Leat's") {
-        return;
-    }
+    skip_on_peer("the files are Leat's");
     let (mut server, mut api, _config) = start("");
     api.create_stream("A", &json!({}));
     for is_killed in [false, true] {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
-use crate::support::{Client, PATIENCE, Server, raise_open_files, shard_suite, wait_until};
+use crate::support::{Client, PATIENCE, Server, require, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_client_that_stops_reading_is_cut_off,
@@ -385,8 +385,7 @@ fn without_the_stall_a_slow_subscriber_misses_messages(shards: usize) {
 fn two_thousand_connections_are_served(shards: usize) {
     const CLIENTS: usize = 2_000;
     const FILES_NEEDED: u64 = 2 * CLIENTS as u64 + 500;
-    let files = raise_open_files();
-    assert!(files >= FILES_NEEDED, "this test needs {FILES_NEEDED} open files, the hard limit is {files}");
+    require::open_files(FILES_NEEDED);
     let server = Server::start(shards);
     let mut clients: Vec<Client> = (0..CLIENTS).map(|_| server.connect()).collect();
     for client in &mut clients {

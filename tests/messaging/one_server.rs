@@ -34,9 +34,7 @@ fn shard_pairs(shards: usize) -> impl Iterator<Item = (usize, usize)> {
 
 /// The first connections go to different shards, and later ones keep the balance.
 fn connections_are_spread(shards: usize) {
-    if skip_on_peer("connections_are_spread") {
-        return;
-    }
+    skip_on_peer("connections_are_spread");
     const ROUNDS: usize = 5;
     let server = Server::start(shards);
     let clients: Vec<Client> = (0..shards * ROUNDS).map(|_| server.client()).collect();

@@ -30,9 +30,7 @@ fn help_is_printed() {
 /// whole usage and exits with code 0.)
 #[test]
 fn a_wrong_command_line_is_refused() {
-    if skip_on_peer("a_wrong_command_line_is_refused") {
-        return;
-    }
+    skip_on_peer("a_wrong_command_line_is_refused");
     let cases: [(&[&str], &str); 6] = [
         (&["--bogus"], "bogus"),
         (&["-p", "notanumber"], "notanumber"),

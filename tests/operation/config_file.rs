@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::json;
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, run, shard_suite, skip_on_peer, wait_until};
+use crate::support::{PATIENCE, is_peer_tested, run, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_file_describes_a_server,
@@ -117,7 +117,7 @@ fn headers_can_be_switched_off(shards: usize) {
 #[test]
 fn monitoring_has_a_base_path() {
     for (given, base) in [("\"/x\"", "/x"), ("\"a{b/:c/\"", "/a{b/:c")] {
-        if given.contains('{') && skip_on_peer("a base path that looks like a pattern") {
+        if given.contains('{') && is_peer_tested() {
             continue;
         }
         let config = Config::new(&format!("http_base_path: {given}\n"));
@@ -174,9 +174,7 @@ fn warnings_do_not_stop_a_start() {
 /// A start says which of two directories for the store it takes.
 #[test]
 fn a_store_directory_that_is_not_used_is_named() {
-    if skip_on_peer("it refuses the two together") {
-        return;
-    }
+    skip_on_peer("it refuses the two together");
     let config = Config::new("jetstream { store_dir: block }");
     let server = config.server().args(&["-sd", "flag"]).start();
     server.await_stderr(r#"[WRN] Store directory "flag" (-sd, store_dir) has no effect: "block" in the block"#);
@@ -202,9 +200,7 @@ fn a_wrong_file_is_refused() {
 /// What this version cannot enforce is not started without it; a test of the file passes and says so.
 #[test]
 fn nothing_starts_unprotected() {
-    if skip_on_peer("nothing_starts_unprotected") {
-        return;
-    }
+    skip_on_peer("nothing_starts_unprotected");
     let cases = [("authorization { proxy_required: true }", "proxy_required")];
     for (text, what) in cases {
         let config = Config::new(text);
@@ -222,9 +218,7 @@ fn nothing_starts_unprotected() {
 /// Blocks of features that are not there are named, and the server runs.
 #[test]
 fn features_to_come_are_named() {
-    if skip_on_peer("features_to_come_are_named") {
-        return;
-    }
+    skip_on_peer("features_to_come_are_named");
     let config = Config::new("mqtt { port: 1883 }\n");
     let server = config.server().start();
     server.await_stderr(":1:1: MQTT is not available in this version");
@@ -234,9 +228,7 @@ fn features_to_come_are_named() {
 /// The settings that only Leat has stand in a block of their own.
 #[test]
 fn the_leat_block() {
-    if skip_on_peer("the_leat_block") {
-        return;
-    }
+    skip_on_peer("the_leat_block");
     let config = Config::new("leat { cores: \"0,0,0\", ring_slots: 16 }\n");
     assert_eq!(config.test().code, Some(0));
     let refused = Config::new("leat { ring_slots: 15 }\n").server().start_in_vain();
@@ -246,9 +238,7 @@ fn the_leat_block() {
 /// The sample is a configuration in which nothing is set.
 #[test]
 fn the_sample_can_be_printed() {
-    if skip_on_peer("the_sample_can_be_printed") {
-        return;
-    }
+    skip_on_peer("the_sample_can_be_printed");
     let sample = run(&["--sample_config"]);
     assert_eq!(sample.code, Some(0));
     for key in ["#listen: ", "#max_payload: 1MB", "#authorization: {", "  #cert_file: ", "#leat: {"] {

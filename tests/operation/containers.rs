@@ -100,9 +100,7 @@ fn mount_config_map(pod: &Path, port: u16, routes: &[u16], max_payload: usize) {
 
 #[test]
 fn the_helm_chart_starts_reloads_and_replaces_pods() {
-    if skip_on_peer("the_helm_chart_starts_reloads_and_replaces_pods") {
-        return;
-    }
+    skip_on_peer("the_helm_chart_starts_reloads_and_replaces_pods");
     let (image, ports) = (Image::new(), [free_port(), free_port(), free_port()]);
     let pods = [0, 1, 2].map(|n| image.0.path().join(format!("nats-{n}")));
     let start = |n: usize| {
@@ -151,9 +149,7 @@ fn the_helm_chart_starts_reloads_and_replaces_pods() {
 
 #[test]
 fn the_compose_file_serves_a_replicated_stream() {
-    if skip_on_peer("the_compose_file_serves_a_replicated_stream") {
-        return;
-    }
+    skip_on_peer("the_compose_file_serves_a_replicated_stream");
     let (image, ports) = (Image::new(), [free_port(), free_port(), free_port()]);
     let mut file = fs::read_to_string(packaged("compose.yaml")).expect("it is there");
     for (n, port) in (1..).zip(ports) {
@@ -188,9 +184,7 @@ fn the_compose_file_serves_a_replicated_stream() {
 /// As in the compose files that go round: one server has the image's own configuration, and others name it as a route.
 #[test]
 fn servers_join_one_with_the_default_configuration() {
-    if skip_on_peer("servers_join_one_with_the_default_configuration") {
-        return;
-    }
+    skip_on_peer("servers_join_one_with_the_default_configuration");
     let (image, port) = (Image::new(), free_port());
     let text = fs::read_to_string(packaged("nats-image/nats-server.conf")).expect("it is there");
     let start = |port: u16, more: &[&str]| {

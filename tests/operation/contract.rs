@@ -209,9 +209,7 @@ fn fill(client: &Client, bytes: &[u8]) -> usize {
 /// What clients have sent before SIGTERM reaches subscribers on all shards, be it more than one read takes. (The
 /// reference server drops it.)
 fn sigterm_delivers_what_has_been_sent(shards: usize) {
-    if skip_on_peer("sigterm_delivers_what_has_been_sent") {
-        return;
-    }
+    skip_on_peer("sigterm_delivers_what_has_been_sent");
     const MESSAGES: usize = 1500;
     let mut server = Server::builder().shards(shards).monitor().start();
     let mut subscribers: Vec<_> = (0..shards).map(|shard| server.client_on(shard)).collect();
@@ -236,9 +234,7 @@ fn sigterm_delivers_what_has_been_sent(shards: usize) {
 /// A client that does not read what is pending for it does not delay the end. (The reference server waits until its
 /// write deadline of 10 s.)
 fn a_stuck_client_does_not_delay_the_end(shards: usize) {
-    if skip_on_peer("a_stuck_client_does_not_delay_the_end") {
-        return;
-    }
+    skip_on_peer("a_stuck_client_does_not_delay_the_end");
     for shard in 0..shards {
         let mut server = Server::start(shards);
         let mut stuck = server.client_on(shard);
@@ -509,9 +505,7 @@ fn a_port_in_use_is_fatal(shards: usize) {
 /// While a start waits for a port or a store that its predecessor still has, the server ends as it does otherwise.
 #[test]
 fn a_start_that_waits_can_be_ended() {
-    if skip_on_peer("a_start_that_waits_can_be_ended") {
-        return;
-    }
+    skip_on_peer("a_start_that_waits_can_be_ended");
     let port = TcpListener::bind("127.0.0.1:0").expect("a free port should be found");
     let monitor = port.local_addr().expect("a listener has an address").port().to_string();
     let dir = tempfile::tempdir().expect("a temporary directory should be creatable");
@@ -557,9 +551,7 @@ fn has_io_uring(server: &Server) -> bool {
 /// costs and how to get io_uring.
 #[test]
 fn a_server_without_io_uring_uses_epoll() {
-    if skip_on_peer("a_server_without_io_uring_uses_epoll") {
-        return;
-    }
+    skip_on_peer("a_server_without_io_uring_uses_epoll");
     let server = Server::builder().shards(2).monitor().io_uring(false).start();
     let (mut subscriber, mut publisher) = server.two_clients_on_different_shards();
     subscriber.subscribe("s", "1");
@@ -583,9 +575,7 @@ fn a_server_without_io_uring_uses_epoll() {
 /// Either way of doing I/O can be asked for. io_uring is not replaced then where it is denied.
 #[test]
 fn the_way_of_doing_io_can_be_chosen() {
-    if skip_on_peer("the_way_of_doing_io_can_be_chosen") {
-        return;
-    }
+    skip_on_peer("the_way_of_doing_io_can_be_chosen");
     let server = Server::builder().args(&["--io", "epoll"]).start();
     server.client().fence();
     assert!(!has_io_uring(&server) && !server.stderr().contains("io_uring"), "{}", server.stderr());

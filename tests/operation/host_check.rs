@@ -7,11 +7,12 @@ use std::path::Path;
 
 use serde_json::json;
 
+use crate::harness::require_right_to_mount;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::sandbox::Sandbox;
 use crate::support::seccomp::{Answer, IO_URING};
-use crate::support::small_disk::{SmallDisk, with_right_to_mount};
+use crate::support::small_disk::SmallDisk;
 use crate::support::{leat_command, skip_on_peer};
 
 /// What it printed.
@@ -66,9 +67,7 @@ fn the_disk_is_measured_and_nothing_is_left() {
 
 #[test]
 fn a_running_server_and_its_store_are_left_alone() {
-    if skip_on_peer("a_running_server_and_its_store_are_left_alone") {
-        return;
-    }
+    skip_on_peer("a_running_server_and_its_store_are_left_alone");
     let config = Config::new("jetstream { store_dir: store }\npid_file: pid");
     let server = config.server().start();
     let mut api = JsApi::new(server.requester());
@@ -130,14 +129,13 @@ fn each_lack_has_its_remedy() {
 
 #[test]
 fn disks_that_are_small_or_in_memory_are_named() {
-    with_right_to_mount(|| {
-        let check = |mebibytes| {
-            let disk = SmallDisk::of_mebibytes(mebibytes);
-            Report::of(Path::new("/"), &Sandbox::default(), &["-sd", disk.path()])
-        };
-        let report = check(48);
-        report.expect("warn", "Store", "has 48 MiB free");
-        report.expect("warn", "File system", "lost when the machine restarts");
-        check(4).expect("FAIL", "Store", "make room");
-    });
+    require_right_to_mount();
+    let check = |mebibytes| {
+        let disk = SmallDisk::of_mebibytes(mebibytes);
+        Report::of(Path::new("/"), &Sandbox::default(), &["-sd", disk.path()])
+    };
+    let report = check(48);
+    report.expect("warn", "Store", "has 48 MiB free");
+    report.expect("warn", "File system", "lost when the machine restarts");
+    check(4).expect("FAIL", "Store", "make room");
 }

@@ -212,9 +212,7 @@ fn clients_are_told_of_jetstream(shards: usize) {
 /// More streams than a shard shows at once, while others come and go.
 fn many_streams_are_listed_whole(shards: usize) {
     const COUNT: usize = 1300;
-    if skip_on_peer("many_streams_are_listed_whole") {
-        return;
-    }
+    skip_on_peer("many_streams_are_listed_whole");
     let (_config, server) = filled(shards);
     let mut b = api(&server, "b");
     for number in 0..COUNT {

@@ -20,9 +20,7 @@ fn message(record: &Value) -> &str {
 
 #[test]
 fn what_clients_send_stays_text() {
-    if skip_on_peer("what_clients_send_stays_text") {
-        return;
-    }
+    skip_on_peer("what_clients_send_stays_text");
     let server = Server::builder().args(&["--log_format", "json", "-DV"]).env("TZ", "NST3:30").start();
     let odd = "\"},{\\ \u{1b}[2J \u{7f}\u{85}\u{2028} é";
     let mut client = server.connect().login(&json!({"verbose": false, "name": odd}));
@@ -47,9 +45,7 @@ fn what_clients_send_stays_text() {
 
 #[test]
 fn a_reload_changes_the_format() {
-    if skip_on_peer("a_reload_changes_the_format") {
-        return;
-    }
+    skip_on_peer("a_reload_changes_the_format");
     let config = Config::new("leat { log_format: text }");
     let server = config.server().start();
     server.await_stderr("[INF] Server is ready\n");
@@ -65,9 +61,7 @@ fn a_reload_changes_the_format() {
 
 #[test]
 fn rotated_and_reopened_files_have_objects_only() {
-    if skip_on_peer("rotated_and_reopened_files_have_objects_only") {
-        return;
-    }
+    skip_on_peer("rotated_and_reopened_files_have_objects_only");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("log");
     let args = ["--log_format=json", "-V", "--log_size_limit=2kb", "-l", file.to_str().expect("text")];
@@ -92,9 +86,7 @@ fn rotated_and_reopened_files_have_objects_only() {
 
 #[test]
 fn a_refused_start_says_why_in_json() {
-    if skip_on_peer("a_refused_start_says_why_in_json") {
-        return;
-    }
+    skip_on_peer("a_refused_start_says_why_in_json");
     let wrong_keys = Config::new("leat { log_format: json }\nbogus: 1\nworse: 2");
     let malformed = Config::new("a: [");
     let cases: [(&[&str], &str); 6] = [

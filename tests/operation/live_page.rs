@@ -11,21 +11,22 @@ use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::node_scripts::node_script;
 use crate::support::scripts::run_case_with;
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_for, wait_until};
+use crate::support::{PATIENCE, Server, require, skip_on_peer, wait_for, wait_until};
 
 /// Names that would do something if they were taken for markup.
 const CLIENT_NAME: &str = "<img src=x onerror=\"document.title='run'\"></td><script>alert(1)</script>";
 const STREAM_NAME: &str = "<h1&amp;\"'";
 
 fn browse(case: &str, url: &str, expected: &Value, obey: impl FnMut(&str)) {
+    if std::env::var_os("CHROMIUM").is_none() {
+        require::program("chromium");
+    }
     run_case_with(node_script("live_page.mjs", case, url).arg(expected.to_string()), obey);
 }
 
 #[test]
 fn page_metrics_and_clients_agree_on_a_cluster() {
-    if skip_on_peer("the live page") {
-        return;
-    }
+    skip_on_peer("the live page");
     let mut cluster = Cluster::start(&[2, 2, 2]);
     let mut caller = cluster.caller(0);
     caller.expect("STREAM.CREATE.ORDERS", &json!({"name": "ORDERS", "num_replicas": 3, "max_msgs": 250}));
@@ -102,9 +103,7 @@ fn page_metrics_and_clients_agree_on_a_cluster() {
 
 #[test]
 fn names_stay_text_below_a_base_path_and_over_a_restart() {
-    if skip_on_peer("the live page") {
-        return;
-    }
+    skip_on_peer("the live page");
     let config = Config::new("jetstream { store_dir: store }\nhttp_base_path: /a/b\nwrite_deadline: \"10m\"");
     let mut server = config.server().shards(2).monitor().start();
     let policy = server.get("/a/b/live").header("content-security-policy").to_owned();
@@ -124,9 +123,7 @@ fn names_stay_text_below_a_base_path_and_over_a_restart() {
 
 #[test]
 fn ten_thousand_rows_are_usable_on_a_phone() {
-    if skip_on_peer("the live page") {
-        return;
-    }
+    skip_on_peer("the live page");
     let server = Server::builder().shards(2).monitor().args(&["-js", "-sd", "store"]).start();
     create_many(server.client(), 20, 500).store("S7", 1);
     browse("many", &format!("{}/live", server.monitor_url()), &Value::Null, |request| panic!("{request}?"));
@@ -135,9 +132,7 @@ fn ten_thousand_rows_are_usable_on_a_phone() {
 /// However many ask, the cores are asked once for each interval.
 #[test]
 fn viewers_share_their_samples() {
-    if skip_on_peer("the live page") {
-        return;
-    }
+    skip_on_peer("the live page");
     let server = Server::start(2);
     for path in ["/live/server.json", "/live/connections.json"] {
         let mut times: Vec<u64> = Vec::new();

@@ -53,9 +53,7 @@ fn assert_ends(output: &Output, code: i32, complaint: &str) {
 
 #[test]
 fn a_report_has_its_charts_and_every_round_and_can_be_published() {
-    if skip_on_peer("a_report_has_its_charts_and_every_round_and_can_be_published") {
-        return;
-    }
+    skip_on_peer("a_report_has_its_charts_and_every_round_and_can_be_published");
     let a = with_jetstream().user("me", "s3cret").args(&["--name", "<b>|x"]).start();
     let (b, temporary) = (with_jetstream().start(), folder());
     let out = temporary.path().join("new/out");

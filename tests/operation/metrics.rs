@@ -1,13 +1,13 @@
 //! `/metrics` is what `promtool` accepts, counts what has happened, and has a bounded number of series.
 
 use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Client, PATIENCE, Server, skip_on_peer, wait_for, wait_until};
+use crate::support::{Client, PATIENCE, Server, require, skip_on_peer, wait_for, wait_until};
 
 /// One answer.
 pub(crate) struct Metrics(pub(crate) String);
@@ -48,9 +48,9 @@ impl Metrics {
 }
 
 pub(crate) fn promtool(args: &[&str], input: &str) {
-    let mut command = Command::new("promtool");
+    let mut command = require::program("promtool");
     let child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut child = child.expect("promtool should be in PATH: see tests/README.md");
+    let mut child = child.expect("promtool should start");
     child.stdin.take().expect("it is piped").write_all(input.as_bytes()).expect("promtool should read its input");
     let output = child.wait_with_output().expect("promtool should end");
     assert!(
@@ -98,9 +98,7 @@ pub(crate) fn slow_client(server: &Server, base_path: &str, name: &str) -> Clien
 
 #[test]
 fn traffic_and_slow_clients_are_counted() {
-    if skip_on_peer("/metrics") {
-        return;
-    }
+    skip_on_peer("/metrics");
     let server = Server::builder().shards(2).monitor().option("max_pending", "8MB").start();
     let (mut publisher, mut subscriber) = (server.client_on(0), server.client_on(1));
     subscriber.subscribe("news", "1");
@@ -129,9 +127,7 @@ fn traffic_and_slow_clients_are_counted() {
 
 #[test]
 fn flushes_and_cleaning_are_counted() {
-    if skip_on_peer("/metrics") {
-        return;
-    }
+    skip_on_peer("/metrics");
     let server = Server::builder().shards(1).monitor().args(&["-js", "-sd", "store", "--segment_size", "1MiB"]).start();
     let mut api = JsApi::new(server.client());
     api.create_stream("S", &json!({"max_msgs": 1}));
@@ -154,14 +150,12 @@ fn flushes_and_cleaning_are_counted() {
 /// There are more of each than a core copies out at once.
 #[test]
 fn series_are_bounded_and_totals_are_whole() {
-    if skip_on_peer("/metrics") {
-        return;
-    }
+    skip_on_peer("/metrics");
     let server = Server::builder().shards(2).monitor().args(&["-js", "-sd", "store"]).start();
     let mut api = create_many(server.client(), 600, 2);
     api.store("S599", 3);
     api.expect("CONSUMER.CREATE.S599", &json!({"stream_name": "S599", "config": {"inactive_threshold": 600e9 as u64}}));
-    crate::support::raise_open_files();
+    require::open_files(4096);
     let _clients: Vec<_> = (0..1100).map(|_| server.client()).collect();
 
     let metrics = Metrics::of(&server, "");
@@ -189,9 +183,7 @@ fn series_are_bounded_and_totals_are_whole() {
 
 #[test]
 fn series_follow_a_restart_and_a_reload() {
-    if skip_on_peer("/metrics") {
-        return;
-    }
+    skip_on_peer("/metrics");
     let text = |keys: &str| {
         let account = format!(r#"'a"\{{b' {{ {keys} users: [{{user: A, password: x}}] }}"#);
         format!("jetstream {{ store_dir: store }}\naccounts {{ {account} }}")

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Server, leat_command, skip_on_peer};
+use crate::support::{Server, leat_command, require, skip_on_peer};
 
 fn printed(command: &mut Command) -> String {
     let output = command.output().expect("it should run");
@@ -34,7 +34,7 @@ fn bash_completes_flags_commands_and_pages() {
     let complete = |line: &str| -> Vec<String> {
         let ask = r#". "$0"; COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)); _leat leat "${@: -1}" "${@: -2:1}"
                      echo "${COMPREPLY[@]}""#;
-        let offered = printed(Command::new("bash").args(["-c", ask]).arg(&script).args(line.split(' ')));
+        let offered = printed(require::program("bash").args(["-c", ask]).arg(&script).args(line.split(' ')));
         offered.split_whitespace().map(|word| word.trim_start_matches('-').to_owned()).collect()
     };
     let offered = complete("leat -");
@@ -64,9 +64,7 @@ fn manual_pages_have_every_flag_and_command() {
 
 #[test]
 fn the_packaged_configuration_serves_jetstream_on_loopback() {
-    if skip_on_peer("the_packaged_configuration_serves_jetstream_on_loopback") {
-        return;
-    }
+    skip_on_peer("the_packaged_configuration_serves_jetstream_on_loopback");
     let text = include_str!("../../tools/packaging/debian/leat.conf");
     let config = Config::new(&text.replace(":4222", ":-1").replace(":8222", ":-1").replace("/var/lib/leat/", ""));
     assert_eq!(config.test().code, Some(0));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::metrics::{Metrics, promtool};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::scripts::KillOnDrop;
-use crate::support::{PATIENCE, free_port, http_get, skip_on_peer, wait_until};
+use crate::support::{PATIENCE, free_port, http_get, require, skip_on_peer, wait_until};
 
 const RULES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/monitoring/alerts.yml");
 const RULES: &str = include_str!("../../tools/monitoring/alerts.yml");
@@ -43,10 +43,10 @@ impl Prometheus {
             "scrape_configs": [{"job_name": "leat", "static_configs": [{"targets": targets}]}],
         });
         std::fs::write(dir.path().join("config.yml"), config.to_string()).expect("the folder should be writable");
-        let mut command = Command::new("prometheus");
+        let mut command = require::program("prometheus");
         command.args(["--config.file=config.yml", "--storage.tsdb.path=data", "--log.level=error"]);
         command.arg(format!("--web.listen-address={addr}")).current_dir(&dir).stdin(Stdio::null());
-        let process = KillOnDrop(command.spawn().expect("prometheus should be in PATH: see tests/README.md"));
+        let process = KillOnDrop(command.spawn().expect("prometheus should start"));
         wait_until("Prometheus is ready", PATIENCE, || {
             TcpStream::connect(addr).is_ok() && http_get(addr, "/-/ready").status == 200
         });
@@ -75,9 +75,7 @@ fn named_in(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn prometheus_watches_a_cluster() {
-    if skip_on_peer("/metrics") {
-        return;
-    }
+    skip_on_peer("/metrics");
     let mut cluster = Cluster::start(&[1, 1, 1]);
     let prometheus = Prometheus::start(&[0, 1, 2].map(|number| cluster[number].monitor_addr()));
     promtool(&["check", "rules", "--lint-fatal", RULES_PATH], "");

@@ -354,9 +354,7 @@ fn logins_under_way_are_judged_anew(shards: usize) {
 /// Shards take a configuration one after the other. The first that has it lets a client in, whose request goes to others.
 #[test]
 fn a_new_account_creates_streams_while_its_reload_is_under_way() {
-    if skip_on_peer("it has no shards") {
-        return;
-    }
+    skip_on_peer("it has no shards");
     let text = |last: usize| {
         let account = |nth| format!("A{nth} {{ jetstream: enabled, users: [{{user: u{nth}, password: p}}] }}\n");
         format!("jetstream {{ store_dir: jetstream }}\naccounts {{\n{}}}", String::from_iter((0..=last).map(account)))
@@ -393,9 +391,7 @@ fn a_new_account_creates_streams_while_its_reload_is_under_way() {
 #[test]
 fn deletions_count_whole_or_not_at_all_while_jetstream_is_switched() {
     const NOT_ENABLED: u64 = 10039;
-    if skip_on_peer("it has no shards") {
-        return;
-    }
+    skip_on_peer("it has no shards");
     let text = |switch: &str| {
         let account = format!("A {{ jetstream: {switch}, users: [{{user: a, password: p}}] }}");
         format!("jetstream {{ store_dir: jetstream }}\naccounts {{ {account} }}")
@@ -437,9 +433,7 @@ fn without_a_file_nothing_is_reloaded() {
 /// a log.)
 #[test]
 fn the_log_moves() {
-    if skip_on_peer("the_log_moves") {
-        return;
-    }
+    skip_on_peer("the_log_moves");
     let config = Config::new("debug: false\n");
     let files = tempfile::tempdir().expect("a directory");
     let in_dir = |name: &str| files.path().join(name).display().to_string();
@@ -478,9 +472,7 @@ fn the_signal_flag_reloads() {
 /// directory as a flag, which would win over the file, so this server is started without it.
 #[test]
 fn the_ports_file_moves() {
-    if skip_on_peer("the_ports_file_moves") {
-        return;
-    }
+    skip_on_peer("the_ports_file_moves");
     struct Ended(std::process::Child);
     impl Drop for Ended {
         fn drop(&mut self) {

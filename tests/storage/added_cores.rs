@@ -6,10 +6,11 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::harness::require_right_to_mount;
 use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::small_disk::{SmallDisk, with_right_to_mount};
+use crate::support::small_disk::SmallDisk;
 use crate::support::{PATIENCE, Server, ServerBuilder, run, run_with, skip_on_peer};
 
 const STREAM_NOT_FOUND: u64 = 10059;
@@ -46,9 +47,7 @@ pub(super) fn streams_by_log(store: &Path, variables: &[(&str, &str)]) -> Vec<us
 
 #[test]
 fn new_streams_use_new_cores_and_old_ones_stay() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let (store, old, new) = (dir.path(), names("OLD"), names("NEW"));
     fill(&on(store, 1).start(), &old);
@@ -71,9 +70,7 @@ fn new_streams_use_new_cores_and_old_ones_stay() {
 
 #[test]
 fn an_added_log_is_encrypted_and_has_the_key() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let config = Config::new("");
     let (store, streams) = (config.dir.path().join("store"), names("SECRET"));
     drop(on(&store, 1).start());
@@ -93,27 +90,22 @@ fn an_added_log_is_encrypted_and_has_the_key() {
 
 #[test]
 fn without_room_the_logs_stay_as_they_are() {
-    with_right_to_mount(|| {
-        if skip_on_peer("it has no logs") {
-            return;
-        }
-        let disk = SmallDisk::of_mebibytes(24);
-        let (store, old, new) = (Path::new(disk.path()), names("OLD"), names("NEW"));
-        fill(&on(store, 1).start(), &old);
-        let server = on(store, 2).start();
-        server.await_stderr("the number of logs stays at 1 until the next start: each further one needs 32 MiB");
-        fill(&server, &new);
-        assert_messages(&server, &[old, new].concat(), 1);
-        assert!(!store.join("log-001").exists());
-    });
+    require_right_to_mount();
+    skip_on_peer("it has no logs");
+    let disk = SmallDisk::of_mebibytes(24);
+    let (store, old, new) = (Path::new(disk.path()), names("OLD"), names("NEW"));
+    fill(&on(store, 1).start(), &old);
+    let server = on(store, 2).start();
+    server.await_stderr("the number of logs stays at 1 until the next start: each further one needs 32 MiB");
+    fill(&server, &new);
+    assert_messages(&server, &[old, new].concat(), 1);
+    assert!(!store.join("log-001").exists());
 }
 
 /// The first log is emptied for one start, in which clients create its streams again, most of them in other logs.
 #[test]
 fn a_stream_that_comes_back_does_not_displace_its_successor() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let (store, away, streams) = (dir.path().join("store"), dir.path().join("away"), names("S"));
     let first = store.join("log-000");
@@ -136,9 +128,7 @@ fn a_stream_that_comes_back_does_not_displace_its_successor() {
 /// As before, but the application only declares its streams.
 #[test]
 fn a_stream_that_comes_back_displaces_an_empty_successor() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let (store, away, streams) = (dir.path().join("store"), dir.path().join("away"), &names("S")[..6]);
     let first = store.join("log-000");
@@ -159,9 +149,7 @@ fn a_stream_that_comes_back_displaces_an_empty_successor() {
 /// Each stream is asked for on every shard as soon as its creation is acknowledged, and all along by a client that is early.
 #[test]
 fn a_new_stream_is_found_from_every_core_at_once() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let server = on(dir.path(), 3).start();
     let mut callers = [0, 1, 2].map(|shard| Caller::new(server.requester_on(shard)));
@@ -185,9 +173,7 @@ fn a_new_stream_is_found_from_every_core_at_once() {
 
 #[test]
 fn new_streams_avoid_a_busy_core() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let server = on(dir.path(), 2).start();
     let mut api = JsApi::new(server.client());
@@ -202,9 +188,7 @@ fn new_streams_avoid_a_busy_core() {
 /// On the catalog's shard the purge sets out for the log of the hash, and the stream is placed before it is there.
 #[test]
 fn a_request_that_is_older_than_its_stream_does_not_follow_it() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let server = on(dir.path(), 3).start();
     let (mut api, mut listener) = (JsApi::new(server.client_on(0)), server.client());
@@ -222,9 +206,7 @@ fn a_request_that_is_older_than_its_stream_does_not_follow_it() {
 
 #[test]
 fn streams_that_have_come_and_gone_are_no_load() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let server = on(dir.path(), 4).start();
     let mut api = JsApi::new(server.client_on(0));
@@ -247,9 +229,7 @@ fn streams_that_have_come_and_gone_are_no_load() {
 /// What they replace was created after the backup, or restored from it too.
 #[test]
 fn a_restored_twin_is_as_late_as_its_restore() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     for was_restored in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let (store, away, streams) = (dir.path().join("store"), dir.path().join("away"), &names("S")[..9]);

@@ -76,14 +76,12 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
 
 #[test]
 fn a_stream_is_compressed_in_an_encrypted_store_after_a_kill() {
-    if !skip_on_peer("a_stream_is_compressed_in_an_encrypted_store_after_a_kill") {
-        shrinks(Some("the key"), false, [4, 6]);
-    }
+    skip_on_peer("a_stream_is_compressed_in_an_encrypted_store_after_a_kill");
+    shrinks(Some("the key"), false, [4, 6]);
 }
 
 #[test]
 fn an_update_compresses_what_is_there() {
-    if !skip_on_peer("an_update_compresses_what_is_there") {
-        shrinks(None, true, [3, 5]);
-    }
+    skip_on_peer("an_update_compresses_what_is_there");
+    shrinks(None, true, [3, 5]);
 }

@@ -10,19 +10,21 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::added_cores::{assert_messages, fill, names, on, streams_by_log};
+use crate::harness::require_right_to_mount;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::small_disk::{SmallDisk, long_subjects, with_right_to_mount};
+use crate::support::small_disk::{SmallDisk, long_subjects};
 use crate::support::{PATIENCE, ServerBuilder, run, skip_on_peer, wait_until};
 
 /// A folder with the data directories `a` and `b`.
 struct Machine(TempDir);
 
 impl Machine {
-    fn new() -> Option<Self> {
+    fn new() -> Self {
+        skip_on_peer("it has one directory");
         let machine = Self(tempfile::tempdir().unwrap());
         ["a", "b"].into_iter().for_each(|disk| fs::create_dir(machine.path(disk)).unwrap());
-        (!skip_on_peer("it has one directory")).then_some(machine)
+        machine
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -53,7 +55,7 @@ fn assert_refused(server: ServerBuilder, why: &str) {
 
 #[test]
 fn logs_are_dealt_and_found_whatever_the_flag_says_later() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let (old, new) = (names("OLD"), names("NEW"));
     fill(&machine.server("store", 3, "a,b,./a").start(), &old);
     assert_eq!([machine.logs_in("a"), machine.logs_in("b")], [2, 1]);
@@ -75,7 +77,7 @@ fn logs_are_dealt_and_found_whatever_the_flag_says_later() {
 
 #[test]
 fn a_disk_that_is_not_mounted_refuses_the_start() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let streams = names("S");
     fill(&machine.server("store", 2, "a,b").start(), &streams);
     machine.shell("mv b away");
@@ -99,7 +101,7 @@ fn a_disk_that_is_not_mounted_refuses_the_start() {
 
 #[test]
 fn a_copy_does_not_use_the_logs_of_its_original() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let streams = names("S");
     fill(&machine.server("store", 2, "store,a").start(), &streams);
     machine.shell("cp -a store linked; cp -aL store whole");
@@ -122,7 +124,7 @@ fn a_copy_does_not_use_the_logs_of_its_original() {
 
 #[test]
 fn the_setting_is_checked_and_needs_a_restart() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     assert!(run(&["--data_dirs", "a,,b"]).stderr.contains("data_dirs has an empty path"));
     machine.shell("touch file");
     assert_refused(machine.server("store", 1, "a,file"), "data directory file: not a directory");
@@ -136,38 +138,37 @@ fn the_setting_is_checked_and_needs_a_restart() {
 /// The first log, on whose shard the catalog decides, is on the disk that stays free.
 #[test]
 fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
-    with_right_to_mount(|| {
-        let Some(machine) = Machine::new() else { return };
-        let [large, small] = [64, 48].map(SmallDisk::of_mebibytes);
-        let store = format!("{}/store", large.path());
-        let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
-        assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
-        let (streams, payload) = (names("S"), "x".repeat(100_000));
-        fill(&server, &streams);
-        let mut api = JsApi::new(server.client());
-        let is_on_small = |stream: &&String| {
-            let text = format!("<{stream}>");
-            api.ask(stream, &text);
-            let files = super::store_tool::content(Path::new(small.path()));
-            files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
-        };
-        let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
-        let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
-        wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
-        wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
-        assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
-        let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
-        assert_eq!(error_of(&large), 10023);
-        for stream in &names("NEW")[..4] {
-            api.create_stream(stream, &json!({}));
-            assert_eq!(error_of(&api.ask(stream, &payload)), 0, "{stream} is on the disk with room");
-        }
-    });
+    require_right_to_mount();
+    let machine = Machine::new();
+    let [large, small] = [64, 48].map(SmallDisk::of_mebibytes);
+    let store = format!("{}/store", large.path());
+    let server = machine.server(&store, 2, &format!("{store},{}", small.path())).start();
+    assert_eq!(server.get_json("/jsz")["config"]["max_storage"], 84 << 20);
+    let (streams, payload) = (names("S"), "x".repeat(100_000));
+    fill(&server, &streams);
+    let mut api = JsApi::new(server.client());
+    let is_on_small = |stream: &&String| {
+        let text = format!("<{stream}>");
+        api.ask(stream, &text);
+        let files = super::store_tool::content(Path::new(small.path()));
+        files.values().any(|content| memchr::memmem::find(content, text.as_bytes()).is_some())
+    };
+    let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
+    let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
+    wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
+    wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
+    assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
+    let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
+    assert_eq!(error_of(&large), 10023);
+    for stream in &names("NEW")[..4] {
+        api.create_stream(stream, &json!({}));
+        assert_eq!(error_of(&api.ask(stream, &payload)), 0, "{stream} is on the disk with room");
+    }
 }
 
 #[test]
 fn a_stale_link_is_repaired_as_the_refusal_says() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let streams = &names("S")[..6];
     fill(&machine.server("store", 2, "a,b").start(), streams);
     machine.shell("mv b 'c d'");
@@ -179,7 +180,7 @@ fn a_stale_link_is_repaired_as_the_refusal_says() {
 /// As in two containers, each with its own volume.
 #[test]
 fn stores_with_one_path_share_a_data_directory() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     let streams = &names("S")[..1];
     let first = machine.server("store", 1, "a").start();
     fill(&first, streams);
@@ -192,14 +193,14 @@ fn stores_with_one_path_share_a_data_directory() {
 
 #[test]
 fn links_do_not_lead_through_the_working_directory() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     drop(machine.server("../store", 1, "../a").working_dir(&machine.path("b")).start());
     machine.shell("rmdir b; test -f store/log-000/store.json");
 }
 
 #[test]
 fn links_of_a_failed_growth_do_not_decide_the_next() {
-    let Some(machine) = Machine::new() else { return };
+    let machine = Machine::new();
     drop(machine.server("store", 1, "").start());
     machine.shell("touch store/log-003");
     machine.server("store", 4, "a").start().await_stderr("log-003 is in the way");
@@ -210,12 +211,11 @@ fn links_of_a_failed_growth_do_not_decide_the_next() {
 
 #[test]
 fn directories_on_one_disk_share_its_room() {
-    with_right_to_mount(|| {
-        let Some(machine) = Machine::new() else { return };
-        let disk = SmallDisk::of_mebibytes(48);
-        drop(machine.server("store", 1, "").start());
-        machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
-        let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();
-        server.await_stderr("the number of logs stays at 2");
-    });
+    require_right_to_mount();
+    let machine = Machine::new();
+    let disk = SmallDisk::of_mebibytes(48);
+    drop(machine.server("store", 1, "").start());
+    machine.shell(&format!("mkdir {0}/1 {0}/2", disk.path()));
+    let server = machine.server("store", 1, &format!("{0}/1,{0}/2", disk.path())).start();
+    server.await_stderr("the number of logs stays at 2");
 }

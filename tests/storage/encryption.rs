@@ -50,9 +50,7 @@ fn tool(command: &[&str], key: Option<(&str, &str)>) -> Finished {
 
 #[test]
 fn a_store_is_read_with_its_key_alone() {
-    if skip_on_peer("a_store_is_read_with_its_key_alone") {
-        return;
-    }
+    skip_on_peer("a_store_is_read_with_its_key_alone");
     let config = Config::new("");
     let store = config.dir.path().join("store");
     let path = store.to_str().unwrap();
@@ -117,9 +115,7 @@ fn a_store_is_read_with_its_key_alone() {
 /// Copies of the key are as good as the key. Without any the store is lost, and says so.
 #[test]
 fn one_copy_of_the_key_is_enough() {
-    if skip_on_peer("one_copy_of_the_key_is_enough") {
-        return;
-    }
+    skip_on_peer("one_copy_of_the_key_is_enough");
     let config = Config::new("");
     config.rewrite(&jetstream(&config, "key: k"));
     let store = config.dir.path().join("store");
@@ -138,9 +134,7 @@ fn one_copy_of_the_key_is_enough() {
 /// The key of NATS Streaming comes from the environment or from a flag, whose value other users cannot see.
 #[test]
 fn the_key_of_streaming_is_not_in_the_list_of_processes() {
-    if skip_on_peer("the_key_of_streaming_is_not_in_the_list_of_processes") {
-        return;
-    }
+    skip_on_peer("the_key_of_streaming_is_not_in_the_list_of_processes");
     let dir = tempfile::tempdir().unwrap();
     let store = dir.path().join("store");
     let streaming = || Server::builder().args(&["--streaming", "-st", "file", "--dir", store.to_str().unwrap()]);

@@ -5,7 +5,6 @@
 //! own: every write fails while it is zero.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use leat::storage::store::Notice;
@@ -14,6 +13,7 @@ use super::content::options;
 use super::journal::Journal;
 use super::life::Life;
 use crate::support::disk::{self, Control};
+use crate::support::this_test;
 
 const OWN_PROCESS: &str = "LEAT_STORAGE_OWN_PROCESS";
 /// Messages that wait for their flush.
@@ -61,11 +61,7 @@ fn nothing_is_acknowledged_while_writes_fail() {
         return fail_and_heal(&temporary.path().join("store"), Switch::Limit);
     }
     // A pipe takes its output: the limit is for files.
-    let own = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "storage::faults::nothing_is_acknowledged_while_writes_fail", "--nocapture"])
-        .env(OWN_PROCESS, "1")
-        .output()
-        .unwrap();
+    let own = this_test().env(OWN_PROCESS, "1").output().unwrap();
     let output = String::from_utf8_lossy(&own.stdout) + String::from_utf8_lossy(&own.stderr);
     println!("{output}");
     assert!(own.status.success() && output.contains("faults and cures"), "{output}");

@@ -19,9 +19,7 @@ const ERASED: &str = "TO-BE-ERASED";
 
 #[test]
 fn placed_streams_survive_kills_cleaning_and_other_cores() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let (store, streams) = (dir.path().join("store"), &names("S")[..6]);
     ["a", "b"].into_iter().for_each(|disk| fs::create_dir(dir.path().join(disk)).unwrap());

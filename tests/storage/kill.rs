@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use leat::base::clock::Clock;
@@ -17,6 +17,7 @@ use leat::storage::stream::Purge;
 use super::content::{Face, message, open, options, publish, streams};
 use super::journal::{Journal, KEPT};
 use crate::support::disk::{self, Control};
+use crate::support::this_test;
 
 const CHILD_DIR: &str = "LEAT_KILL_CHILD_DIR";
 const CHILD_SEED: &str = "LEAT_KILL_CHILD_SEED";
@@ -24,9 +25,8 @@ const CHILD_SEED: &str = "LEAT_KILL_CHILD_SEED";
 /// What becomes final with a flush, as the line that tells of it.
 struct Told(String);
 
-/// Not a test by itself: the process that is killed. Its journal goes to standard input, which is a socket.
-#[test]
-fn child_of_the_kill_loop() {
+/// Publishes for ever if this process is the one to be killed. Its journal goes to standard input, which is a socket.
+fn publish_if_child() {
     let (Some(dir), Ok(seed)) = (std::env::var_os(CHILD_DIR), std::env::var(CHILD_SEED)) else { return };
     let journal = UnixStream::from(std::io::stdin().as_fd().try_clone_to_owned().unwrap());
     let mut journal = std::io::LineWriter::new(journal);
@@ -68,7 +68,7 @@ fn child_of_the_kill_loop() {
         let next = engine.turn(&mut face).unwrap();
         for told in face.proof.iter().flat_map(|proof| waiting.release(proof).collect::<Vec<_>>()) {
             if writeln!(journal, "{}", told.0).is_err() {
-                return;
+                std::process::exit(0);
             }
         }
         if waiting.len() > 4 * per_turn || rng.u8(..4) == 0 {
@@ -79,8 +79,7 @@ fn child_of_the_kill_loop() {
 
 fn start(dir: &Path, seed: u64) -> (Child, BufReader<UnixStream>) {
     let (ours, theirs) = UnixStream::pair().unwrap();
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "storage::kill::child_of_the_kill_loop", "--nocapture", "--test-threads=1"])
+    let child = this_test()
         .env(CHILD_DIR, dir)
         .env(CHILD_SEED, seed.to_string())
         .stdin(Stdio::from(OwnedFd::from(theirs)))
@@ -149,6 +148,7 @@ fn kill(child: &mut Child) {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
+    publish_if_child();
     let temporary = tempfile::tempdir().unwrap();
     let dir = disk::mounted().unwrap_or_else(|| temporary.path().to_owned()).join("store");
     lives(&dir, |_, child| kill(child));
@@ -157,6 +157,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
 #[test]
 #[ignore = "needs a disk with a volatile cache, see tools/storage-faults.py"]
 fn nothing_acknowledged_is_lost_when_power_fails() {
+    publish_if_child();
     let (mut control, dir) = (Control::connect().unwrap(), disk::mounted().unwrap().join("store"));
     lives(&dir, |rng, child| {
         // What the next one finds after a kill was perhaps never flushed, and must be before it is told to anybody.

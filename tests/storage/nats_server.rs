@@ -76,9 +76,7 @@ fn copied_last(api: &mut JsApi) -> Value {
 
 #[test]
 fn streams_come_in_as_they_were() {
-    if skip_on_peer("streams_come_in_as_they_were") {
-        return;
-    }
+    skip_on_peer("streams_come_in_as_they_were");
     let (from, to) = (copied(), TempDir::new().unwrap());
     // As versions before 2.11 leave a consumer that has delivered nothing.
     fs::remove_file(from.path().join("jetstream/SHOP/streams/ORDERS/obs/fresh/o.dat")).unwrap();
@@ -110,9 +108,7 @@ fn streams_come_in_as_they_were() {
 
 #[test]
 fn what_cannot_be_taken_is_named() {
-    if skip_on_peer("what_cannot_be_taken_is_named") {
-        return;
-    }
+    skip_on_peer("what_cannot_be_taken_is_named");
     let (from, to) = (copied(), TempDir::new().unwrap());
     let accounts = from.path().join("jetstream");
     fs::rename(accounts.join("SHOP"), accounts.join("$G")).unwrap();
@@ -148,9 +144,7 @@ fn what_cannot_be_taken_is_named() {
 /// As an earlier version has left the directory, which started with an empty store.
 #[test]
 fn a_server_beside_such_streams_says_how_they_come_in() {
-    if skip_on_peer("a_server_beside_such_streams_says_how_they_come_in") {
-        return;
-    }
+    skip_on_peer("a_server_beside_such_streams_says_how_they_come_in");
     let directory = copied();
     drop(StoreDirectory::open(directory.path(), 1).unwrap());
     let path = directory.path().to_str().unwrap();
@@ -165,9 +159,7 @@ fn a_server_beside_such_streams_says_how_they_come_in() {
 
 #[test]
 fn a_running_server_is_to_stop_first() {
-    if skip_on_peer("a_running_server_is_to_stop_first") {
-        return;
-    }
+    skip_on_peer("a_running_server_is_to_stop_first");
     let (from, to) = (copied(), TempDir::new().unwrap());
     // As the server has it, for as long as it runs.
     let open = fs::File::open(from.path().join("jetstream/SHOP/streams/ORDERS/msgs/1.blk")).unwrap();

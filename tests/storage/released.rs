@@ -6,7 +6,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use data_encoding::{BASE64, HEXLOWER};
@@ -15,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use super::added_cores::names;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{Server, run_with, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Server, run_with, shard_suite, skip_on_peer, unpack_store, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2, three_shards = 3 => {
     after_a_clean_stop,
@@ -62,13 +61,9 @@ fn with_a_torn_batch_that_is_cleaned(shards: usize) {
 
 /// `meanwhile` gets the server and its store before the kill.
 fn opens_whole(shards: usize, name: &str, meanwhile: impl FnOnce(&Server, &Path)) {
-    if skip_on_peer(name) {
-        return;
-    }
+    skip_on_peer(name);
     let dir = tempfile::tempdir().unwrap();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/storage/stores/{name}.tar.xz"));
-    let status = Command::new("python3").args(["-m", "tarfile", "-e"]).arg(archive).arg(dir.path()).status();
-    assert!(status.unwrap().success(), "{name} cannot be unpacked");
+    unpack_store(&format!("storage/stores/{name}"), dir.path());
     let store = dir.path().join("store");
     let key = name.ends_with("encrypted").then_some(("LEAT_STORE_KEY", "a key for this sample"));
     let verified = run_with(&["store", "verify", store.to_str().unwrap()], key.as_slice());

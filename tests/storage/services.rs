@@ -168,9 +168,7 @@ fn publish(server: &Server) -> Client {
 /// A drain waits for the answers to what clients have sent.
 #[test]
 fn a_drain_brings_the_answers() {
-    if skip_on_peer("a_drain_brings_the_answers") {
-        return;
-    }
+    skip_on_peer("a_drain_brings_the_answers");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut server = start(dir.path(), &Arc::default());
     let mut client = publish(&server);
@@ -185,9 +183,7 @@ fn a_drain_brings_the_answers() {
 /// store to others.
 #[test]
 fn a_service_stores_and_answers() {
-    if skip_on_peer("a_service_stores_and_answers") {
-        return;
-    }
+    skip_on_peer("a_service_stores_and_answers");
     let dir = tempfile::tempdir().expect("a temporary directory");
     let notices = Arc::new(Mutex::new(Vec::new()));
     let mut server = start(dir.path(), &notices);

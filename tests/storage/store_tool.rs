@@ -104,9 +104,7 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 #[test]
 fn inspect_shows_everything() {
-    if skip_on_peer("inspect_shows_everything") {
-        return;
-    }
+    skip_on_peer("inspect_shows_everything");
     for clean in [true, false] {
         let directory = orders(clean);
         fs::write(log_path(directory.path(), 0).join("notes.txt"), "mine").unwrap();
@@ -174,9 +172,7 @@ fn inspect_shows_everything() {
 
 #[test]
 fn dump_prints_what_was_stored() {
-    if skip_on_peer("dump_prints_what_was_stored") {
-        return;
-    }
+    skip_on_peer("dump_prints_what_was_stored");
     let directory = orders(true);
     for name in ["ORDERS", "1"] {
         let dumped = tool("dump", directory.path(), &[name]);
@@ -206,9 +202,7 @@ fn dump_prints_what_was_stored() {
 /// Replies, headers, and messages in parts; and names that several logs have.
 #[test]
 fn dump_knows_all_kinds_of_messages_and_all_logs() {
-    if skip_on_peer("dump_knows_all_kinds_of_messages_and_all_logs") {
-        return;
-    }
+    skip_on_peer("dump_knows_all_kinds_of_messages_and_all_logs");
     let directory = new_directory(2);
     let large = vec![b'x'; 3 << 20];
     for log in 0..2 {
@@ -261,9 +255,7 @@ fn dump_knows_all_kinds_of_messages_and_all_logs() {
 
 #[test]
 fn verify_passes_what_is_sound() {
-    if skip_on_peer("verify_passes_what_is_sound") {
-        return;
-    }
+    skip_on_peer("verify_passes_what_is_sound");
     for clean in [true, false] {
         let directory = orders(clean);
         let verified = tool("verify", directory.path(), &[]);
@@ -276,9 +268,7 @@ fn verify_passes_what_is_sound() {
 /// Cleaning leaves gaps between segments, messages that lie twice, and files of segments that have gone.
 #[test]
 fn verify_passes_what_has_been_cleaned() {
-    if skip_on_peer("verify_passes_what_has_been_cleaned") {
-        return;
-    }
+    skip_on_peer("verify_passes_what_has_been_cleaned");
     for clean in [true, false] {
         let directory = new_directory(1);
         let mut writer = Writer::new(directory.path(), 0);
@@ -319,9 +309,7 @@ fn damaged(clean: bool, damage: impl FnOnce(&Path), words: &[&str]) -> TempDir {
 
 #[test]
 fn verify_finds_a_damaged_message() {
-    if skip_on_peer("verify_finds_a_damaged_message") {
-        return;
-    }
+    skip_on_peer("verify_finds_a_damaged_message");
     for clean in [true, false] {
         let mut offset = 0;
         let directory = damaged(
@@ -359,9 +347,7 @@ fn verify_finds_a_damaged_message() {
 
 #[test]
 fn verify_finds_damaged_heads() {
-    if skip_on_peer("verify_finds_damaged_heads") {
-        return;
-    }
+    skip_on_peer("verify_finds_damaged_heads");
     damaged(true, |directory| flip(&segment_path(directory, 1), 40), &["the head of segment 2 is damaged: "]);
     for clean in [true, false] {
         let batch = |directory: &Path| {
@@ -388,9 +374,7 @@ fn verify_finds_damaged_heads() {
 
 #[test]
 fn verify_finds_what_is_missing() {
-    if skip_on_peer("verify_finds_what_is_missing") {
-        return;
-    }
+    skip_on_peer("verify_finds_what_is_missing");
     let remove = |directory: &Path| fs::remove_file(segment_path(directory, 1)).unwrap();
     damaged(false, remove, &["messages of stream 1 (ORDERS) cannot be read: "]);
     damaged(true, remove, &["messages of stream 1 (ORDERS) cannot be read: "]);
@@ -411,9 +395,7 @@ fn verify_finds_what_is_missing() {
 /// Where opening a log has to read, a segment that is not there is missed by its number.
 #[test]
 fn verify_finds_a_missing_segment_behind_the_checkpoint() {
-    if skip_on_peer("verify_finds_a_missing_segment_behind_the_checkpoint") {
-        return;
-    }
+    skip_on_peer("verify_finds_a_missing_segment_behind_the_checkpoint");
     let directory = new_directory(1);
     let mut writer = Writer::new(directory.path(), 0);
     let of = writer.stream("ORDERS", Config::default());
@@ -452,9 +434,7 @@ fn verify_finds_a_missing_segment_behind_the_checkpoint() {
 /// A log without its last segments is not just a shorter log.
 #[test]
 fn verify_finds_a_missing_end() {
-    if skip_on_peer("verify_finds_a_missing_end") {
-        return;
-    }
+    skip_on_peer("verify_finds_a_missing_end");
     let note_path = |directory: &Path| log_path(directory, 0).join("newest");
     let newest = |directory: &Path| Note::parse(&fs::read(note_path(directory)).unwrap()).unwrap();
     for clean in [true, false] {
@@ -494,9 +474,7 @@ fn verify_finds_a_missing_end() {
 /// The end of a log whose last segment has lost its beginning is no torn tail.
 #[test]
 fn verify_finds_a_hidden_end() {
-    if skip_on_peer("verify_finds_a_hidden_end") {
-        return;
-    }
+    skip_on_peer("verify_finds_a_hidden_end");
     let behead = |directory: &Path| {
         let last = (0..).find(|slot| {
             let next = fs::read(segment_path(directory, slot + 1)).unwrap_or_default();
@@ -566,9 +544,7 @@ fn checked_bytes(directory: &Path) -> Vec<(u32, std::ops::Range<u64>)> {
 /// A write that a crash has torn is what crashes leave behind.
 #[test]
 fn a_torn_tail_is_no_damage() {
-    if skip_on_peer("a_torn_tail_is_no_damage") {
-        return;
-    }
+    skip_on_peer("a_torn_tail_is_no_damage");
     let directory = new_directory(1);
     let mut writer = Writer::new(directory.path(), 0);
     let of = writer.stream("S", Config::default());
@@ -588,9 +564,7 @@ fn a_torn_tail_is_no_damage() {
 
 #[test]
 fn a_store_in_use_is_refused() {
-    if skip_on_peer("a_store_in_use_is_refused") {
-        return;
-    }
+    skip_on_peer("a_store_in_use_is_refused");
     let directory = new_directory(1);
     Writer::new(directory.path(), 0).stop();
     let lock = File::open(directory.path().join("lock")).unwrap();
@@ -609,9 +583,7 @@ fn a_store_in_use_is_refused() {
 /// What waits for somebody when it is opened, or never ends, is not opened.
 #[test]
 fn what_is_no_file_is_named() {
-    if skip_on_peer("what_is_no_file_is_named") {
-        return;
-    }
+    skip_on_peer("what_is_no_file_is_named");
     let commands = [("inspect", &[][..]), ("verify", &[]), ("dump", &["ORDERS"])];
     type Make<'a> = &'a dyn Fn(&Path);
     let kinds: [(&str, Make<'_>); 4] = [
@@ -663,9 +635,7 @@ fn what_is_no_file_is_named() {
 
 #[test]
 fn what_is_no_store_is_refused() {
-    if skip_on_peer("what_is_no_store_is_refused") {
-        return;
-    }
+    skip_on_peer("what_is_no_store_is_refused");
     let directory = TempDir::new().unwrap();
     for command in ["inspect", "verify"] {
         let refused = tool(command, directory.path(), &[]);
@@ -691,9 +661,7 @@ fn what_is_no_store_is_refused() {
 /// Whoever reads the output may stop reading.
 #[test]
 fn a_reader_that_has_seen_enough_is_no_error() {
-    if skip_on_peer("a_reader_that_has_seen_enough_is_no_error") {
-        return;
-    }
+    skip_on_peer("a_reader_that_has_seen_enough_is_no_error");
     let directory = orders(true);
     let mut child = Command::new(env!("CARGO_BIN_EXE_leat"))
         .args(["store", "dump"])
@@ -711,9 +679,7 @@ fn a_reader_that_has_seen_enough_is_no_error() {
 /// Streams and consumers of JetStream are called what their clients call them.
 #[test]
 fn streams_of_jetstream_have_their_names() {
-    if skip_on_peer("streams_of_jetstream_have_their_names") {
-        return;
-    }
+    skip_on_peer("streams_of_jetstream_have_their_names");
     let users = |name: &str| format!("{name} {{ jetstream: enabled, users: [ {{user: {name}, password: x}} ] }}\n");
     let text = format!("jetstream {{ store_dir: js }}\naccounts {{ {} {} }}", users("A"), users("B"));
     let mut server = config::Config::new(&text).server().shards(1).start();

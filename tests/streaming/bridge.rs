@@ -56,9 +56,7 @@ fn numbered(channel: &str, numbers: impl Iterator<Item = u64>) -> Vec<(String, S
 }
 
 fn both_sides_keep_their_positions(shards: usize) {
-    if skip_on_peer("both_sides_keep_their_positions") {
-        return;
-    }
+    skip_on_peer("both_sides_keep_their_positions");
     let config = Config::new(CONFIG);
     let mut server = bridged(&config, shards).start();
     let mut stan = Stan::connect(&server, "c1");
@@ -105,9 +103,7 @@ fn both_sides_keep_their_positions(shards: usize) {
 /// The last step of a move: NATS Streaming is switched off, and its channels go on as streams. Should it come back, it
 /// finds its subscriptions where they were.
 fn streams_outlive_nats_streaming(shards: usize) {
-    if skip_on_peer("streams_outlive_nats_streaming") {
-        return;
-    }
+    skip_on_peer("streams_outlive_nats_streaming");
     let config = Config::new(CONFIG);
     let store = config.dir.path().join("store");
     let on_both = || bridged(&config, shards).args(&["-dir", store.to_str().expect("text")]);
@@ -154,9 +150,7 @@ fn streams_outlive_nats_streaming(shards: usize) {
 
 /// The cases are in `tests/node/streaming.mjs`.
 fn the_client_libraries_of_both_share_channels(shards: usize) {
-    if skip_on_peer("the_client_libraries_of_both_share_channels") {
-        return;
-    }
+    skip_on_peer("the_client_libraries_of_both_share_channels");
     let config = Config::new(CONFIG);
     run("both_protocols", shards, bridged(&config, shards));
 }
@@ -168,9 +162,7 @@ fn end(mut server: Server) {
 
 /// Where a stream has the subject already, the channel keeps its messages to itself, and the other way round.
 fn a_subject_is_taken_by_one(shards: usize) {
-    if skip_on_peer("a_subject_is_taken_by_one") {
-        return;
-    }
+    skip_on_peer("a_subject_is_taken_by_one");
     let config = Config::new(CONFIG);
     let mut server = bridged(&config, shards).start();
     let mut api = JsApi::new(server.requester());

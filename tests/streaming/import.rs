@@ -14,7 +14,7 @@ use crate::streaming::released::unpack;
 use crate::streaming::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
 use crate::streaming::wire::{Ack, MsgProto};
 use crate::support::scripts::KillOnDrop;
-use crate::support::{Finished, Server, leat_command, run_with, shard_suite, skip_on_peer};
+use crate::support::{Finished, Server, leat_command, require, run_with, shard_suite, skip_on_peer};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     everything_is_where_it_was,
@@ -44,9 +44,7 @@ fn serve(shards: usize, store: &Path) -> Server {
 }
 
 fn everything_is_where_it_was(shards: usize) {
-    if skip_on_peer("everything_is_where_it_was") {
-        return;
-    }
+    skip_on_peer("everything_is_where_it_was");
     let (_dir, from, to) = unpacked("nats-streaming");
     let imported = import(&from, &to, &[]);
     let expected = "channel big: 3 messages, 0 durable subscriptions\n\
@@ -86,9 +84,7 @@ fn everything_is_where_it_was(shards: usize) {
 }
 
 fn what_is_encrypted_needs_its_key(shards: usize) {
-    if skip_on_peer("what_is_encrypted_needs_its_key") {
-        return;
-    }
+    skip_on_peer("what_is_encrypted_needs_its_key");
     for name in ["nats-streaming-aes", "nats-streaming-chacha"] {
         let (_dir, from, to) = unpacked(name);
         let without = import(&from, &to.join("without"), &[]);
@@ -116,9 +112,7 @@ fn what_is_encrypted_needs_its_key(shards: usize) {
 /// A client that finds the new server in place of the old one gets messages where it has subscribed before, and
 /// acknowledges them where the old server has told it to.
 fn connected_clients_go_on(shards: usize) {
-    if skip_on_peer("connected_clients_go_on") {
-        return;
-    }
+    skip_on_peer("connected_clients_go_on");
     let (_dir, from, to) = unpacked("nats-streaming");
     let known = fs::read(from.join("orders.new/subs.dat")).expect("the file should be there");
     let mut inboxes: Vec<String> = Vec::new();
@@ -148,9 +142,7 @@ fn connected_clients_go_on(shards: usize) {
 /// Whenever an import is killed, the next one brings what is missing, and nothing is there in part.
 #[test]
 fn an_import_that_was_killed_is_done_again() {
-    if skip_on_peer("an_import_that_was_killed_is_done_again") {
-        return;
-    }
+    skip_on_peer("an_import_that_was_killed_is_done_again");
     let (_dir, from, to) = with_many_channels();
     let mut whole = false;
     for delay in (0..).map(|round| round * 7) {
@@ -199,9 +191,7 @@ fn refusal(directory: &Path) -> String {
 /// A server imports the directory that it is started on, however often it is killed, and only once.
 #[test]
 fn a_first_start_imports() {
-    if skip_on_peer("a_first_start_imports") {
-        return;
-    }
+    skip_on_peer("a_first_start_imports");
     let (_dir, from, _) = with_many_channels();
     // Each start is killed at its line with this number, counted from the beginning of the import.
     for lines in [0, 1, 10, 20] {
@@ -226,9 +216,7 @@ fn a_first_start_imports() {
 
 #[test]
 fn a_first_start_decrypts_with_the_configured_key() {
-    if skip_on_peer("a_first_start_decrypts_with_the_configured_key") {
-        return;
-    }
+    skip_on_peer("a_first_start_decrypts_with_the_configured_key");
     let (_dir, from, _) = unpacked("nats-streaming-aes");
     assert!(refusal(&from).contains("left out: it is encrypted"));
     let server = streaming_on_files(1).args(&["--encryption_key", "word", "-dir", from.to_str().expect("text")]);
@@ -243,9 +231,7 @@ fn a_first_start_decrypts_with_the_configured_key() {
 
 #[test]
 fn a_first_start_refuses_what_it_cannot_take_whole() {
-    if skip_on_peer("a_first_start_refuses_what_it_cannot_take_whole") {
-        return;
-    }
+    skip_on_peer("a_first_start_refuses_what_it_cannot_take_whole");
     let (_dir, from, _) = unpacked("nats-streaming");
     fs::rename(from.join("last"), from.join("log-000")).expect("the channel should be renamed");
     assert!(refusal(&from).contains(&format!("a store needs the name {}/log-000", from.display())));
@@ -268,9 +254,7 @@ fn a_first_start_refuses_what_it_cannot_take_whole() {
 /// A damaged message and a file that was cut off cost no other message, and a directory in use is refused.
 #[test]
 fn damage_is_named_and_the_rest_comes() {
-    if skip_on_peer("damage_is_named_and_the_rest_comes") {
-        return;
-    }
+    skip_on_peer("damage_is_named_and_the_rest_comes");
     let (_dir, from, to) = unpacked("nats-streaming");
     let slice = |number: u32| from.join(format!("orders.new/msgs.{number}.dat"));
     let mut bytes = fs::read(slice(1)).expect("the file should be there");
@@ -292,7 +276,7 @@ fn damage_is_named_and_the_rest_comes() {
     assert!(imported.stdout.contains("channel orders.new: 247 messages"), "{}", imported.stdout);
 
     let lock = "import fcntl, sys; f = open(sys.argv[1], 'w'); fcntl.lockf(f, fcntl.LOCK_EX); print('', flush=True); sys.stdin.read()";
-    let mut holder = Command::new("python3");
+    let mut holder = require::program("python3");
     let holder = holder.args(["-c", lock]).arg(from.join(".rootdir.lck")).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut holder = holder.spawn().expect("python3 should start");
     let mut line = String::new();

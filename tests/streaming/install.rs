@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crate::streaming::stan::{Stan, sequences, streaming_on_files};
+use crate::support::require;
 use crate::support::skip_on_peer;
 
 fn output(command: &mut Command) -> String {
@@ -18,9 +19,7 @@ fn output(command: &mut Command) -> String {
 /// A copy of the binary prints its manual, serves, stores and finds again, in an empty folder and without any variable.
 #[test]
 fn the_binary_needs_nothing_beside_it() {
-    if skip_on_peer("the_binary_needs_nothing_beside_it") {
-        return;
-    }
+    skip_on_peer("the_binary_needs_nothing_beside_it");
     let dir = tempfile::tempdir().expect("a temporary directory should be creatable");
     let binary = dir.path().join("leat");
     // Not with `fs::copy`: a server that another test starts meanwhile would inherit the open file, and nobody can run
@@ -49,7 +48,7 @@ fn the_executables_call_nothing_newer_than_glibc_2_34() {
     let is_revised =
         |name: &str| name.starts_with("__isoc23_") || name.starts_with("fmod") || name.starts_with("hypot");
     for binary in [env!("CARGO_BIN_EXE_leat"), env!("CARGO_BIN_EXE_leat-bench")] {
-        let symbols = output(Command::new("nm").args(["-D", "--with-symbol-versions", binary]));
+        let symbols = output(require::program("nm").args(["-D", "--with-symbol-versions", binary]));
         let needed = symbols.lines().filter_map(|line| line.trim().strip_prefix("U ")?.split_once("@GLIBC_2."));
         let (newer, older): (Vec<_>, Vec<_>) =
             needed.partition(|(name, minor)| minor.parse().is_ok_and(|minor: u32| minor > 34) && !is_revised(name));
@@ -70,7 +69,8 @@ fn the_package_has_every_file_that_the_build_reads() {
     let results = Path::new(env!("CARGO_BIN_EXE_leat")).with_file_name("deps");
     for note in fs::read_dir(&results).expect("results are beside the binary") {
         let note = note.expect("the folder is readable").path();
-        let is_ours = note.file_name().is_some_and(|name| name.to_string_lossy().starts_with("leat"));
+        let name = note.file_name().unwrap_or_default().to_string_lossy();
+        let is_ours = name.starts_with("leat-") || name.starts_with("leat_bench-");
         if is_ours && note.extension().is_some_and(|extension| extension == "d") {
             let text = fs::read_to_string(&note).expect("a note is text");
             let files = text.lines().filter_map(|line| line.split_once(": ")).flat_map(|(_, files)| files.split(' '));

@@ -5,14 +5,13 @@
 //! with N messages; `limited`, which keeps ten; and `big` with three messages of many parts.
 
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::json;
 
 use crate::streaming::stan::{Stan, channel_state, sequences, streaming_on_files, texts};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{ServerBuilder, shard_suite, skip_on_peer};
+use crate::support::{ServerBuilder, shard_suite, skip_on_peer, unpack_store};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     format_1_after_a_clean_stop,
@@ -28,15 +27,11 @@ fn format_1_after_a_kill(shards: usize) {
 }
 
 pub(crate) fn unpack(name: &str, into: &Path) {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/streaming/stores/{name}.tar.xz"));
-    let status = Command::new("python3").args(["-m", "tarfile", "-e"]).arg(archive).arg(into).status();
-    assert!(status.expect("python3 should start").success(), "{name} cannot be unpacked");
+    unpack_store(&format!("streaming/stores/{name}"), into);
 }
 
 fn opens_whole(shards: usize, name: &str) {
-    if skip_on_peer(name) {
-        return;
-    }
+    skip_on_peer(name);
     let dir = tempfile::tempdir().expect("a temporary directory should be creatable");
     unpack(name, dir.path());
     let store = dir.path().join("store");

@@ -319,9 +319,7 @@ fn a_recovery_can_be_ended() {
     const MESSAGES: usize = 64;
     /// The signal may come when all has been recovered.
     const ATTEMPTS_MAX: usize = 50;
-    if skip_on_peer("a_recovery_can_be_ended") {
-        return;
-    }
+    skip_on_peer("a_recovery_can_be_ended");
     let dir = tempfile::TempDir::new().expect("a temporary directory should be creatable");
     let path = |name: &str| dir.path().join(name).to_str().expect("temporary paths are text").to_owned();
     let settings = || streaming(1).args(&["-st", "file", "-dir", &path("store")]);
@@ -461,9 +459,7 @@ fn a_replay_passes_by_a_damaged_segment() {
 /// The first log is emptied for one start, in which a client creates its channels again, most of them in other logs.
 #[test]
 fn a_channel_in_two_logs_is_served_once_and_the_other_is_kept() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let dir = tempfile::tempdir().unwrap();
     let (first, away, channels) = (dir.path().join("store/log-000"), dir.path().join("away"), channels(3));
     let start = |shards| streaming_on_files(shards).working_dir(dir.path()).start();

@@ -10,10 +10,11 @@ use std::thread;
 
 use leat::config::{IoMethod, Options, PortSpec};
 
+use crate::harness::{require_right_to_mount, skip};
 use crate::streaming::stan::{Stan, streaming, streaming_on_files};
 use crate::support::sandbox::{ControlGroup, Sandbox};
 use crate::support::seccomp::{self, Answer, IO_URING};
-use crate::support::{PATIENCE, Server, ServerBuilder, skip_on_peer};
+use crate::support::{PATIENCE, Server, ServerBuilder, require, skip_on_peer};
 
 /// What `SystemCallFilter=@system-service ~@privileged ~@resources` leaves out; nats-server's own unit has this line.
 const REFUSED_BY_UNITS: &[libc::c_long] = &[
@@ -89,9 +90,7 @@ fn container(locked_memory: u64) -> Sandbox {
 /// Sandboxes that know only a part of what Leat calls: it does without the rest, and says so once.
 #[test]
 fn calls_forbidden_one_by_one() {
-    if skip_on_peer("only Leat has such calls") {
-        return;
-    }
+    skip_on_peer("only Leat has such calls");
     let refused = Answer::Error(libc::EPERM);
     let cases: &[(&[libc::c_long], Answer)] = &[
         (&[libc::SYS_io_uring_register], refused),
@@ -143,6 +142,7 @@ fn restricted_pod() {
 /// `InaccessiblePaths=/sys`, or a root directory without it: nothing tells of the processors then.
 #[test]
 fn hidden_sys() {
+    require_right_to_mount();
     let sandbox = Sandbox { hides_sys: true, ..Sandbox::default() };
     serves(streaming_on_files(1).within(sandbox));
 }
@@ -150,9 +150,7 @@ fn hidden_sys() {
 /// `ulimit -f`: a store has files that are as large as they may be, or says why there can be none.
 #[test]
 fn small_files() {
-    if skip_on_peer("only Leat chooses how large its files are") {
-        return;
-    }
+    skip_on_peer("only Leat chooses how large its files are");
     let start = |bytes| streaming_on_files(1).within(Sandbox { file_size: Some(bytes), ..Sandbox::default() });
     let server = start(3_000_000).start();
     let mut stan = Stan::connect(&server, "c1");
@@ -169,9 +167,8 @@ fn small_files() {
 /// All servers of a user share what may be locked. Those that come too late for it serve without.
 #[test]
 fn servers_of_one_user() {
-    if skip_on_peer("only Leat locks memory") {
-        return;
-    }
+    skip_on_peer("only Leat locks memory");
+    require::io_uring();
     // Room for one server, and for nearly two.
     for kib in [768, 872] {
         let sandbox = Sandbox { is_unprivileged: true, locked_memory: Some(kib << 10), ..Sandbox::default() };
@@ -184,12 +181,9 @@ fn servers_of_one_user() {
 /// Half a processor gets one shard, and flags win over that.
 #[test]
 fn processor_quota() {
-    if skip_on_peer("only Leat has shards") {
-        return;
-    }
+    skip_on_peer("only Leat has shards");
     let Some(group) = ControlGroup::with_quota(50_000) else {
-        eprintln!("skipped: no control group can be made here");
-        return;
+        skip("needs a control group: run as root, with the cpu controller enabled in /sys/fs/cgroup");
     };
     let sandbox = Sandbox { group: Some(Arc::new(group)), ..Sandbox::default() };
     let server = Server::builder().default_cores().within(sandbox.clone()).start();

@@ -1,4 +1,4 @@
-//! The harness of the integration tests: it starts the real binary on free ports in a directory of its own, talks to
+//! What the integration tests share: it starts the real binary on free ports in a directory of its own, talks to
 //! it through plain blocking sockets, and stops it again.
 //!
 //! The tests judge two programs. By default they start Leat. With `LEAT_TEST_PEER=/path/to/nats-server` in the
@@ -28,6 +28,7 @@ pub(crate) mod node_scripts;
 pub(crate) mod ocsp;
 pub(crate) mod python_scripts;
 pub(crate) mod replicated;
+pub(crate) mod require;
 pub(crate) mod sandbox;
 pub(crate) mod scripts;
 pub(crate) mod seccomp;
@@ -35,6 +36,8 @@ mod server;
 pub(crate) mod small_disk;
 pub(crate) mod tls;
 
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 pub(crate) use client::{Client, Msg, PATIENCE, show};
@@ -94,25 +97,29 @@ pub(crate) fn matches(pattern: &str, subject: &str) -> bool {
     }
 }
 
-/// True when the tests run against the reference server, after saying that `test` needs Leat and is skipped.
-pub(crate) fn skip_on_peer(test: &str) -> bool {
-    let skipped = server::peer_binary().is_some();
-    if skipped {
-        eprintln!("skipped on the reference server: {test}");
-    }
-    skipped
+/// Whether the tests run against the reference server.
+pub(crate) fn is_peer_tested() -> bool {
+    server::peer_binary().is_some()
 }
 
-/// Lifts the soft limit of open files to the hard one, for tests with many connections, and returns it.
-pub(crate) fn raise_open_files() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid, writable rlimit for the duration of both calls.
-    unsafe {
-        assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit), 0, "getrlimit failed");
-        limit.rlim_cur = limit.rlim_max;
-        assert_eq!(libc::setrlimit(libc::RLIMIT_NOFILE, &limit), 0, "setrlimit failed");
+/// Skips a test that needs Leat if they do.
+pub(crate) fn skip_on_peer(reason: &str) {
+    if is_peer_tested() {
+        crate::harness::skip(&format!("not for the reference server: {reason}"));
     }
-    limit.rlim_cur
+}
+
+/// Unpacks the archive of this name below `tests`.
+pub(crate) fn unpack_store(name: &str, into: &Path) {
+    let archive = format!("{}/tests/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
+    installs::output_of(require::program("python3").args(["-m", "tarfile", "-e", &archive]).arg(into)).expect(name);
+}
+
+/// Another process of the test that runs.
+pub(crate) fn this_test() -> Command {
+    let mut command = Command::new(std::env::current_exe().expect("the test's program"));
+    command.args(std::env::args_os().skip(1));
+    command
 }
 
 /// Writes one module per shard count, each running every listed test function with that count:

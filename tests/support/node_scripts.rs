@@ -2,43 +2,28 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::OnceLock;
 
-use super::installs::{installed, output_of};
+use super::installs::{install_step, installed};
+use super::require;
 
 /// One case of a script in `tests/node` against a server.
 pub(crate) fn node_script(file: &str, case: &str, url: &str) -> Command {
-    let client_dir = node_env();
-    let mut command = Command::new("node");
-    command.arg(tests_dir().join(file)).arg(case).arg(url).env("CLIENT_DIR", client_dir);
+    let mut command = require::program("node");
+    command.arg(tests_dir().join(file)).arg(case).arg(url).env("CLIENT_DIR", node_env());
     command
 }
 
 /// A directory in which the clients are installed in their pinned versions.
-fn node_env() -> &'static Path {
-    static DIR: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    DIR.get_or_init(install).as_deref().unwrap_or_else(|problem| panic!("{problem}"))
-}
-
-fn install() -> Result<PathBuf, String> {
+fn node_env() -> PathBuf {
     const CHECK: &str = "process.exit(parseInt(process.versions.node) < 18 ? 1 : 0)";
-    let node = output_of(Command::new("node").args(["-e", CHECK]));
-    let npm = output_of(Command::new("npm").arg("--version"));
-    if node.is_err() || npm.is_err() {
-        return Err(
-            "the tests with Node clients need node of version 18 or later with npm: install nodejs and npm".to_owned()
-        );
-    }
-    let read = |name: &str| {
-        let file = tests_dir().join(name);
-        std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))
-    };
-    let (manifest, lock) = (read("package.json")?, read("package-lock.json")?);
+    let (manifest, lock) = (include_str!("../node/package.json"), include_str!("../node/package-lock.json"));
     installed("node", &format!("{manifest}{lock}"), |dir| {
-        for (name, text) in [("package.json", &manifest), ("package-lock.json", &lock)] {
-            std::fs::write(dir.join(name), text).map_err(|error| format!("{name}: {error}"))?;
+        install_step(Command::new("node").args(["-e", CHECK]), "needs a newer Node: install version 18 or later")?;
+        for (name, text) in [("package.json", manifest), ("package-lock.json", lock)] {
+            std::fs::write(dir.join(name), text).expect("the directory should be writable");
         }
-        output_of(Command::new("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir(dir)).map(drop)
+        let remedy = "npm cannot install tests/node/package.json: connect to the npm registry";
+        install_step(require::program("npm").args(["ci", "--no-audit", "--no-fund"]).current_dir(dir), remedy)
     })
 }
 

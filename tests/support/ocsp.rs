@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use x509_cert::der::asn1::{BitString, GeneralizedTime};
 use x509_cert::der::{Decode as _, Encode as _};
 use x509_ocsp::{BasicOcspResponse, OcspResponse};
 
+use super::require;
 use super::tls::Authority;
 
 /// How the responder answers.
@@ -59,6 +60,7 @@ struct State {
 
 impl Responder {
     pub(crate) fn start() -> Self {
+        require::program("openssl");
         let authority = Authority::new();
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "authority");
@@ -148,9 +150,9 @@ impl Responder {
 
     /// The status in the staple that `openssl s_client` gets, `none` without one, or `failed` without a handshake.
     pub(crate) fn staple_at(&self, addr: SocketAddr, version: &str) -> String {
-        let mut client = Command::new("openssl");
+        let mut client = require::program("openssl");
         client.args(["s_client", "-status", version, "-connect", &addr.to_string()]).stdin(Stdio::null());
-        let said = String::from_utf8_lossy(&client.output().expect("openssl should be installed").stdout).into_owned();
+        let said = String::from_utf8_lossy(&client.output().expect("openssl should start").stdout).into_owned();
         let status = said.lines().find_map(|line| line.trim().strip_prefix("Cert Status: "));
         status.unwrap_or(if said.contains("BEGIN CERTIFICATE") { "none" } else { "failed" }).to_owned()
     }
@@ -216,7 +218,7 @@ impl State {
             "ocsp -index index.txt -CA ca.pem -rsigner {signer}.pem -rkey {signer}-key.pem -nmin 60 {alone} \
              -reqin request.der -respout response.der"
         );
-        let output = Command::new("openssl").args(command.split_whitespace()).current_dir(&self.dir).output()?;
+        let output = require::program("openssl").args(command.split_whitespace()).current_dir(&self.dir).output()?;
         assert!(output.status.success(), "openssl {command}: {}", String::from_utf8_lossy(&output.stderr));
         fs::read(self.dir.join("response.der"))
     }

@@ -25,7 +25,7 @@ pub(crate) struct Sandbox {
     pub(crate) locked_memory: Option<u64>,
     /// The soft and hard limit of the size of files in bytes.
     pub(crate) file_size: Option<u64>,
-    /// Leaves `/sys` empty, where the tests may mount anything.
+    /// Leaves `/sys` empty; needs the right to mount.
     pub(crate) hides_sys: bool,
     /// The control group that the process enters.
     pub(crate) group: Option<Arc<ControlGroup>>,
@@ -88,8 +88,9 @@ impl Sandbox {
                 // SAFETY: `limit` is live and initialised; the call only reads it.
                 check(unsafe { libc::setrlimit(resource, &limit) })?;
             }
-            // SAFETY: unshare takes no pointers.
-            if hides_sys && unsafe { libc::unshare(libc::CLONE_NEWNS) } == 0 {
+            if hides_sys {
+                // SAFETY: unshare takes no pointers.
+                check(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
                 let (private, none) = (libc::MS_REC | libc::MS_PRIVATE, ptr::null());
                 // SAFETY: all texts end with NUL; the calls read nothing else.
                 check(unsafe { libc::mount(none, c"/".as_ptr(), none, private, none.cast()) })?;

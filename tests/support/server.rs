@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -628,7 +629,7 @@ fn requester_options() -> Value {
 /// One of the CPUs that this process may use for each shard. They are dealt in turn, or all servers with one shard would
 /// share the first, and hold each other up until leaders are replaced.
 fn core_list(shards: usize) -> String {
-    static DEALT: AtomicUsize = AtomicUsize::new(0);
+    static DEALT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(fastrand::usize(..1 << 16)));
     let cpus = allowed_cpus();
     let first = DEALT.fetch_add(shards, Ordering::Relaxed) % cpus.len();
     let list: Vec<String> = cpus.iter().cycle().skip(first).take(shards).map(usize::to_string).collect();

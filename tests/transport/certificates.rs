@@ -1,23 +1,24 @@
 //! Certificates as OpenSSL makes them.
 
 use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use crate::support::Server;
+use crate::support::require;
 use crate::support::tls::Authority;
 
 /// Runs `openssl` in the authority's directory; arguments are separated by blanks.
 fn openssl(authority: &Authority, command: &str) {
-    let mut openssl = Command::new("openssl");
+    let mut openssl = require::program("openssl");
     let output = openssl.args(command.split_whitespace()).current_dir(authority.path("")).output();
-    let output = output.expect("openssl should be installed");
+    let output = output.expect("openssl should start");
     assert!(output.status.success(), "openssl {command}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// What `openssl s_client` gets to see that logs in with a certificate: the answer to its PING, or the error that ends
 /// the connection.
 fn log_in_with_openssl(server: &Server, authority: &Authority, name: &str) -> String {
-    let mut client = Command::new("openssl");
+    let mut client = require::program("openssl");
     client.args(["s_client", "-quiet", "-cipher", "DEFAULT@SECLEVEL=0", "-connect", &server.addr().to_string()]);
     client.args(["-cert", &format!("{name}.pem"), "-key", &format!("{name}.key")]).current_dir(authority.path(""));
     let mut client =

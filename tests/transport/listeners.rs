@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::tls::{Authority, TlsStream, clear_line};
 use crate::support::{
-    Client, HttpReply, PATIENCE, Server, http_get, http_get_over, shard_suite, skip_on_peer, wait_until,
+    Client, HttpReply, PATIENCE, Server, http_get, http_get_over, is_peer_tested, require, shard_suite, skip_on_peer,
+    wait_until,
 };
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
@@ -56,6 +57,7 @@ fn listens_in_family_of(server: &Server, addr: SocketAddr) -> bool {
 /// Hosts may be numbers of IPv6, in the file with brackets and as flags without, and all addresses means those of both
 /// families, in whichever family they are written.
 fn addresses_of_both_families(shards: usize) {
+    require::ipv6();
     let file = |text: &str| Config::new(text);
     let cases = [
         (file("listen: \"[::1]:-1\"\nhttp: \"[::1]:-1\"\n"), &[][..], vec![V6]),
@@ -104,11 +106,7 @@ fn addresses_of_both_families(shards: usize) {
 fn a_name_is_reached_by_each_family(shards: usize) {
     let file = "host: localhost\nport: -1\nhttp: \"localhost:-1\"\n\
                 websocket { host: localhost, port: -1, no_tls: true }\n";
-    let more = if skip_on_peer("a_name_is_reached_by_each_family: also_listen") {
-        ""
-    } else {
-        "leat { also_listen: [ \"localhost:-1\" ] }\n"
-    };
+    let more = if is_peer_tested() { "" } else { "leat { also_listen: [ \"localhost:-1\" ] }\n" };
     let server = Config::new(&format!("{file}{more}")).server().shards(shards).own_address().start();
     let hosts = if server.is_leat() { 2 } else { 1 };
     let found: Vec<IpAddr> = ("localhost", 0).to_socket_addrs().expect("a known name").map(|addr| addr.ip()).collect();
@@ -171,9 +169,8 @@ fn clients_are_told_another_address(shards: usize) {
 
 /// Clients of all addresses are clients of one server, whichever shard they come to.
 fn several_addresses_are_one_server(shards: usize) {
-    if skip_on_peer("several_addresses_are_one_server") {
-        return;
-    }
+    require::ipv6();
+    skip_on_peer("several_addresses_are_one_server");
     let config = Config::new("leat { also_listen: [ \"127.0.0.2:-1\", \"[::1]:-1\" ] }\n");
     let server = config.server().shards(shards).monitor().start();
     let urls = urls(&server, "nats");
@@ -208,9 +205,7 @@ fn several_addresses_are_one_server(shards: usize) {
 /// What cannot be listened on refuses the start, and so do too many addresses.
 #[test]
 fn addresses_that_cannot_be_had() {
-    if skip_on_peer("addresses_that_cannot_be_had") {
-        return;
-    }
+    skip_on_peer("addresses_that_cannot_be_had");
     let taken = std::net::TcpListener::bind("127.0.0.2:0").expect("a port is free");
     let taken = taken.local_addr().expect("a bound socket has an address");
     let many = vec!["-1"; 17].join(", ");
@@ -485,9 +480,7 @@ fn monitoring_that_cannot_be() {
         assert_eq!(finished.code, Some(1), "{args:?}");
         assert!(finished.stderr.contains(error), "{args:?}: {}", finished.stderr);
     }
-    if skip_on_peer("monitoring_that_cannot_be: reload") {
-        return;
-    }
+    skip_on_peer("monitoring_that_cannot_be: reload");
     let file = authority.config("", "https: \"127.0.0.1:-1\"");
     let server = Server::builder().args(&["-c", &file]).start();
     std::fs::write(&file, "https: \"127.0.0.1:-1\"\n").expect("the file should be written");

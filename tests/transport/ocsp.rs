@@ -38,9 +38,7 @@ fn reload(config: &Config, server: &Server, text: &str) {
 
 #[test]
 fn the_mode_says_which_certificates_get_staples() {
-    if skip_on_peer("the_mode_says_which_certificates_get_staples") {
-        return;
-    }
+    skip_on_peer("the_mode_says_which_certificates_get_staples");
     let responder = Responder::start();
     responder.issue("must", must_staple);
     responder.issue("revoked", must_staple);
@@ -83,9 +81,7 @@ fn the_mode_says_which_certificates_get_staples() {
 
 #[test]
 fn staples_outlive_a_reload_and_a_kill_without_the_responder() {
-    if skip_on_peer("staples_outlive_a_reload_and_a_kill_without_the_responder") {
-        return;
-    }
+    skip_on_peer("staples_outlive_a_reload_and_a_kill_without_the_responder");
     let responder = Responder::start();
     responder.answer(Answer::GetOnly);
     let https = crate::support::free_port();
@@ -115,9 +111,7 @@ fn staples_outlive_a_reload_and_a_kill_without_the_responder() {
 
 #[test]
 fn a_revocation_stops_the_server_unless_the_certificate_has_been_replaced() {
-    if skip_on_peer("a_revocation_stops_the_server_unless_the_certificate_has_been_replaced") {
-        return;
-    }
+    skip_on_peer("a_revocation_stops_the_server_unless_the_certificate_has_been_replaced");
     let responder = Responder::start();
     responder.answer(BRIEF);
     let config = Config::new(&stapling(&responder, "server", "ocsp { mode: always }"));
@@ -133,9 +127,7 @@ fn a_revocation_stops_the_server_unless_the_certificate_has_been_replaced() {
 
 #[test]
 fn an_older_response_does_not_undo_a_revocation() {
-    if skip_on_peer("an_older_response_does_not_undo_a_revocation") {
-        return;
-    }
+    skip_on_peer("an_older_response_does_not_undo_a_revocation");
     let responder = Responder::start();
     responder.issue("must", must_staple);
     let store = format!("store_dir: {:?}", responder.authority.file("store"));
@@ -155,9 +147,7 @@ fn an_older_response_does_not_undo_a_revocation() {
 
 #[test]
 fn no_handshake_goes_without_a_current_staple() {
-    if skip_on_peer("no_handshake_goes_without_a_current_staple") {
-        return;
-    }
+    skip_on_peer("no_handshake_goes_without_a_current_staple");
     let responder = Responder::start();
     responder.answer(BRIEF);
     let config = Config::new(&stapling(&responder, "server", "ocsp { mode: always }"));
@@ -172,9 +162,7 @@ fn no_handshake_goes_without_a_current_staple() {
 
 #[test]
 fn only_a_current_response_of_the_authority_lets_a_client_in() {
-    if skip_on_peer("only_a_current_response_of_the_authority_lets_a_client_in") {
-        return;
-    }
+    skip_on_peer("only_a_current_response_of_the_authority_lets_a_client_in");
     let (responder, foreign) = (Responder::start(), Responder::start());
     let for_ocsp =
         |params: &mut CertificateParams| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::OcspSigning];
@@ -222,9 +210,7 @@ fn only_a_current_response_of_the_authority_lets_a_client_in() {
 
 #[test]
 fn the_keys_of_ocsp_peer_say_who_gets_in() {
-    if skip_on_peer("the_keys_of_ocsp_peer_say_who_gets_in") {
-        return;
-    }
+    skip_on_peer("the_keys_of_ocsp_peer_say_who_gets_in");
     let responder = Responder::start();
     for (name, is_good) in [("revoked", Some(false)), ("unknown", None), ("new", Some(true))] {
         responder.issue(name, |_| ());
@@ -272,9 +258,7 @@ fn the_keys_of_ocsp_peer_say_who_gets_in() {
 
 #[test]
 fn clients_wait_for_their_own_response_only() {
-    if skip_on_peer("clients_wait_for_their_own_response_only") {
-        return;
-    }
+    skip_on_peer("clients_wait_for_their_own_response_only");
     const CROWD: usize = 40;
     let responder = Responder::start();
     responder.issue("other", |_| ());
@@ -332,9 +316,7 @@ fn clients_of_websocket_are_checked() {
 
 #[test]
 fn security_settings_without_effect_refuse_the_start_and_a_reload() {
-    if skip_on_peer("security_settings_without_effect_refuse_the_start_and_a_reload") {
-        return;
-    }
+    skip_on_peer("security_settings_without_effect_refuse_the_start_and_a_reload");
     let responder = Responder::start();
     let tls = |keys| responder.tls("server", keys);
     let off = tls("ocsp_peer: false, cert_match: \"\", ca_certs_match: []")

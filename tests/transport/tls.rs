@@ -621,9 +621,7 @@ fn certificates_are_read_anew() {
 /// A stop ends handshakes that are going on, and does not wait for them.
 #[test]
 fn a_stop_does_not_wait_for_handshakes() {
-    if skip_on_peer("a_stop_does_not_wait_for_handshakes") {
-        return;
-    }
+    skip_on_peer("a_stop_does_not_wait_for_handshakes");
     let authority = Authority::new();
     let mut server = builder(&authority.config("timeout: 600", ""), 2).start();
     let mut socket = TcpStream::connect(server.addr()).expect("the port accepts");

@@ -291,6 +291,7 @@ fn a_poller_that_is_dropped_waits_for_its_operations(io: IoMethod) {
 
 /// On a file system of two MiB.
 fn a_full_file_system_is_told_and_recovers(io: IoMethod) {
+    crate::harness::require_right_to_mount();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     // A namespace of its own ends with the thread, and its mounts with it.
@@ -310,10 +311,7 @@ fn a_full_file_system_is_told_and_recovers(io: IoMethod) {
         assert!(matches!(rig.answer(commit(5, 1, 0, &[3; 256])), Outcome::Done));
         std::io::Result::Ok(())
     });
-    match tested.join().unwrap() {
-        Ok(()) => {}
-        Err(error) => eprintln!("skipped: a tmpfs cannot be mounted here ({error})"),
-    }
+    tested.join().unwrap().unwrap();
 }
 
 fn mount_tmpfs(path: &Path, options: &std::ffi::CStr) -> std::io::Result<()> {

@@ -122,7 +122,8 @@ fn source_of(peer: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[test]
+    #[tokio::main(flavor = "current_thread")]
     async fn a_host_with_many_connections_evicts_only_its_own() {
         let limit = ConnectionLimit::new("test", 4);
         let modest = limit.admit([192, 0, 2, 1].into()).await;

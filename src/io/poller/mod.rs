@@ -153,6 +153,14 @@ impl Poller {
     }
 }
 
+/// Ends a test where the machine does not allow this way.
+#[cfg(test)]
+pub(crate) fn require(method: IoMethod) {
+    if method == IoMethod::Uring {
+        crate::host::check_io_uring().unwrap_or_else(|problem| crate::harness::missing(&problem.to_string()));
+    }
+}
+
 /// Runs each of these test functions with both ways.
 #[cfg(test)]
 macro_rules! both_ways {
@@ -165,6 +173,7 @@ macro_rules! both_ways {
             $(
                 #[test]
                 fn $test() {
+                    crate::io::poller::require(crate::config::IoMethod::$method);
                     super::$test(crate::config::IoMethod::$method);
                 }
             )*

@@ -7,11 +7,14 @@ use std::os::unix::net::UnixStream;
 use std::time::Instant;
 
 use super::*;
+use crate::config::IoMethod;
 use crate::io::poller::operations::Ended;
+use crate::io::poller::require;
 
 /// More events at once than the completion queue holds: none is lost.
 #[test]
 fn an_overflow_loses_nothing() {
+    require(IoMethod::Uring);
     let mut uring = Uring::new().unwrap();
     let (_client, server) = UnixStream::pair().unwrap();
     let count = u64::from(COMPLETIONS) + 1000;
@@ -96,6 +99,7 @@ fn decide(listener: &OwnedFd, ring: RawFd, fates: &[Fate]) {
 /// Submissions are offered again now and then until the kernel takes them, and events come meanwhile.
 #[test]
 fn a_kernel_short_of_memory_is_asked_again() {
+    require(IoMethod::Uring);
     const REFUSALS: usize = 6;
     let [(mut early, watched), (_late, queued)] = [(); 2].map(|()| UnixStream::pair().unwrap());
     let mut uring = Uring::new().unwrap();
@@ -120,6 +124,7 @@ fn a_kernel_short_of_memory_is_asked_again() {
 /// A commit and a read wait until they can be begun. A flush that has lost its write does not count.
 #[test]
 fn files_wait_for_memory() {
+    require(IoMethod::Uring);
     let path = tempfile::NamedTempFile::new().unwrap();
     let file = File::options().read(true).write(true).open(path.path()).unwrap();
     // Not the most frugal one: the first entry is submitted by another thread.

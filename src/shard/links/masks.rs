@@ -169,6 +169,8 @@ mod tests {
         assert!(some.has(SiblingPos(63)) && !some.has(SiblingPos(0)) && some.len() == 2);
         assert_eq!(some - SiblingPos(63) - SiblingPos(5), SiblingPos(1).into());
         assert_eq!(SiblingMask::first(2) | some, SiblingMask::first(2) | SiblingPos(63));
-        assert!((some - some).is_empty() && SiblingMask::first(0).is_empty());
+        assert!(
+            (some - (SiblingMask::from(SiblingPos(63)) | SiblingPos(1))).is_empty() && SiblingMask::first(0).is_empty()
+        );
     }
 }

@@ -18,7 +18,6 @@ mod mutate;
 pub(crate) mod notation;
 mod s2;
 
-use std::io::Write as _;
 use std::panic::catch_unwind;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -66,8 +65,7 @@ fn run(body: fn(&str), input: &str) {
         let (_running, ended) = mpsc::channel::<()>();
         scope.spawn(move || {
             if ended.recv_timeout(TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-                // Not `eprintln!`: the harness would capture it and never show it.
-                let _ = writeln!(std::io::stderr(), "== input that hangs\n{input}");
+                eprintln!("== input that hangs\n{input}");
                 std::process::abort();
             }
         });
@@ -78,8 +76,7 @@ fn run(body: fn(&str), input: &str) {
 /// The message with which `body` panics.
 fn failure(body: fn(&str), input: &str) -> Option<String> {
     let panic = catch_unwind(|| run(body, input)).err()?;
-    let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-    Some(message.unwrap_or_default().to_owned())
+    Some(crate::harness::panic_message(&*panic).to_owned())
 }
 
 /// Removes each line without which the input still fails with a similar message.

@@ -66,7 +66,8 @@ async fn publish_through(from: &str, to: &str, meanwhile: impl FnOnce()) -> Outc
     Ok((published.load(SeqCst), run))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
+#[tokio::main(worker_threads = 2)]
 async fn a_publisher_and_a_worker_lose_and_repeat_nothing() -> Outcome {
     let sides = Sides::start();
     let (from, to) = (sides.origin.url(), sides.target.url());
@@ -99,7 +100,8 @@ async fn a_publisher_and_a_worker_lose_and_repeat_nothing() -> Outcome {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
+#[tokio::main(worker_threads = 2)]
 async fn buckets_keep_their_revisions_for_clients_on_both_sides() -> Outcome {
     let sides = Sides::start();
     let (old, new) = (connect(&sides.origin.url()).await?, connect(&sides.target.url()).await?);
@@ -136,7 +138,8 @@ async fn buckets_keep_their_revisions_for_clients_on_both_sides() -> Outcome {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[test]
+#[tokio::main(worker_threads = 2)]
 async fn a_cluster_moves_into_a_cluster_whose_leader_changes() -> Outcome {
     let (origin, target) = block_in_place(|| {
         let reference = |_, settings: &mut Settings| {

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Sides, consume, consumer_info, create, create_consumer, fetch, fill, info, messages};
 use crate::cluster::nodes::reference_version;
+use crate::harness::skip;
 use crate::support::cluster::Caller;
 use crate::support::{PATIENCE, wait_until};
 
@@ -170,7 +171,7 @@ fn mirrors_and_sources_go_on_without_repeating() {
 #[test]
 fn counters_times_to_live_and_schedules_go_on() {
     if reference_version() < (2, 12) {
-        return;
+        skip("needs nats-server 2.12");
     }
     let sides = Sides::start();
     let [mut old, mut new] = sides.callers();

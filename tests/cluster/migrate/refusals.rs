@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::{PATIENT, Run, Sides, consume, create, create_consumer, fetch, fill, info};
 use crate::cluster::nodes::reference_version;
+use crate::harness::skip;
 use crate::support::PATIENCE;
 
 #[test]
@@ -72,7 +73,7 @@ fn a_stream_that_denies_removals_takes_no_archives() {
 #[test]
 fn a_promotion_that_leat_refuses_gives_the_stream_back() {
     if reference_version() < (2, 11) {
-        return;
+        skip("needs nats-server 2.11");
     }
     let sides = Sides::start();
     let [mut old, mut new] = sides.callers();

@@ -15,9 +15,7 @@ fn names(prefix: &str) -> Vec<String> {
 /// Streams are created before the server stops, while it is away, and when it has more logs.
 #[test]
 fn replicas_of_before_and_after_are_current() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let mut cluster = Cluster::start(&[1, 1, 1]);
     let grown = cluster.others(cluster.await_meta_leader())[0];
     let mut caller = cluster.caller(cluster.await_meta_leader());
@@ -45,9 +43,7 @@ fn replicas_of_before_and_after_are_current() {
 /// The second of two logs is emptied for one start with more cores, which creates its streams again, some in new logs.
 #[test]
 fn a_log_that_is_put_back_leaves_each_stream_once() {
-    if skip_on_peer("it has no logs") {
-        return;
-    }
+    skip_on_peer("it has no logs");
     let mut cluster = Cluster::start_with(&[2, 1, 1], |number, it| it.top += &format!("\nserver_tags: [n{number}]"));
     let mut caller = cluster.caller(1);
     let [plain, replicated] = ["P", "R"].map(|prefix| Vec::from_iter((0..10).map(|nth| format!("{prefix}{nth}"))));

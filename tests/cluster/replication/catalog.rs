@@ -89,9 +89,7 @@ fn a_mirror_answers_direct_gets_for_a_deleted_origin() {
 /// As when the subscription of a new client reaches a stream's leader later than its request reaches the meta leader.
 #[test]
 fn a_creation_is_answered_although_its_leader_does_not_know_the_inbox() {
-    if skip_on_peer("it gives no answer") {
-        return;
-    }
+    skip_on_peer("it gives no answer");
     let cluster = Cluster::start_with(&[1, 2, 1], |server, settings| {
         if server == 1 {
             settings.top += "\nserver_tags: [deaf]";

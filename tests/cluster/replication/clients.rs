@@ -59,7 +59,8 @@ fn node() {
     play(|urls| node_script("jetstream.mjs", "failover", urls));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[test]
+#[tokio::main(worker_threads = 1)]
 async fn rust() -> Result<(), async_nats::Error> {
     let mut cluster = Cluster::start(&[2, 1, 2]);
     let urls = cluster.urls();

@@ -69,9 +69,7 @@ fn links_take_the_tls_and_the_password_of_routes() {
 
 #[test]
 fn a_server_brings_the_streams_of_its_store_along() {
-    if skip_on_peer("it deletes streams that its cluster does not know") {
-        return;
-    }
+    skip_on_peer("it deletes streams that its cluster does not know");
     let mut cluster = Cluster::stopped(&[2, 1, 1]);
     cluster.settings(0).cluster = None;
     cluster.restart(0);
@@ -97,9 +95,7 @@ fn a_server_brings_the_streams_of_its_store_along() {
 /// Applications create their streams whenever they connect.
 #[test]
 fn a_stream_that_is_brought_along_is_not_created_anew() {
-    if skip_on_peer("it deletes streams that its cluster does not know") {
-        return;
-    }
+    skip_on_peer("it deletes streams that its cluster does not know");
     let mut cluster = Cluster::stopped(&[2, 1, 1]);
     cluster.settings(0).cluster = None;
     cluster.restart(0);
@@ -131,9 +127,7 @@ fn a_stream_that_is_brought_along_is_not_created_anew() {
 
 #[test]
 fn a_stream_that_clashes_is_kept_and_not_served() {
-    if skip_on_peer("it deletes streams that its cluster does not know") {
-        return;
-    }
+    skip_on_peer("it deletes streams that its cluster does not know");
     let mut cluster = Cluster::stopped(&[1, 1, 2]);
     cluster.settings(2).cluster = None;
     for server in 0..3 {
@@ -163,9 +157,7 @@ fn a_stream_that_clashes_is_kept_and_not_served() {
 
 #[test]
 fn servers_that_know_only_a_seed_wait_for_it() {
-    if skip_on_peer("it does not start without routes") {
-        return;
-    }
+    skip_on_peer("it does not start without routes");
     let mut cluster = Cluster::stopped(&[1, 2, 1]);
     cluster.settings(0).routes.clear();
     for server in [1, 2] {
@@ -199,9 +191,7 @@ fn a_server_whose_routes_lead_only_to_itself_waits() {
 
 #[test]
 fn two_clusters_never_merge() {
-    if skip_on_peer("one meta leader takes over both") {
-        return;
-    }
+    skip_on_peer("one meta leader takes over both");
     let mut cluster = Cluster::stopped(&[1, 1, 1, 1]);
     let routes = cluster.settings(0).routes.clone();
     for server in 0..4 {
@@ -244,9 +234,7 @@ fn a_further_server_joins_and_gets_new_streams() {
 
 #[test]
 fn the_only_jetstream_of_a_cluster_serves_all_and_needs_no_other() {
-    if skip_on_peer("it waits for a second server with JetStream") {
-        return;
-    }
+    skip_on_peer("it waits for a second server with JetStream");
     let mut cluster = Cluster::stopped(&[1, 1]);
     cluster.settings(1).jetstream = None;
     (0..2).for_each(|server| cluster.restart(server));
@@ -261,9 +249,7 @@ fn the_only_jetstream_of_a_cluster_serves_all_and_needs_no_other() {
 
 #[test]
 fn a_nats_server_with_jetstream_is_refused_with_the_reason() {
-    if skip_on_peer("it accepts its own kind") {
-        return;
-    }
+    skip_on_peer("it accepts its own kind");
     let cluster = &mut Cluster::start(&[1, 1]);
     create(&mut cluster.caller(0), "S", &json!({"num_replicas": 2}));
     let (routes, address) = (cluster.settings(0).routes[0].clone(), format!("nats://127.0.0.1:{}", free_port()));

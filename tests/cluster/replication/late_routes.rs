@@ -54,18 +54,16 @@ impl LateRoute {
     }
 }
 
-fn start() -> Option<(Cluster, Vec<LateRoute>)> {
-    if skip_on_peer("it carries out whatever arrives") {
-        return None;
-    }
+fn start() -> (Cluster, Vec<LateRoute>) {
+    skip_on_peer("it carries out whatever arrives");
     let mut cluster = Cluster::start_with(&[2, 2, 2], |_, settings| settings.jetstream = Some("domain: D".to_owned()));
     let routes = (0..3).map(|number| LateRoute::to(&mut cluster, number)).collect();
-    Some((cluster, routes))
+    (cluster, routes)
 }
 
 #[test]
 fn a_new_leader_is_changed_by_nothing_that_was_sent_before() {
-    let Some((cluster, mut routes)) = start() else { return };
+    let (cluster, mut routes) = start();
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({}));
     let next = (cluster.await_leader("S") + 1) % 3;
@@ -87,7 +85,7 @@ fn a_new_leader_is_changed_by_nothing_that_was_sent_before() {
 
 #[test]
 fn a_new_stream_is_not_purged_by_a_request_from_before() {
-    let Some((cluster, mut routes)) = start() else { return };
+    let (cluster, mut routes) = start();
     let mut caller = cluster.caller(0);
     for (stream, replicas) in [("ONE", 1), ("THREE", 3)] {
         let created = create(&mut caller, stream, &json!({"num_replicas": replicas}));
@@ -100,7 +98,7 @@ fn a_new_stream_is_not_purged_by_a_request_from_before() {
 
 #[test]
 fn late_acknowledgements_and_values_change_no_new_stream() {
-    let Some((cluster, mut routes)) = start() else { return };
+    let (cluster, mut routes) = start();
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({"subjects": ["S", "$KV.b.>"], "retention": "workqueue"}));
     create_consumer(&mut caller, "S", "c");
@@ -120,7 +118,7 @@ fn late_acknowledgements_and_values_change_no_new_stream() {
 
 #[test]
 fn a_new_subject_takes_nothing_from_before_and_an_old_one_goes_on() {
-    let Some((cluster, mut routes)) = start() else { return };
+    let (cluster, mut routes) = start();
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({"subjects": ["a"]}));
     let leader = cluster.await_leader("S");
@@ -134,7 +132,7 @@ fn a_new_subject_takes_nothing_from_before_and_an_old_one_goes_on() {
 
 #[test]
 fn a_new_meta_leader_deletes_nothing_by_a_request_from_before() {
-    let Some((cluster, mut routes)) = start() else { return };
+    let (cluster, mut routes) = start();
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({}));
     fill(&mut caller, "S", 1..=3);
@@ -188,18 +186,14 @@ fn assert_purged_once(hub: &Server, ports: [u16; 3], network: &Network, restarts
 
 #[test]
 fn the_copy_that_a_hub_sends_each_server_is_carried_out_once() {
-    if skip_on_peer("it carries out whatever arrives") {
-        return;
-    }
+    skip_on_peer("it carries out whatever arrives");
     let (network, port) = (Network::new(), free_port());
     assert_purged_once(&start_hub(port, ""), [port, port, network.proxy(0, port)], &network, false);
 }
 
 #[test]
 fn a_copy_that_is_held_up_between_hubs_is_not_carried_out() {
-    if skip_on_peer("it carries out whatever arrives") {
-        return;
-    }
+    skip_on_peer("it carries out whatever arrives");
     let (network, [near, far, route, other]) = (Network::new(), [(); 4].map(|()| free_port()));
     let cluster =
         |port, routes| format!("cluster {{ name: H, listen: \"127.0.0.1:{port}\", no_advertise: true, {routes} }}");

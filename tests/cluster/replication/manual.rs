@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::support::cluster::ELECTION;
 use crate::support::python_scripts::python_env;
-use crate::support::{free_port, wait_for};
+use crate::support::{free_port, require, wait_for};
 
 /// A shell that leads a process group, which has the servers too and ends with this.
 struct Shell(Child);
@@ -39,7 +39,8 @@ fn run(page: &'static str) -> String {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let folder = |program: &Path| program.parent().expect("a program is in a folder").display().to_string();
     let others = std::env::var("PATH").unwrap_or_default();
-    let path = [folder(Path::new(env!("CARGO_BIN_EXE_leat"))), folder(python_env()), others].join(":");
+    let path = [folder(Path::new(env!("CARGO_BIN_EXE_leat"))), folder(&python_env()), others].join(":");
+    require::program("curl");
     let mut shell = Command::new("sh");
     shell.args(["-c", &script]).current_dir(&dir).env("PATH", path).stdin(Stdio::piped()).process_group(0);
     let _shell = Shell(shell.spawn().expect("a shell starts"));

@@ -9,9 +9,7 @@ use crate::support::{skip_on_peer, wait_for, wait_until};
 
 #[test]
 fn what_a_server_sends_is_stored_by_another_as_by_itself() {
-    if skip_on_peer("it stores what comes by a route") {
-        return;
-    }
+    skip_on_peer("it stores what comes by a route");
     let cluster = Cluster::start(&[2, 2]);
     let mut caller = cluster.caller(0);
     create(&mut caller, "OPEN", &json!({"num_replicas": 2, "allow_direct": true}));
@@ -47,9 +45,7 @@ fn what_a_server_sends_is_stored_by_another_as_by_itself() {
 
 #[test]
 fn an_answer_is_not_stored_behind_an_import_on_a_server_without_jetstream() {
-    if skip_on_peer("it stores what comes by a route") {
-        return;
-    }
+    skip_on_peer("it stores what comes by a route");
     let cluster = Cluster::start_with(&[1, 1, 2], |server, settings| {
         settings.top = "accounts {
           A { jetstream: enabled, users: [{user: A, password: x}]
@@ -67,9 +63,7 @@ fn an_answer_is_not_stored_behind_an_import_on_a_server_without_jetstream() {
 
 #[test]
 fn an_answer_from_another_domain_is_not_stored() {
-    if skip_on_peer("it stores what comes by a route") {
-        return;
-    }
+    skip_on_peer("it stores what comes by a route");
     let mut cluster = Cluster::stopped(&[1, 2]);
     for server in 0..2 {
         cluster.settings(server).jetstream = Some(format!("domain: d{server}"));
@@ -92,9 +86,7 @@ fn assert_answer_is_not_stored(cluster: &Cluster, server: usize, request: &str) 
 
 #[test]
 fn a_waiting_pull_gets_nothing_after_its_import_is_removed() {
-    if skip_on_peer("it goes on delivering") {
-        return;
-    }
+    skip_on_peer("it goes on delivering");
     const IMPORT: &str = r#"{service: {account: A, subject: "$JS.API.>"}, to: "far.>"}"#;
     let mut cluster = Cluster::start_with(&[1, 2], |_, settings| {
         let exports = r#"exports: [{service: "$JS.API.>", response_type: stream}, {stream: fence}]"#;

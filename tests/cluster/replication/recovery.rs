@@ -71,9 +71,7 @@ fn each_server_in_turn_can_lose_its_store() {
 /// The two servers that run would be a majority, but neither has the last message.
 #[test]
 fn a_wiped_server_does_not_help_a_stale_one_to_lead() {
-    if skip_on_peer("it may lose the message") {
-        return;
-    }
+    skip_on_peer("it may lose the message");
     let (mut cluster, leader, mut caller) = start(&[1, 1, 1]);
     let [wiped, stale] = cluster.others(leader)[..] else { panic!("there are two followers") };
     cluster.kill(stale);
@@ -115,9 +113,7 @@ fn a_frozen_leader_is_replaced_and_answers_nothing_stale() {
 /// Its successor would send the same client a batch too.
 #[test]
 fn a_leader_without_a_majority_sends_no_batch() {
-    if skip_on_peer("any replica answers direct gets") {
-        return;
-    }
+    skip_on_peer("any replica answers direct gets");
     let mut cluster = Cluster::start(&[1, 1, 1]);
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({"allow_direct": true}));
@@ -132,9 +128,7 @@ fn a_leader_without_a_majority_sends_no_batch() {
 
 #[test]
 fn a_leader_whose_disk_fails_hands_over() {
-    if skip_on_peer("it switches JetStream off") {
-        return;
-    }
+    skip_on_peer("it switches JetStream off");
     let (cluster, leader, mut caller) = start(&[1, 1, 1]);
     cluster[leader].limit_file_size(0);
     fill(&mut caller, "S", 4..=6);
@@ -194,9 +188,7 @@ fn a_new_stream_is_confirmed_although_its_first_leader_lacks_the_account() {
 
 #[test]
 fn all_servers_can_be_killed_at_once() {
-    if skip_on_peer("it acknowledges what it has not written") {
-        return;
-    }
+    skip_on_peer("it acknowledges what it has not written");
     let (mut cluster, _, mut caller) = start(&[2, 1, 1]);
     create(&mut caller, "MEMORY", &json!({"storage": "memory"}));
     fill(&mut caller, "MEMORY", 1..=2);

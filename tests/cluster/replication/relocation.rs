@@ -212,9 +212,7 @@ fn the_system_account_moves_replicas_off_a_server() {
 
 #[test]
 fn a_cluster_shrinks_to_one_server_and_grows_again() {
-    if skip_on_peer("it empties a stream with one replica whose server is removed") {
-        return;
-    }
+    skip_on_peer("it empties a stream with one replica whose server is removed");
     let mut cluster = Cluster::start(&[1, 2, 1]);
     let (first, mut caller) = (cluster.await_meta_leader(), cluster.caller(0));
     let [second, last] = cluster.others(first)[..] else { unreachable!("there are three") };
@@ -250,9 +248,7 @@ fn a_cluster_shrinks_to_one_server_and_grows_again() {
 
 #[test]
 fn a_server_is_not_removed_at_the_cost_of_a_majority_or_a_stream() {
-    if skip_on_peer("it removes any server") {
-        return;
-    }
+    skip_on_peer("it removes any server");
     let mut cluster = Cluster::start_with(&[1, 1, 1], tagged);
     create(&mut cluster.caller(0), "S", &on(1));
     let remove =
@@ -280,9 +276,7 @@ fn replicas_count_against_the_limit_of_an_account() {
 
 #[test]
 fn cancelling_a_move_does_not_get_round_the_limit_of_an_account() {
-    if skip_on_peer("it does not check a cancellation") {
-        return;
-    }
+    skip_on_peer("it does not check a cancellation");
     let cluster = Cluster::start_with(&[1, 1, 1], limited);
     let mut caller = cluster.caller(cluster.await_meta_leader());
     create(&mut caller, "S", &json!({"max_bytes": 1000}));
@@ -295,9 +289,7 @@ fn cancelling_a_move_does_not_get_round_the_limit_of_an_account() {
 
 #[test]
 fn a_stream_does_not_move_to_a_server_that_lacks_its_account() {
-    if skip_on_peer("it takes any server") {
-        return;
-    }
+    skip_on_peer("it takes any server");
     let cluster = Cluster::start_with(&[1, 1, 1], |number, settings| {
         tagged(number, settings);
         if number == 2 {
@@ -315,9 +307,7 @@ fn a_stream_does_not_move_to_a_server_that_lacks_its_account() {
 
 #[test]
 fn leaders_spread_again_after_a_restart() {
-    if skip_on_peer("it leaves leaders where they are") {
-        return;
-    }
+    skip_on_peer("it leaves leaders where they are");
     let mut cluster = Cluster::start(&[1, 1, 1]);
     let (mut caller, names) = (cluster.caller(0), ["A", "B", "C", "D", "E", "F"]);
     names.iter().for_each(|name| _ = create(&mut caller, name, &json!({})));
@@ -343,9 +333,7 @@ fn force(cluster: &Cluster, through: usize, lost: &[usize]) {
 
 #[test]
 fn a_stream_is_forced_to_go_on_while_the_cluster_has_its_majority() {
-    if skip_on_peer("it has no such request") {
-        return;
-    }
+    skip_on_peer("it has no such request");
     let mut cluster = Cluster::start(&[1, 1, 2, 1, 1]);
     let servers = servers_of(&create(&mut cluster.caller(0), "S", &json!({})));
     let (mut caller, lost) = (cluster.caller(servers[0]), &servers[1..]);
@@ -362,9 +350,7 @@ fn a_stream_is_forced_to_go_on_while_the_cluster_has_its_majority() {
 
 #[test]
 fn a_wiped_server_is_refilled_once_a_dead_one_is_given_up() {
-    if skip_on_peer("it has no such request") {
-        return;
-    }
+    skip_on_peer("it has no such request");
     let mut cluster = Cluster::start(&[1, 2, 1]);
     create(&mut cluster.caller(0), "S", &json!({}));
     fill(&mut cluster.caller(0), "S", 1..=3);
@@ -380,9 +366,7 @@ fn a_wiped_server_is_refilled_once_a_dead_one_is_given_up() {
 
 #[test]
 fn a_server_that_starts_under_another_name_deletes_nothing() {
-    if skip_on_peer("it deletes streams that are not assigned to it") {
-        return;
-    }
+    skip_on_peer("it deletes streams that are not assigned to it");
     let mut cluster = Cluster::start_with(&[1, 1, 1], tagged);
     create(&mut cluster.caller(0), "S", &on(0));
     fill(&mut cluster.caller(0), "S", 1..=2);

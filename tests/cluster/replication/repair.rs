@@ -59,9 +59,7 @@ fn restart_damaged(cluster: &mut Cluster, signal: i32, seqs: [u64; 3]) {
 
 #[test]
 fn all_replicas_are_repaired_without_a_reader() {
-    if skip_on_peer("it does not repair") {
-        return;
-    }
+    skip_on_peer("it does not repair");
     let mut cluster = start(4);
     restart_damaged(&mut cluster, libc::SIGINT, [1, 2, 3]);
     for server in 0..3 {
@@ -79,9 +77,7 @@ fn all_replicas_are_repaired_without_a_reader() {
 
 #[test]
 fn all_replicas_are_repaired_after_a_crash() {
-    if skip_on_peer("it does not repair") {
-        return;
-    }
+    skip_on_peer("it does not repair");
     let mut cluster = start(5);
     restart_damaged(&mut cluster, libc::SIGKILL, [3, 1, 2]);
     assert_each_replica_has(&cluster, "S", &Vec::from_iter((1..=5).map(text)));
@@ -89,9 +85,7 @@ fn all_replicas_are_repaired_after_a_crash() {
 
 #[test]
 fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
-    if skip_on_peer("it does not repair") {
-        return;
-    }
+    skip_on_peer("it does not repair");
     let mut cluster = start(5);
     create_consumer(&mut cluster.caller(0), "S", "c");
     (0..3).for_each(|server| cluster.stop(server, libc::SIGINT));
@@ -129,9 +123,7 @@ fn scale(cluster: &Cluster, stream: &str, replicas: usize) -> Vec<usize> {
 
 /// Damages the files of a running leader, and leaves the stream to it alone.
 fn shrink_after(damage: impl FnOnce(&Cluster, usize)) {
-    if skip_on_peer("it does not repair") {
-        return;
-    }
+    skip_on_peer("it does not repair");
     let mut cluster = start(5);
     let leader = cluster.await_leader("S");
     damage(&cluster, leader);
@@ -190,9 +182,7 @@ fn overflow(cluster: &Cluster, home: usize, first: &Path) -> Vec<String> {
 
 #[test]
 fn nothing_is_stored_in_spare_files_that_were_removed() {
-    if skip_on_peer("it has no spare files") {
-        return;
-    }
+    skip_on_peer("it has no spare files");
     let (mut cluster, home, first) = start_with_plain_stream();
     for spare in segments(&cluster[home].dir().join("store")).into_iter().filter(|path| *path != first) {
         std::fs::remove_file(spare).expect("a segment");
@@ -212,9 +202,7 @@ fn await_unserved(cluster: &Cluster, server: usize, stream: &str) {
 
 #[test]
 fn a_deleted_stream_is_not_served_from_a_stale_file() {
-    if skip_on_peer("its files are others") {
-        return;
-    }
+    skip_on_peer("its files are others");
     let mut cluster = Cluster::start(&[2, 2, 2]);
     let mut caller = cluster.caller(0);
     // The first log has the directory, and stays as it is.
@@ -239,9 +227,7 @@ fn a_deleted_stream_is_not_served_from_a_stale_file() {
 
 #[test]
 fn a_file_that_is_put_back_after_a_refill_leaves_each_stream_once() {
-    if skip_on_peer("its files are others") {
-        return;
-    }
+    skip_on_peer("its files are others");
     let (mut cluster, home, first) = start_with_plain_stream();
     let mut caller = cluster.caller(home);
     for stream in ["S", "SHRUNK"] {

@@ -258,9 +258,7 @@ fn a_server_without_jetstream_is_served_from_afar_while_that_of_its_cluster_is_d
 
 #[test]
 fn a_new_cluster_joins_and_one_that_was_founded_apart_is_refused() {
-    if skip_on_peer("one of two clusters loses its streams") {
-        return;
-    }
+    skip_on_peer("one of two clusters loses its streams");
     let mut cluster = Layout::new(&[("E", &[1, 1]), ("W", &[1, 1])]).cluster;
     let gateways = Vec::from_iter((0..4).map(|number| cluster.settings(number).gateway.take()));
     (0..4).for_each(|number| cluster.restart(number));
@@ -284,9 +282,7 @@ fn a_new_cluster_joins_and_one_that_was_founded_apart_is_refused() {
 
 #[test]
 fn an_answer_from_another_cluster_is_not_stored() {
-    if skip_on_peer("it stores whatever comes") {
-        return;
-    }
+    skip_on_peer("it stores whatever comes");
     let cluster = Layout::new(&[("E", &[1]), ("W", &[1])]).start();
     let (mut east, one) = (cluster.caller(0), json!({"num_replicas": 1}));
     create(&mut east, "E", &one);
@@ -312,9 +308,7 @@ fn send_from_afar(port: u16, lines: &str) {
 
 #[test]
 fn a_copy_that_a_gateway_has_held_up_is_not_carried_out() {
-    if skip_on_peer("it carries out whatever arrives") {
-        return;
-    }
+    skip_on_peer("it carries out whatever arrives");
     let mut layout = Layout::new(&[("E", &[1, 2]), ("W", &[1, 2])]);
     layout.start_all();
     let (cluster, one) = (layout.cluster, json!({"num_replicas": 1}));

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::cluster::nodes::reference;
 use crate::support::scripts::KillOnDrop;
-use crate::support::{PATIENCE, free_port, http_get, wait_for};
+use crate::support::{PATIENCE, free_port, http_get, require, wait_for};
 
 const PAGE: &str = include_str!("../../../src/cli/manual/rolling.md");
 const NAMES: [&str; 3] = ["first", "second", "third"];
@@ -80,6 +80,7 @@ impl Host {
         let others = std::env::var("PATH").unwrap_or_default();
         let path = [folder(Path::new(env!("CARGO_BIN_EXE_leat"))), folder(&reference()), others].join(":");
         let output = std::fs::File::options().create(true).append(true).open(self.dir.path().join("node.log"));
+        require::program("curl");
         let mut shell = Command::new("sh");
         shell.args(["-ec", commands]).current_dir(&self.dir).env("PATH", path).env("no_proxy", "127.0.0.1");
         KillOnDrop(shell.stdin(Stdio::null()).stderr(output.expect("a log file")).spawn().expect("a shell starts"))

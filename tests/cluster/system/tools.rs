@@ -61,7 +61,8 @@ fn decoded(message: &Message, encoding: &str) -> Value {
     serde_json::from_reader(reader).expect("JSON")
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn commands_get_their_answers() {
     let sites = mesh([Leat(2), Reference], "");
     // So many that the answer has several frames.

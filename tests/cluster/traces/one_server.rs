@@ -219,7 +219,8 @@ fn traceparent_follows_the_settings_in_force() {
     assert!((40..160).contains(&events_of("A", "other")));
 }
 
-#[tokio::test]
+#[test]
+#[tokio::main(flavor = "current_thread")]
 async fn a_client_library_gets_a_compressed_event() {
     let (site, _store) = start(Leat(2), "");
     let options = async_nats::ConnectOptions::with_user_and_password("A".into(), "x".into());
