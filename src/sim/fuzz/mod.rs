@@ -1,5 +1,4 @@
-//! Fuzz targets that need the crate's internals or a simulated server. Those of the importers are in
-//! `cli/store_tool/import/fuzz`.
+//! The fuzz targets. Those of the importers are in `cli/store_tool/import/fuzz`.
 //!
 //! An input is a script: lines of text in the [`notation`], from which a target builds frames, files or requests with
 //! valid checksums and lengths. Mutations so reach the code behind those checks, and a failing input is readable. Each
@@ -9,20 +8,25 @@
 //! for each [seed](super::seeds). `tools/fuzz/guided` runs the same test under libFuzzer.
 
 pub(crate) mod archive;
+mod client_protocol;
 mod cluster;
+mod configuration;
+mod connect;
 mod frames;
-#[cfg(fuzzing)]
+// Only `tools/fuzz/guided` links libFuzzer, but each gate checks the code.
+#[cfg(any(fuzzing, clippy))]
 mod guided;
 mod jetstream;
 mod mutate;
 pub(crate) mod notation;
 mod s2;
+mod websocket;
 
 use std::panic::catch_unwind;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{env, fs, iter, thread};
 
 /// An input that takes longer counts as a hang. Ordinary ones take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -30,7 +34,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The scripts in a file of the repository. A line `== title` opens each; lines `< …` and `! …` are recorded answers.
 fn scripts(path: &str) -> Vec<String> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).expect(path);
-    let is_input = |line: &&str| !line.is_empty() && !line.starts_with(['<', '!', '#']);
+    let is_input =
+        |line: &&str| !line.is_empty() && !line.starts_with(['!', '#']) && line.split(' ').next() != Some("<");
     let script = |part: &str| part.lines().skip(1).filter(is_input).collect::<Vec<_>>().join("\n");
     text.split("\n==").skip(1).map(script).collect()
 }
@@ -43,7 +48,7 @@ pub(crate) fn fuzz(name: &str, borrowed: Vec<String>, body: fn(&str)) {
     let own = scripts(&format!("tools/fuzz/seeds/{name}.txt"));
     let unchanged = own.len();
     let corpus = [own, borrowed].concat();
-    #[cfg(fuzzing)]
+    #[cfg(any(fuzzing, clippy))]
     guided::run_if_asked(&corpus, body);
     for seed in super::seeds::seeds(unchanged as u64 + 10) {
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -56,6 +61,13 @@ pub(crate) fn fuzz(name: &str, borrowed: Vec<String>, body: fn(&str)) {
             panic!("{message}\n== input of {name}\n{input}\n");
         }
     }
+}
+
+/// `input` in random pieces of up to 32 bytes, for targets that promise to see no difference.
+fn pieces(mut input: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rng = fastrand::Rng::with_seed(fastrand::u64(..) ^ u64::from(crc32fast::hash(input)));
+    let longest = 1 << rng.u8(..=5);
+    iter::from_fn(move || input.split_off(..rng.usize(1..=longest).min(input.len())).filter(|piece| !piece.is_empty()))
 }
 
 /// Runs one input. A thread cannot be interrupted, so a hang ends the process.

@@ -40,6 +40,11 @@ fn expand(code: &str, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
+/// The [`bytes`] of all lines, without the breaks between them.
+pub(crate) fn joined(script: &str) -> Vec<u8> {
+    bytes(&script.replace('\n', ""))
+}
+
 /// As [`bytes`], for a field that must be UTF-8.
 pub(crate) fn text(text: &str) -> String {
     String::from_utf8_lossy(&bytes(text)).into_owned()

@@ -4,18 +4,24 @@
 //! the same digest, and a reload of it changes nothing. What passes the checks can be made into the tables by which
 //! clients are let in.
 //!
-//! The input is the file, and what it includes: files are separated by NUL, and the first one is read; the names of the
+//! A script is the file, and what it includes: files are separated by NUL, and the first one is read; the names of the
 //! others are `a`, `b` and so on.
-#![no_main]
 
 use std::io;
 use std::path::Path;
 
-use leat::auth::AccessTable;
-use leat::config::{SecretOrigin, diff, grammar::Sources, load};
-use libfuzzer_sys::fuzz_target;
+use super::notation::bytes;
+use crate::auth::AccessTable;
+use crate::config::{SecretOrigin, diff, grammar::Sources, load};
 
-fuzz_target!(|data: &[u8]| {
+#[test]
+fn configuration() {
+    let areas = "accounts authorization encodings features grammar operators server tls variables websocket";
+    let cases = areas.split(' ').flat_map(|area| super::scripts(&format!("tests/config_cases/{area}.txt")));
+    super::fuzz("configuration", cases.collect(), |script| check(&bytes(script)));
+}
+
+fn check(data: &[u8]) {
     let files = Files(data.split(|byte| *byte == 0).collect());
     let main = Path::new("main");
     let loaded = load(main, &files);
@@ -40,7 +46,7 @@ fuzz_target!(|data: &[u8]| {
             }
         }
     }
-});
+}
 
 /// The files of an input.
 struct Files<'a>(Vec<&'a [u8]>);

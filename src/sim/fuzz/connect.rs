@@ -2,13 +2,20 @@
 //!
 //! Promises: no input makes its reader panic or overflow its stack. What the JSON library takes for an object is one
 //! here. To read a document again over what it said changes nothing. No log shows a secret.
-#![no_main]
+//!
+//! Each line of a script is a document.
 
-use leat::wire::connect::{Connect, ConnectError, REDACTED, is_object, parse, redacted};
-use libfuzzer_sys::fuzz_target;
 use serde_json::Value;
 
-fuzz_target!(|json: &[u8]| {
+use super::notation::bytes;
+use crate::wire::connect::{Connect, ConnectError, REDACTED, is_object, parse, redacted};
+
+#[test]
+fn connect() {
+    super::fuzz("connect", Vec::new(), |script| script.lines().for_each(|line| check(&bytes(line))));
+}
+
+fn check(json: &[u8]) {
     let connect = parse(json, Connect::default());
     let is_malformed = matches!(connect, Err(ConnectError::Malformed(_)));
     assert_eq!(is_object(json), !is_malformed, "two opinions of one document");
@@ -26,4 +33,4 @@ fuzz_target!(|json: &[u8]| {
             assert!(members.get(name).is_none_or(|value| value == REDACTED), "{name} is shown");
         }
     }
-});
+}

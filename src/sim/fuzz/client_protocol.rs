@@ -4,25 +4,27 @@
 //! same error ends them. The fast path for canonical publishes and the general path agree. What is yielded lies within
 //! the limits, and only bounded input is ever waited for.
 //!
-//! The first two bytes of an input choose the limits and the cuts, the rest is what the client sends.
-#![no_main]
+//! The lines of a script, joined, are what the client sends. It meets wide and narrow limits.
 
-mod pieces;
+use super::notation::joined;
+use super::pieces;
+use crate::wire::parser::{Command, Limits, More, ParseError, Publish, Step, parse, parse_canonical_pub};
 
-use leat::wire::parser::{Command, Limits, More, ParseError, Publish, Step, parse, parse_canonical_pub};
-use libfuzzer_sys::fuzz_target;
-use pieces::pieces;
-
-fuzz_target!(|data: &[u8]| {
-    let [choice, seed, input @ ..] = data else { return };
-    let limits = Limits {
-        control_line_max: if choice & 1 == 0 { 4096 } else { 16 },
-        payload_max: if choice & 2 == 0 { 1 << 20 } else { 8 },
-        headers: choice & 4 == 0,
-    };
-    let whole = commands([input], &limits);
-    assert_eq!(whole, commands(pieces(input, *seed), &limits), "split input differs from whole input");
-});
+#[test]
+fn client_protocol() {
+    super::fuzz("client_protocol", Vec::new(), |script| {
+        let input = joined(script);
+        for choice in 0..8 {
+            let limits = Limits {
+                control_line_max: if choice & 1 == 0 { 4096 } else { 16 },
+                payload_max: if choice & 2 == 0 { 1 << 20 } else { 8 },
+                headers: choice & 4 == 0,
+            };
+            let split = commands(pieces(&input), &limits);
+            assert_eq!(commands([&input[..]], &limits), split, "split input differs from whole input");
+        }
+    });
+}
 
 /// What a connection would execute, as text: commands with the bytes they took, and the error that ends them.
 fn commands<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, limits: &Limits) -> Vec<String> {

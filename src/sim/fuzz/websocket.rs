@@ -4,14 +4,11 @@
 //! what is in them, the same stream comes out, or they are refused; it is no longer than the frames unless they are
 //! compressed, and then within the limit of each message. A request is judged when its head has come, whatever follows.
 //!
-//! The first two bytes of an input choose what is read and the cuts.
-#![no_main]
+//! The lines of a script, joined, are read as a request, as frames, and as frames that may be compressed.
 
-mod pieces;
-
-use leat::wire::websocket::{Control, FrameError, FrameReader, Inflater, Rules, check};
-use libfuzzer_sys::fuzz_target;
-use pieces::pieces;
+use super::notation::joined;
+use super::pieces;
+use crate::wire::websocket::{Control, FrameError, FrameReader, Inflater, Rules, check};
 
 /// Most bytes that a message may inflate to.
 const INFLATED_BYTES_MAX: u64 = 100_000;
@@ -19,27 +16,31 @@ const INFLATED_BYTES_MAX: u64 = 100_000;
 /// What frames carry: the stream, and control frames.
 type Carried = (Vec<u8>, Vec<Control>);
 
-fuzz_target!(|data: &[u8]| {
-    let [choice, seed, input @ ..] = data else { return };
-    match choice % 4 {
-        0 => request(input),
-        1 => {
-            let whole = plain([input]);
-            assert_eq!(whole, plain(pieces(input, *seed)), "split input differs from whole input");
-            if let Ok((stream, _)) = whole {
-                assert!(stream.len() <= input.len());
-                let (also, _) = compressible([input], 100).expect("nothing in it is compressed");
-                assert!(stream == also, "it differs where it might be compressed");
-            }
-        }
-        _ => {
-            let whole = compressible([input], 1 << 16);
-            let split = compressible(pieces(input, *seed), usize::from(*seed) + 1);
-            // An error hides what came before it, and of two errors the one or the other comes first.
-            assert!(whole.is_err() == split.is_err() && whole.ok() == split.ok(), "split input differs");
-        }
+#[test]
+fn websocket() {
+    super::fuzz("websocket", Vec::new(), |script| {
+        let input = &joined(script)[..];
+        request(input);
+        frames(input, false);
+        frames(input, true);
+    });
+}
+
+fn frames(input: &[u8], unmasked: bool) {
+    let whole = plain(unmasked, [input]);
+    assert_eq!(whole, plain(unmasked, pieces(input)), "split input differs from whole input");
+    if let Ok((stream, _)) = whole {
+        assert!(stream.len() <= input.len());
+        let (also, _) = compressible(unmasked, [input], 100).expect("nothing in it is compressed");
+        assert!(stream == also, "it differs where it might be compressed");
     }
-});
+
+    // An error hides what came before it, and of two errors the one or the other comes first.
+    let whole = compressible(unmasked, [input], 1 << 16).ok();
+    for room in [1, 7, 256] {
+        assert!(whole == compressible(unmasked, pieces(input), room).ok(), "split input differs");
+    }
+}
 
 fn request(input: &[u8]) {
     let rules = Rules {
@@ -58,8 +59,8 @@ fn request(input: &[u8]) {
     }
 }
 
-fn plain<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Carried, FrameError> {
-    let mut reader = FrameReader::new(true, None);
+fn plain<'a>(unmasked: bool, pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Carried, FrameError> {
+    let mut reader = FrameReader::new(unmasked, None);
     let (mut stream, mut controls) = (Vec::new(), Vec::new());
     for piece in pieces {
         let mut bytes = piece.to_vec();
@@ -69,8 +70,12 @@ fn plain<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Carried, Fram
     Ok((stream, controls))
 }
 
-fn compressible<'a>(pieces: impl IntoIterator<Item = &'a [u8]>, room: usize) -> Result<Carried, FrameError> {
-    let mut reader = FrameReader::new(true, Some(INFLATED_BYTES_MAX));
+fn compressible<'a>(
+    unmasked: bool,
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+    room: usize,
+) -> Result<Carried, FrameError> {
+    let mut reader = FrameReader::new(unmasked, Some(INFLATED_BYTES_MAX));
     let (mut stream, mut controls) = (Vec::new(), Vec::new());
     let mut spare: Option<Box<Inflater>> = None;
     let mut out = vec![0; room];
