@@ -176,11 +176,8 @@ fn a_burst_of_updates_leaves_full_disks_the_room_for_a_purge() {
     for (request, body) in updates.map(|(request, body)| (request, body.to_string())) {
         api.0.send(format!("PUB $JS.API.{request} _JS {}\r\n{body}\r\n", body.len()));
     }
-    // A full leader hands over, and what it has taken then gets no answer.
-    let first = api.0.next_msg_within(ELECTION);
-    let later = std::iter::from_fn(|| api.0.next_msg_within(10 * MOMENT));
-    let answers = Vec::from_iter(first.into_iter().chain(later).take(200));
-    assert!(answers.iter().any(|answer| answer.text().contains("insufficient resources")), "{} answers", answers.len());
+    let answers = api.0.next_msgs(200);
+    assert!(answers.iter().any(|answer| answer.text().contains("insufficient resources")));
     caller.request("STREAM.PURGE.S", &Value::Null);
     await_room(&mut caller, "S");
     cluster.await_healthy();

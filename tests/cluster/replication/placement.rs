@@ -150,6 +150,24 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
     assert_eq!(error_of(&caller.insist("S", &[], &payload)), 10002);
     fill(&mut caller, "ONE", 2..=2);
 
+    // Scaling moves a stream and its bytes to another tier, which must have room for it.
+    let scale = |caller: &mut Caller, replicas: usize| {
+        error_of(&caller.request("STREAM.UPDATE.ONE", &super::config("ONE", &json!({"num_replicas": replicas}))))
+    };
+    assert_eq!([2, 3].map(|replicas| scale(&mut caller, replicas)), [NO_TIER, 10027]);
+    caller.expect("STREAM.DELETE.T", &Value::Null);
+    let moved = super::info(&mut caller, "ONE")["state"]["bytes"].as_u64().expect("a size");
+    for (replicas, expected) in [(3, [0, 0, 2, 3 * (bytes + moved)]), (1, [1, moved, 1, 3 * bytes])] {
+        assert_eq!(scale(&mut caller, replicas), 0);
+        super::relocation::await_servers(&mut caller, "ONE", replicas);
+        wait_until(&format!("the tiers have {expected:?}"), ELECTION, || {
+            let tiers = caller.expect("INFO", &Value::Null)["tiers"].take();
+            [&tiers["R1"]["streams"], &tiers["R1"]["storage"], &tiers["R3"]["streams"], &tiers["R3"]["storage"]]
+                == expected
+        });
+    }
+    create(&mut caller, "T", &json!({}));
+
     // A stream that has lost its tier keeps what it has, and is not left without limits.
     let top = with_tiers(json!({"R1": of_one}));
     for server in 0..3 {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::support::cluster::{Settings, preferring};
-use crate::support::{skip_on_peer, wait_until};
+use crate::support::{PATIENCE, skip_on_peer, wait_until};
 
 /// Gives each server its name as a tag.
 fn tagged(number: usize, settings: &mut Settings) {
@@ -55,6 +55,17 @@ fn await_cluster_size(cluster: &Cluster, server: usize, size: u64) {
 fn remove_server(cluster: &Cluster, through: usize, server: usize) {
     let answer = cluster.system_caller(through).request("SERVER.REMOVE", &json!({"peer": format!("n{server}")}));
     assert!(answer["success"] == true || error_of(&answer) == 10044, "{answer}");
+}
+
+/// The error of a request that the server reads together with an earlier one, and so before that is committed.
+fn error_of_second(caller: &mut Caller, first: (&str, &Value), second: &str, body: &str) -> Option<u64> {
+    let first_body = first.1.to_string();
+    let inbox = format!("_INBOX.{:x}", fastrand::u64(..));
+    caller.client.subscribe(&inbox, &inbox);
+    let publish = |call, reply, body: &str| format!("PUB $JS.API.{call} {reply} {}\r\n{body}\r\n", body.len());
+    caller.client.send(publish(first.0, "_INBOX.unread", &first_body) + &publish(second, &inbox, body));
+    let answer = std::iter::from_fn(|| caller.client.next_msg_within(PATIENCE)).find(|it| it.subject == inbox)?;
+    Some(error_of(&answer.text().parse().ok()?))
 }
 
 /// Ends a publisher, also when the test fails.
@@ -279,12 +290,35 @@ fn cancelling_a_move_does_not_get_round_the_limit_of_an_account() {
     skip_on_peer("it does not check a cancellation");
     let cluster = Cluster::start_with(&[1, 1, 1], limited);
     let mut caller = cluster.caller(cluster.await_meta_leader());
-    create(&mut caller, "S", &json!({"max_bytes": 1000}));
-    let smaller = config("S", &json!({"num_replicas": 1, "max_bytes": 5000}));
-    caller.send("$JS.API.STREAM.UPDATE.S", &[], &smaller.to_string());
-    assert_ne!(error_of(&caller.request("STREAM.CANCEL_MOVE.S", &Value::Null)), 0);
+    let (before, after) = (json!({"max_bytes": 1000}), json!({"num_replicas": 1, "max_bytes": 5000}));
+    create(&mut caller, "S", &before);
+    let refusal = wait_for("a cancellation meets the move", ELECTION, || {
+        update(&mut caller, "S", &before);
+        await_servers(&mut caller, "S", 3);
+        let error = error_of_second(&mut caller, ("STREAM.UPDATE.S", &config("S", &after)), "STREAM.CANCEL_MOVE.S", "");
+        error.filter(|error| *error != 10129)
+    });
+    assert_eq!(refusal, 10047);
+    await_servers(&mut caller, "S", 1);
     let config = info(&mut caller, "S")["config"].take();
-    assert_ne!((&config["num_replicas"], &config["max_bytes"]), (&json!(3), &json!(5000)));
+    assert_eq!((&config["num_replicas"], &config["max_bytes"]), (&json!(1), &json!(5000)));
+}
+
+#[test]
+fn servers_are_removed_one_at_a_time_and_with_an_advisory() {
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let leader = cluster.await_meta_leader();
+    let [first, second] = [0, 1].map(|nth| json!({"peer": format!("n{}", cluster.others(leader)[nth])}));
+    let mut listener = cluster[leader].user("SYS");
+    listener.subscribe("$JS.EVENT.ADVISORY.SERVER.REMOVED", "1");
+    listener.fence();
+    let mut system = cluster.system_caller(leader);
+    let error = error_of_second(&mut system, ("SERVER.REMOVE", &first), "SERVER.REMOVE", &second.to_string());
+    assert_eq!(error, Some(10202));
+    let advisory: Value = listener.next_msg().text().parse().expect("JSON");
+    assert_eq!(advisory["type"], "io.nats.jetstream.advisory.v1.server_removed");
+    assert_eq!((&advisory["server"], &advisory["cluster"]), (&first["peer"], &json!("C")));
+    await_cluster_size(&cluster, leader, 2);
 }
 
 #[test]
