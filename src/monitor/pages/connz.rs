@@ -1,6 +1,6 @@
 //! `/connz`: selects, orders and describes connections.
 
-use std::cmp::Reverse;
+use std::cmp::Ordering;
 
 use serde::Serialize;
 
@@ -173,22 +173,22 @@ fn selected(conn: &ConnSnapshot, params: &ConnzParams) -> bool {
 /// The reference's directions: busiest, latest or longest idle first, but shortest uptime first. Equals by id.
 fn order(page: &mut [&ConnSnapshot], sort: SortBy, now: Moment) {
     let lifetime = |conn: &ConnSnapshot| conn.stop.unwrap_or(now).since(conn.start);
-    page.sort_by_key(|conn| conn.cid);
-    match sort {
-        SortBy::Cid => {}
-        SortBy::Subscriptions => page.sort_by_key(|conn| Reverse(conn.subscription_count)),
-        SortBy::Pending => page.sort_by_key(|conn| Reverse(conn.pending_bytes)),
-        SortBy::MsgsTo => page.sort_by_key(|conn| Reverse(conn.out_msgs)),
-        SortBy::MsgsFrom => page.sort_by_key(|conn| Reverse(conn.in_msgs)),
-        SortBy::BytesTo => page.sort_by_key(|conn| Reverse(conn.out_bytes)),
-        SortBy::BytesFrom => page.sort_by_key(|conn| Reverse(conn.in_bytes)),
-        SortBy::Last => page.sort_by_key(|conn| Reverse(conn.last_activity.tick)),
-        SortBy::Idle => page.sort_by_key(|conn| conn.last_activity.tick),
-        SortBy::Uptime => page.sort_by_key(|conn| lifetime(conn)),
-        SortBy::Stop => page.sort_by_key(|conn| Reverse(conn.stop.map(|stop| stop.tick))),
-        SortBy::Reason => page.sort_by_key(|conn| conn.reason),
-        SortBy::Rtt => page.sort_by_key(|conn| Reverse(conn.rtt_ns)),
-    }
+    let compare = |one: &ConnSnapshot, other: &ConnSnapshot| match sort {
+        SortBy::Cid => Ordering::Equal,
+        SortBy::Subscriptions => other.subscription_count.cmp(&one.subscription_count),
+        SortBy::Pending => other.pending_bytes.cmp(&one.pending_bytes),
+        SortBy::MsgsTo => other.out_msgs.cmp(&one.out_msgs),
+        SortBy::MsgsFrom => other.in_msgs.cmp(&one.in_msgs),
+        SortBy::BytesTo => other.out_bytes.cmp(&one.out_bytes),
+        SortBy::BytesFrom => other.in_bytes.cmp(&one.in_bytes),
+        SortBy::Last => other.last_activity.tick.cmp(&one.last_activity.tick),
+        SortBy::Idle => one.last_activity.tick.cmp(&other.last_activity.tick),
+        SortBy::Uptime => lifetime(one).cmp(&lifetime(other)),
+        SortBy::Stop => other.stop.map(|stop| stop.tick).cmp(&one.stop.map(|stop| stop.tick)),
+        SortBy::Reason => one.reason.cmp(&other.reason),
+        SortBy::Rtt => other.rtt_ns.cmp(&one.rtt_ns),
+    };
+    page.sort_unstable_by(|one, other| compare(one, other).then(one.cid.cmp(&other.cid)));
 }
 
 /// With `auth`, also who has logged in.
