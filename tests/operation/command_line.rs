@@ -14,6 +14,17 @@ fn the_version_is_printed() {
     }
 }
 
+/// Leat's own version is the package's wherever it is stated, and the manual knows it.
+#[test]
+fn the_version_is_that_of_the_package() {
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+    skip_on_peer("it has its own");
+    assert!(run(&["--version"]).stdout.starts_with(&format!("leat {VERSION} ")));
+    let server = Server::start(1);
+    assert_eq!([&server.client().info()["leat"], &server.get_json("/varz")["leat"]["version"]], [VERSION; 2]);
+    assert!(run(&["manual", "compatibility"]).stdout.contains(&format!("\n| {VERSION} |")));
+}
+
 /// Help names the flags and is no error.
 #[test]
 fn help_is_printed() {
