@@ -30,9 +30,6 @@ NOT_SEEDED = (
     "sim::cluster::a_seed_repeats_exactly",
 )
 NOT_SEEDED_MODULES = ("sim::cluster::broken::", "sim::cluster::stopping::")
-# The tests are built as usual, with assertions and overflow checks, but these packages are optimised. A profile of its
-# own would build all other dependencies a second time.
-OPTIMISED = ("leat", "minlz", "raft")
 # Simulated servers come and go all the time, and glibc would hand their memory back to the kernel each time.
 MALLOC = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432:glibc.malloc.tcache_count=1000"
 
@@ -40,7 +37,6 @@ MALLOC = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=335
 def build() -> str:
     """Builds the tests and returns the path of the executable."""
     command = ["cargo", "test", "--locked", "--lib", "--no-run", "--message-format=json"]
-    command += [f"--config=profile.dev.package.{package}.opt-level=2" for package in OPTIMISED]
     output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True, text=True).stdout
     for line in output.splitlines():
         message = json.loads(line)

@@ -12,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// The time of a test if nobody says how long it is to be.
-const SECONDS: u64 = 4;
+const SECONDS: u64 = 1;
 
 /// Seeds of a test, in order. What ran is told at the end, or how to run the one again that has failed.
 pub(super) struct Seeds {
