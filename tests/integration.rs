@@ -17,6 +17,6 @@ mod support;
 mod transport;
 
 fn main() -> std::process::ExitCode {
-    // These tests spend much of their time waiting for servers.
-    harness::run(2)
+    // These tests spend most of their time waiting for servers.
+    harness::run(4)
 }

@@ -5,7 +5,7 @@
 macro_rules! script_suite {
     (@access $run:ident) => {
         mod access {
-            crate::support::shard_suite!(one_shard = 1, three_shards = 3 => {
+            crate::support::shard_suite!(three_shards = 3 => {
                 users_of_a_file_do_what_they_may,
                 users_with_credentials_do_what_they_may,
             });
@@ -27,7 +27,7 @@ macro_rules! script_suite {
         }
     };
     (@cases $run:ident { $($(#[$doc:meta])* $test:ident = $case:literal, $args:expr, $settings:expr;)* }) => {
-        crate::support::shard_suite!(one_shard = 1, three_shards = 3 => { $($test,)* });
+        crate::support::shard_suite!(three_shards = 3 => { $($test,)* });
         $(
             $(#[$doc])*
             fn $test(shards: usize) {

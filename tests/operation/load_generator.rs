@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::support::tls::Authority;
 use crate::support::{Server, shard_suite};
 
-shard_suite!(one_shard = 1, three_shards = 3 => {
+shard_suite!(three_shards = 3 => {
     handshakes_are_measured_beside_traffic_in_clear,
     handshakes_that_fail_are_no_measurement,
     a_streaming_service_is_measured,

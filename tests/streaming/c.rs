@@ -6,7 +6,7 @@ use crate::support::c_programs::c_script;
 use crate::support::scripts::run_case;
 use crate::support::{ServerBuilder, shard_suite};
 
-shard_suite!(one_shard = 1, three_shards = 3 => {
+shard_suite!(three_shards = 3 => {
     a_client_connects_and_its_id_is_its_own,
     asynchronous_publishes_are_acknowledged,
     messages_are_acknowledged_by_hand,

@@ -18,7 +18,7 @@ pub(crate) fn run(case: &str, shards: usize, settings: ServerBuilder) {
 /// Writes the tests: name, case of the script, and the server for a number of shards.
 macro_rules! cases {
     ($($(#[$doc:meta])* $test:ident = $case:literal, $settings:expr;)*) => {
-        shard_suite!(one_shard = 1, three_shards = 3 => { $($test,)* });
+        shard_suite!(three_shards = 3 => { $($test,)* });
         $(
             $(#[$doc])*
             fn $test(shards: usize) {

@@ -45,18 +45,21 @@ pub(crate) use http::{HttpReply, http_get, http_get_over};
 pub(crate) use server::{Finished, Server, ServerBuilder, leat_command, run, run_with};
 
 /// Polls `condition` until it yields a value. Panics with `what` when that has not happened after `limit`.
+#[track_caller]
 pub(crate) fn wait_for<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + limit;
+    let begin = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(Instant::now() < deadline, "gave up after {limit:?} waiting until {what}");
-        std::thread::sleep(Duration::from_millis(2));
+        assert!(begin.elapsed() < limit, "gave up after {limit:?} waiting until {what}");
+        // A poll often costs a server a request, so a long wait polls less often.
+        std::thread::sleep((begin.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(25)));
     }
 }
 
 /// Polls until `condition` holds. Panics with `what` when it does not within `limit`.
+#[track_caller]
 pub(crate) fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
     wait_for(what, limit, || condition().then_some(()));
 }
@@ -122,7 +125,8 @@ pub(crate) fn this_test() -> Command {
     command
 }
 
-/// Writes one module per shard count, each running every listed test function with that count:
+/// Writes one module per shard count, each running every listed test function with that count. Clients in other
+/// languages get only one count, since those in Rust send the same requests to one shard and to several.
 ///
 /// ```ignore
 /// shard_suite!(one_shard = 1, three_shards = 3 => { delivers, keeps_order });

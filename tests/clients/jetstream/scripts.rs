@@ -12,7 +12,7 @@ use crate::support::scripts::run_case;
 macro_rules! played {
     ($client:ident, $script:expr => { $($case:ident),* $(,)? }) => {
         mod $client {
-            crate::support::shard_suite!(one_shard = 1, two_shards = 2 => { $($case,)* });
+            crate::support::shard_suite!(two_shards = 2 => { $($case,)* });
             $(
                 fn $case(shards: usize) {
                     super::play(stringify!($case), shards, $script);
