@@ -86,6 +86,7 @@ fn caches_make_room_for_memory_streams() {
     }
     assert!(used(&server, "caches") > 12 * MIB);
     api.expect("STREAM.CREATE.M", &json!({"name": "M", "storage": "memory"}));
+    lead_here(server.requester(), "M");
     while api.ask("M", &payload)["error"] == Value::Null {}
     wait_until("caches shrink", PATIENCE, || used(&server, "caches") < 9 * MIB);
     for name in ["A", "B"] {
