@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Sourced by the scripts of this folder: the environment of the tests, and steps that report their time.
+
+export CARGO_TERM_COLOR=never RUST_BACKTRACE="${RUST_BACKTRACE:-1}"
+# Where .ci/run unpacks it.
+export PATH=$PATH:$PWD/target/prometheus/usr/bin
+# The checks judge this build of this broker.
+unset LEAT_TEST_PEER LEAT_TEST_STREAMING_PEER LEAT_TEST_BINARY LEAT_TEST_REPLICAS LEAT_SIM_SEEDS
+# The simulator's tests take the same seeds each time, so that none fails by luck.
+export LEAT_SIM_SEED=0
+# Open files for the tests with thousands of connections, locked memory for io_uring.
+ulimit -S -n "$(ulimit -H -n)"
+ulimit -S -l "$(ulimit -H -l)"
+
+# step TITLE COMMAND...: ends the script if the command fails.
+step() {
+    local title=$1 begin=$SECONDS code=0
+    shift
+    printf '\n== %s\n' "$title"
+    "$@" || code=$?
+    if ((code != 0)); then
+        printf '== %s: failed with code %d after %d s\n' "$title" "$code" $((SECONDS - begin))
+        exit "$code"
+    fi
+    printf '== %s: %d s\n' "$title" $((SECONDS - begin))
+}
+
+# The model takes only the processor time that other steps leave.
+check_model() (
+    cd tools/model || exit
+    renice -n 19 "$BASHPID" >/dev/null
+    unset CARGO_TARGET_DIR
+    cargo fmt --check && cargo clippy --all-targets --locked -- -D warnings && cargo test --locked
+)
