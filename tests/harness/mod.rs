@@ -6,6 +6,8 @@
 //! Each test runs in a process of its own, which captures its output and measures its time. `--in-process NAME` is that
 //! process, and the one to start in a debugger.
 
+mod tests;
+
 use std::any::Any;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
