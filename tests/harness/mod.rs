@@ -4,7 +4,7 @@
 //! Here it calls [`missing`] or [`skip`], from any depth and thread, and is reported as ignored with the reason.
 //!
 //! Each test runs in a process of its own, which captures its output and measures its time. `--in-process NAME` is that
-//! process, and the one to start in a debugger.
+//! process, and the one to start in a debugger. A test in a module called `alone` has no other beside it.
 
 mod tests;
 
@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::sync::RwLock;
 use std::time::Instant;
 use std::{env, panic, thread};
 
@@ -54,7 +55,8 @@ pub(crate) fn run(tests_per_processor: usize) -> ExitCode {
     filters.extend(arguments.filter.take());
     let matches = |name: &str, filter: &String| if arguments.exact { name == filter } else { name.contains(filter) };
     tests.retain(|test| filters.is_empty() || filters.iter().any(|filter| matches(test.name(), filter)));
-    tests.sort_by_key(|test| test.path);
+    // Those that run alone come first, when there is no long test to wait for.
+    tests.sort_by_key(|test| (!test.runs_alone(), test.path));
     arguments.test_threads.get_or_insert_with(|| match env::var("RUST_TEST_THREADS") {
         Ok(count) => count.parse::<std::num::NonZeroUsize>().expect("RUST_TEST_THREADS should be a count").get(),
         Err(_) => tests_per_processor * thread::available_parallelism().map_or(1, usize::from),
@@ -103,6 +105,10 @@ impl Test {
         self.path.split_once("::").expect("a path begins with the crate").1
     }
 
+    fn runs_alone(&self) -> bool {
+        self.path.contains("::alone::")
+    }
+
     fn trial(&'static self, arguments: &Arguments) -> Trial {
         let ignore = self.ignore.filter(|_| !arguments.ignored && !arguments.include_ignored);
         let captures = !arguments.nocapture && !arguments.show_output;
@@ -114,6 +120,9 @@ impl Test {
     }
 
     fn run_in_child(&self, captures: bool) -> Result<Completion, Failed> {
+        static MACHINE: RwLock<()> = RwLock::new(());
+        let _exclusive = self.runs_alone().then(|| MACHINE.write());
+        let _shared = (!self.runs_alone()).then(|| MACHINE.read());
         let folder = tempfile::tempdir()?;
         let (skip_file, output_file) = (folder.path().join("skip"), folder.path().join("output"));
         let mut command = Command::new(env::current_exe()?);
