@@ -88,7 +88,7 @@ class Tests:
         command += [f"{suite}::{name}" for name in names]
         done = subprocess.run(
             command + ["--exact"] * exact,
-            env=os.environ | variables,
+            env=os.environ | variables | {"LEAT_TEST_STRICT": "1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -99,8 +99,6 @@ class Tests:
             raise RuntimeError(output)
         # Behind the name of the test on the same line.
         told = [line[line.index("seed ") :] for line in output.splitlines() if "seed " in line]
-        if "running 0 tests" in output:
-            raise RuntimeError(f"no such test: {names}")
         return "; ".join(told)
 
 

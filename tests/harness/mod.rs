@@ -14,6 +14,7 @@ use std::io::{self, Write as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::sync::RwLock;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Instant;
 use std::{env, panic, thread};
 
@@ -22,6 +23,9 @@ use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 /// The variable that names the file in which a test's process leaves its reason to be skipped.
 const SKIP_FILE: &str = "LEAT_TEST_SKIP_FILE";
+
+/// Whether a thread of this process has panicked.
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// A function with `#[test]`, as `attribute` registers it.
 pub(crate) struct Test {
@@ -54,6 +58,8 @@ pub(crate) fn run(tests_per_processor: usize) -> ExitCode {
     }
     filters.extend(arguments.filter.take());
     let matches = |name: &str, filter: &String| if arguments.exact { name == filter } else { name.contains(filter) };
+    let unmatched = filters.iter().find(|filter| !tests.iter().any(|test| matches(test.name(), filter)));
+    assert!(!is_strict() || unmatched.is_none(), "no test matches {unmatched:?}");
     tests.retain(|test| filters.is_empty() || filters.iter().any(|filter| matches(test.name(), filter)));
     // Those that run alone come first, when there is no long test to wait for.
     tests.sort_by_key(|test| (!test.runs_alone(), test.path));
@@ -69,6 +75,7 @@ pub(crate) fn run(tests_per_processor: usize) -> ExitCode {
 
 /// Ends a test that does not apply here.
 pub(crate) fn skip(reason: &str) -> ! {
+    assert!(!HAS_PANICKED.load(SeqCst), "the test has failed before it could be skipped: {reason}");
     let file = env::var_os(SKIP_FILE).unwrap_or_else(|| panic!("skipped: {reason}"));
     fs::write(file, reason).expect("the harness has made the folder");
     // Unwinding stops the test's servers and removes its folders.
@@ -77,8 +84,12 @@ pub(crate) fn skip(reason: &str) -> ! {
 
 /// Ends a test for which the machine lacks something: as skipped, or as failed with `LEAT_TEST_STRICT=1`.
 pub(crate) fn missing(remedy: &str) -> ! {
-    assert!(env::var_os("LEAT_TEST_STRICT").is_none_or(|value| value != "1"), "{remedy}");
+    assert!(!is_strict(), "{remedy}");
     skip(remedy)
+}
+
+fn is_strict() -> bool {
+    env::var_os("LEAT_TEST_STRICT").is_some_and(|value| value == "1")
 }
 
 /// Makes sure that the test may mount file systems. Without root, it starts again in a user namespace, so this has to
@@ -95,7 +106,8 @@ pub(crate) fn require_right_to_mount() {
     if !can_mount("-Urm") {
         missing("mounts a tmpfs: run as root, or allow `unshare -Urm`");
     }
-    let error = Command::new("unshare").arg("-Urm").args(env::args_os()).exec();
+    let program = env::current_exe().expect("the test's program");
+    let error = Command::new("unshare").arg("-Urm").arg(program).args(env::args_os().skip(1)).exec();
     panic!("unshare: {error}");
 }
 
@@ -125,7 +137,8 @@ impl Test {
         let _shared = (!self.runs_alone()).then(|| MACHINE.read());
         let folder = tempfile::tempdir()?;
         let (skip_file, output_file) = (folder.path().join("skip"), folder.path().join("output"));
-        let mut command = Command::new(env::current_exe()?);
+        // This path stays valid when a build replaces the file.
+        let mut command = Command::new(format!("/proc/{}/exe", std::process::id()));
         command.args(["--in-process", self.name()]).env(SKIP_FILE, &skip_file).stdin(Stdio::null());
         // Not a pipe, whose end would also wait for processes that a failing test leaves behind.
         let output = File::create(&output_file)?;
@@ -139,13 +152,18 @@ impl Test {
             File::options().create(true).append(true).open(times)?.write_all(line.as_bytes())?;
         }
         match fs::read_to_string(skip_file) {
-            Ok(reason) => Ok(Completion::ignored_with(reason)),
-            Err(_) if status.success() => Ok(Completion::Completed),
-            Err(_) => Err(format!("{}{status}", String::from_utf8_lossy(&fs::read(output_file)?)).into()),
+            Ok(reason) if status.signal().is_none() => Ok(Completion::ignored_with(reason)),
+            _ if status.success() => Ok(Completion::Completed),
+            _ => Err(format!("{}{status}", String::from_utf8_lossy(&fs::read(output_file)?)).into()),
         }
     }
 
     fn run_in_process(&self) -> ExitCode {
+        let print = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            HAS_PANICKED.store(true, SeqCst);
+            print(panic);
+        }));
         // Panics and the simulators name a test by its thread.
         let thread = thread::Builder::new().name(self.name().to_owned()).spawn(self.body).expect("a thread starts");
         match (self.should_panic, thread.join()) {

@@ -14,6 +14,7 @@ fn end_as(ending: &str) {
         "return" => {}
         "skip" => skip("the reason"),
         "miss" => thread::spawn(|| missing("the remedy")).join().expect("the thread has ended the test"),
+        "fail, skip" => thread::spawn(|| panic!("earlier")).join().unwrap_or_else(|_| skip("the reason")),
         "kill" => signal_hook::low_level::raise(libc::SIGKILL).expect("a process can end itself"),
         message => panic!("{message}"),
     }
@@ -22,7 +23,7 @@ fn end_as(ending: &str) {
 #[track_caller]
 fn assert_reported(ending: &str, strict: &str, counts: &str, text: &str) {
     let mut harness = Command::new(env::current_exe().expect("the test's program"));
-    harness.args(["--exact", "no_such_test", thread::current().name().expect("the test's name")]);
+    harness.args(["--exact", thread::current().name().expect("the test's name")]);
     harness
         .env(ENDING, ending)
         .env("LEAT_TEST_STRICT", strict)
@@ -44,6 +45,7 @@ fn each_ending_is_reported() {
     assert_reported("miss", "", "1 ignored", "ignored (the remedy)");
     assert_reported("miss", "1", "1 failed", "the remedy");
     assert_reported("a message", "", "1 failed", "a message");
+    assert_reported("fail, skip", "", "1 failed", "earlier");
     assert_reported("kill", "", "1 failed", "SIGKILL");
 }
 

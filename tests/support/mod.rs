@@ -120,7 +120,7 @@ pub(crate) fn unpack_store(name: &str, into: &Path) {
 
 /// Another process of the test that runs.
 pub(crate) fn this_test() -> Command {
-    let mut command = Command::new(std::env::current_exe().expect("the test's program"));
+    let mut command = Command::new("/proc/self/exe");
     command.args(std::env::args_os().skip(1));
     command
 }

@@ -81,11 +81,13 @@ fn directories_come_in_as_nats_server_would_serve_them() {
 
 #[test]
 fn backups_are_restored_as_nats_server_would_restore_them() {
+    let has_run = std::cell::Cell::new(false);
     for_all_cases("backups_are_restored_as_nats_server_would_restore_them", OLD, 1..2, |version, seed| {
         if version >= "2.15" {
             // Such a backup lacks the stream's creation time, so its copies take it for another one and begin anew.
             return;
         }
+        has_run.set(true);
         let (old, new, store) = (Reference::new(version, ""), Reference::new(version, ""), TempDir::new().unwrap());
         let (mut running, mut reference, mut leat) =
             (old.used(seed), new.start(), Running::start(None, store.path(), ""));
@@ -100,6 +102,9 @@ fn backups_are_restored_as_nats_server_would_restore_them() {
         compare(&mut reference.api, &mut leat.api, version, Way::BackedUp);
         assert_eq!(leat.api.messages(FINISHED), 2, "the first job and the mark");
     });
+    if !has_run.get() {
+        crate::harness::skip("needs a version before 2.15");
+    }
 }
 
 /// The kill is made up: the batch is kept by a link to its file, and the stream is cut behind its second message.
