@@ -2,6 +2,8 @@
 # Sourced by the scripts of this folder: the environment of the tests, and steps that report their time.
 
 export CARGO_TERM_COLOR=never RUST_BACKTRACE="${RUST_BACKTRACE:-1}"
+# The allocator of rustc takes huge pages then, which saves most of its page faults.
+export MALLOC_CONF=thp:always,metadata_thp:always
 # Where .ci/run unpacks it.
 export PATH=$PATH:$PWD/target/prometheus/usr/bin
 # The checks judge this build of this broker.
