@@ -18,5 +18,5 @@ mod transport;
 
 fn main() -> std::process::ExitCode {
     // These tests spend most of their time waiting for servers.
-    harness::run(4)
+    harness::run(3)
 }

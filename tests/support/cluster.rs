@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::config::Config;
 use super::js_api::error_of;
-use super::{Client, Msg, PATIENCE, Server, ServerBuilder, free_port, wait_for, wait_until};
+use super::{Client, Msg, Server, ServerBuilder, free_port, wait_for, wait_until};
 
 /// How long an election may take. The reference needs up to 20 seconds.
 pub(crate) const ELECTION: Duration = Duration::from_secs(45);
@@ -152,15 +152,7 @@ impl Cluster {
 
     /// Freezes a server with SIGSTOP: its connections stay open and say nothing.
     pub(crate) fn pause(&mut self, number: usize) {
-        let server = self.take_down(number);
-        server.signal(libc::SIGSTOP);
-        let threads = format!("/proc/{}/task", server.pid());
-        wait_until("all threads of the server have stopped", PATIENCE, || {
-            let threads = std::fs::read_dir(&threads).expect("the server exists").flatten();
-            let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
-            // Workers of io_uring are threads too, and do not run by themselves.
-            states.all(|state| state.contains(") T ") || state.contains("(iou-"))
-        });
+        self.take_down(number).signal(libc::SIGSTOP);
     }
 
     /// Lets a paused server go on.

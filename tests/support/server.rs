@@ -440,6 +440,20 @@ impl Server {
         let pid = libc::pid_t::try_from(self.pid()).expect("a process id fits pid_t");
         // SAFETY: kill has no memory effects; the process is our child and not yet reaped, so the id is still its own.
         assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "the server should take a signal");
+        if signal == libc::SIGSTOP {
+            self.await_stopped();
+        }
+    }
+
+    /// The other threads go on working until the one that takes SIGSTOP gets a processor.
+    fn await_stopped(&self) {
+        let threads = format!("/proc/{}/task", self.pid());
+        wait_until("all threads of the server have stopped", PATIENCE, || {
+            let threads = std::fs::read_dir(&threads).expect("the server exists").flatten();
+            let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+            // Workers of io_uring are threads too, and do not run by themselves.
+            states.all(|state| state.contains(") T ") || state.contains("(iou-"))
+        });
     }
 
     /// Waits for the process to end; none when it is still running after `limit`.

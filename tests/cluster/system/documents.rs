@@ -127,9 +127,16 @@ fn answers_of_one_server() {
         ask(&mut a, "$JS.API.STREAM.CREATE.S", r#"{"name":"S"}"#);
         b.send("SUB foo 1\r\nSUB * q 2\r\nPUB foo 2\r\nhi\r\n");
         b.next_msgs(2);
-        answers(&site, "sys", REQUESTS)
+        let scene = answers(&site, "sys", REQUESTS);
+        // The reference may answer a request before it has counted it.
+        if kind != Kind::Reference {
+            let (_, varz) = scene.iter().find(|(name, _)| name.contains(".VARZ")).expect("it was asked for");
+            assert_eq!([&varz["data"]["in_client_msgs"], &varz["data"]["in_client_bytes"]], [6, 16]);
+        }
+        scene
     };
-    compare(play, "msgs bytes data.in_msgs data.in_bytes data.out_msgs data.out_bytes out_client_bytes");
+    let counts = "msgs bytes data.in_msgs data.in_bytes data.out_msgs data.out_bytes out_client_bytes";
+    compare(play, &format!("{counts} data.in_client_msgs data.in_client_bytes"));
 }
 
 #[test]
