@@ -170,10 +170,19 @@ impl Client {
         self.send(frame);
     }
 
-    /// Subscribes and waits until the server has confirmed it with a PONG.
+    /// Subscribes and waits until the server has confirmed it with a PONG. Messages for the new subscription may come
+    /// before that, and are left to be read; anything else fails.
     pub(crate) fn subscribe(&mut self, subject: &str, sid: &str) {
         self.send(format!("SUB {subject} {sid}\r\n"));
-        self.expect_nothing();
+        let early = self.fence();
+        let mut rest = &early[..];
+        while let Some(len) = frame_len(rest) {
+            // Callers may put a queue group before the sid.
+            let is_own = Msg::parse(&rest[..len]).is_some_and(|message| sid.rsplit(' ').next() == Some(&message.sid));
+            assert!(is_own, "unexpected: {}", show(rest));
+            rest = &rest[len..];
+        }
+        self.received.splice(self.taken..self.taken, early);
     }
 
     /// Reads exactly these bytes, frame by frame.
