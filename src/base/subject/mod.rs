@@ -122,8 +122,9 @@ pub(crate) fn literal_prefix(filter: &[u8]) -> &[u8] {
 
 /// Whether every subject that `pattern` matches is also matched by `of_pattern`. Both are expected to be valid.
 pub(crate) fn is_subset(pattern: &[u8], of_pattern: &[u8]) -> bool {
-    let mut narrow = tokens(pattern);
-    let mut wide = tokens(of_pattern);
+    let shared = shared_tokens_len(pattern, of_pattern);
+    let mut narrow = tokens(&pattern[shared..]);
+    let mut wide = tokens(&of_pattern[shared..]);
     loop {
         match (narrow.next(), wide.next()) {
             (None, None) => return true,
@@ -134,6 +135,13 @@ pub(crate) fn is_subset(pattern: &[u8], of_pattern: &[u8]) -> bool {
             _ => return false,
         }
     }
+}
+
+/// Bytes of the tokens with which both begin, dots included, up to a `>`. Filters in a list mostly begin alike, and
+/// bytes compare much faster than tokens.
+fn shared_tokens_len(a: &[u8], b: &[u8]) -> usize {
+    let same = a.iter().zip(b).take_while(|(a, b)| a == b && **a != b'>').count();
+    memchr::memrchr(b'.', &a[..same]).map_or(0, |dot| dot + 1)
 }
 
 /// Whether some subject is matched by both patterns. Both are expected to be valid.
