@@ -49,16 +49,14 @@ impl Fetcher {
         Ok(Self { base, tls: None, jobs, fetched })
     }
 
-    /// Reads certificates for the requests from now on, if the URL needs any.
+    /// Reads certificates for the requests from now on. A URL without TLS needs them only after a redirect.
     ///
     /// # Errors
     /// They cannot be used; the ones before stay.
     pub(super) fn load_tls(&mut self, options: Option<&TlsOptions>) -> Result<(), LoadError> {
-        if self.base.expose().starts_with("https") {
-            let context = ClientContext::load(options.unwrap_or(&TlsOptions::default()))?;
-            context.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-            self.tls = Some(Arc::new(context));
-        }
+        let default = self.base.expose().starts_with("https").then(TlsOptions::default);
+        self.tls = options.or(default.as_ref()).map(ClientContext::load).transpose()?.map(Arc::new);
+        self.tls.iter().flat_map(|tls| &tls.warnings).for_each(|warning| tracing::warn!("{warning}"));
         Ok(())
     }
 

@@ -27,6 +27,7 @@ pub(crate) mod jwt;
 pub(crate) mod node_scripts;
 pub(crate) mod ocsp;
 pub(crate) mod python_scripts;
+pub(crate) mod redirector;
 pub(crate) mod replicated;
 pub(crate) mod require;
 pub(crate) mod sandbox;

@@ -98,13 +98,18 @@ impl Responder {
 
     /// Writes a good certificate that names this responder, and its key.
     pub(crate) fn issue(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) {
+        self.issue_naming(&self.url(), name, change);
+    }
+
+    /// The same with another URL for the responder.
+    pub(crate) fn issue_naming(&self, url: &str, name: &str, change: impl FnOnce(&mut CertificateParams)) {
         let serial = 0x1000 + self.state().issued.len() as u64;
         let mut params = CertificateParams::new(["localhost".to_owned(), "127.0.0.1".to_owned()]).expect("names");
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(serial.into());
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let value = |tag: u8, contents: &[u8]| [&[tag, contents.len() as u8], contents].concat();
-        let place = [value(6, &[0x2b, 6, 1, 5, 5, 7, 48, 1]), value(0x86, self.url().as_bytes())].concat();
+        let place = [value(6, &[0x2b, 6, 1, 5, 5, 7, 48, 1]), value(0x86, url.as_bytes())].concat();
         let access = CustomExtension::from_oid_content(&[1, 3, 6, 1, 5, 5, 7, 1, 1], value(0x30, &value(0x30, &place)));
         params.custom_extensions.push(access);
         change(&mut params);

@@ -8,6 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 
 use crate::support::config::Config;
 use crate::support::ocsp::{Answer, Responder, must_staple};
+use crate::support::redirector::redirector;
 use crate::support::tls::TlsStream;
 use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
 use crate::transport::ws::Ws;
@@ -334,5 +335,21 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
         assert!(said.contains("Failed to reload") && said.contains(name), "{said}");
         let finished = config.server().start_in_vain();
         assert!(finished.code == Some(1) && finished.stderr.contains(name), "{}", finished.stderr);
+    }
+}
+
+#[test]
+fn a_responder_that_has_moved_is_still_asked() {
+    let responder = Responder::start();
+    let [strict, lenient] = ["", "allow_when_ca_unreachable: true"]
+        .map(|keys| Config::new(&(checking(&responder, keys) + "ocsp_cache: false")).server().start());
+    for status in [301, 302, 303, 307, 308] {
+        let url = redirector(None, status, &responder.url());
+        let [good, revoked] = ["good", "revoked"].map(|name| format!("{name}-{status}"));
+        responder.issue_naming(&url, &good, |_| ());
+        responder.issue_naming(&url, &revoked, |_| ());
+        responder.revoke(&revoked);
+        assert!(gets_in(&responder, &strict, &good), "{status}");
+        assert!(!gets_in(&responder, &lenient, &revoked), "{status}");
     }
 }

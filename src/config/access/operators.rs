@@ -118,7 +118,10 @@ impl Operators {
         let lacks_system_account = !self.operators.is_empty() && access.system_account().is_none();
         let all = [
             (lacks_system_account, "Trusted Operators should utilize a System Account"),
-            (self.resolver_tls.is_some() && !has_tls, "resolver_tls has no effect: the resolver is no https URL"),
+            (
+                self.resolver_tls.is_some() && !has_tls,
+                "resolver_tls has no effect: the resolver is no https URL (unless it redirects to one)",
+            ),
         ];
         all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
     }

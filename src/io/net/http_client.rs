@@ -1,11 +1,12 @@
-//! Requests to web servers, each on a connection of its own. Redirects are not followed, and no proxy is asked.
+//! Requests to web servers, each on a connection of its own. Redirects are followed, and no proxy is asked.
 //!
-//! The caller bounds the time, and decides which servers may be asked.
+//! The caller bounds the time.
 
 use std::io;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::{Request, Response};
@@ -14,17 +15,65 @@ use percent_encoding::percent_decode_str;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
+use tower::{ServiceExt as _, service_fn};
+use tower_http::follow_redirect::FollowRedirect;
+use tower_http::follow_redirect::policy::{Action, Attempt, Policy};
 
 use super::tls::handshakes::{describe, not_pinned};
-use crate::wire::tls::{ClientContext, TlsFacts};
+use crate::wire::tls::{ClientContext, TlsFacts, TlsOptions};
 
-/// Sends a request whose URI is a whole URL. A user and password in that go into the `Authorization` header.
+/// Redirects that one request may follow.
+const REDIRECTS_MAX: usize = 10;
+
+/// Sends a request whose URI is a whole URL. Without `tls`, HTTPS trusts the system's authorities.
 ///
 /// # Errors
-/// No answer has come, its body is longer than `body_bytes_max`, or the URL needs TLS and `tls` is `None`.
+/// No answer has come, its body is longer than `body_bytes_max`, or a redirect is not allowed.
 pub(crate) async fn send(
-    mut request: Request<Bytes>,
+    request: Request<Bytes>,
+    tls: Option<&ClientContext>,
+    body_bytes_max: usize,
+) -> io::Result<Response<Bytes>> {
+    let client = service_fn(|request| send_once(request, tls, body_bytes_max));
+    // The compiler cannot prove that this future is `Send` while its type shows the closure.
+    let response: BoxFuture<'_, _> =
+        Box::pin(FollowRedirect::with_policy(client, Redirects::default()).oneshot(request.map(Full::new)));
+    response.await
+}
+
+/// Decides about the redirects of one request.
+#[derive(Clone, Default)]
+struct Redirects {
+    count: usize,
+}
+
+impl Policy<Full<Bytes>, io::Error> for Redirects {
+    fn redirect(&mut self, attempt: &Attempt<'_>) -> io::Result<Action> {
+        self.count += 1;
+        let [was_secure, is_secure] =
+            [attempt.previous(), attempt.location()].map(|url| url.scheme_str() == Some("https"));
+        if self.count > REDIRECTS_MAX {
+            Err(io::Error::other(format!("stopped after {REDIRECTS_MAX} redirects")))
+        } else if was_secure && !is_secure {
+            Err(io::Error::other("a redirect from HTTPS to HTTP is not followed"))
+        } else if attempt.method() != attempt.previous_method() {
+            Err(io::Error::other("a redirect that drops the body of the request is not followed"))
+        } else {
+            Ok(Action::Follow)
+        }
+    }
+
+    fn clone_body(&self, body: &Full<Bytes>) -> Option<Full<Bytes>> {
+        Some(body.clone())
+    }
+}
+
+/// The `Authorization` header is made of this URL's own user and password, so no redirect takes it to another server.
+async fn send_once(
+    mut request: Request<Full<Bytes>>,
     tls: Option<&ClientContext>,
     body_bytes_max: usize,
 ) -> io::Result<Response<Bytes>> {
@@ -33,6 +82,7 @@ pub(crate) async fn send(
     let (tls, default_port) = match (url.scheme_str(), tls) {
         (Some("http"), _) => (None, 80),
         (Some("https"), Some(tls)) => (Some(tls), 443),
+        (Some("https"), None) => (Some(system_authorities().await?), 443),
         _ => return Err(io::Error::other("the scheme of the URL is not supported")),
     };
     let (credentials, address) = authority.as_str().rsplit_once('@').unwrap_or(("", authority.as_str()));
@@ -60,13 +110,13 @@ pub(crate) async fn send(
 
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Bytes>,
+    request: Request<Full<Bytes>>,
     body_bytes_max: usize,
 ) -> io::Result<Response<Bytes>> {
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     let response = async {
-        let (head, body) = sender.send_request(request.map(Full::new)).await.map_err(io::Error::other)?.into_parts();
+        let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
         let body = Limited::new(body, body_bytes_max).collect().await.map_err(io::Error::other)?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
@@ -79,4 +129,12 @@ async fn exchange(
         outcome = response => outcome,
         never = drive => never,
     }
+}
+
+/// The files are read once, and not on a thread for handshakes.
+async fn system_authorities() -> io::Result<&'static ClientContext> {
+    static CONTEXT: OnceCell<ClientContext> = OnceCell::const_new();
+    let load =
+        || async { spawn_blocking(|| ClientContext::load(&TlsOptions::default())).await?.map_err(io::Error::other) };
+    CONTEXT.get_or_try_init(load).await
 }

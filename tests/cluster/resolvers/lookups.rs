@@ -14,6 +14,7 @@ use crate::cluster::logins::read_through;
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::redirector::redirector;
 use crate::support::tls::Authority;
 use crate::support::{PATIENCE, jwt, side_by_side, wait_until};
 
@@ -269,4 +270,31 @@ fn a_reload_fetches_the_accounts_again() {
         site.server.get_json(&format!("/accountz?acc={}", realm.world.account.public_key()))["account_detail"]["jwt"]
             .is_string()
     });
+}
+
+#[test]
+fn redirects_are_followed_but_leak_no_password_and_do_not_leave_tls() {
+    let (realm, authority, account) = (Realm::new(), Authority::new(), KeyPair::new_account());
+    let config = authority.server_config("server");
+    let (tls, plain) = (Some(config.clone()), AccountServer::start());
+    let secure = AccountServer::start_inside(move |socket| {
+        StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), socket)
+    });
+    [&plain, &secure].iter().for_each(|web| web.put(&account, &realm.account(&account, &json!({}))));
+    let (plain, secure) = (format!("http://u:p@{}", plain.address), format!("https://u:p@{}", secure.address));
+    let behind = |hops| (0..hops).fold(plain.clone(), |target, _| redirector(None, 302, &target));
+    for (url, refusal) in [
+        (behind(10), None),
+        (redirector(None, 301, &secure), None),
+        (redirector(tls.clone(), 308, &secure), None),
+        (behind(11), Some("stopped after 10 redirects")),
+        (redirector(None, 307, ""), Some("stopped after 10 redirects")),
+        (redirector(tls, 307, &plain), Some("from HTTPS to HTTP")),
+        (redirector(None, 307, &plain.replace("u:p@", "")).replace("//", "//u:p@"), Some("401 Unauthorized")),
+    ] {
+        let keys = format!("resolver: URL(\"{url}/jwt\")\nresolver_tls {{ ca_file: {:?} }}", authority.file("ca.pem"));
+        let site = Site::start(Leat(1), &realm.text_with(&keys));
+        assert_eq!(realm.try_log_in(&site.server, &account).is_ok(), refusal.is_none(), "{url}");
+        refusal.inspect(|reason| site.server.await_stderr(reason));
+    }
 }

@@ -6,15 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::sync::OnceCell;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::io::net::http_client;
 use crate::wire::tls::ocsp::Query;
-use crate::wire::tls::{ClientContext, TlsOptions};
 
 /// Longest response. A longer one would not fit into a handshake.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
@@ -38,32 +35,22 @@ pub(super) async fn ask(query: &Query, patience: Duration) -> Result<Vec<u8>, St
     }
 }
 
-/// Some responders know only POST, and some only GET.
+/// Some responders know only POST, and some only GET. Only GET survives a redirect with 301, 302 or 303.
 async fn ask_one(url: &str, request: &[u8]) -> io::Result<Bytes> {
-    let uri: Uri = url.parse().map_err(io::Error::other)?;
-    let tls = if uri.scheme_str() == Some("https") { Some(system_authorities().await?) } else { None };
-    let post = Request::post(uri).header(CONTENT_TYPE, "application/ocsp-request");
+    let post = Request::post(url).header(CONTENT_TYPE, "application/ocsp-request");
     let post = post.header(ACCEPT, "application/ocsp-response").body(Bytes::copy_from_slice(request));
-    if let Ok(response) = send(post, tls).await {
+    if let Ok(response) = send(post).await {
         return Ok(response);
     }
     let in_path = utf8_percent_encode(&BASE64.encode(request), NON_ALPHANUMERIC).to_string();
-    send(Request::get(format!("{}/{in_path}", url.trim_end_matches('/'))).body(Bytes::new()), tls).await
+    send(Request::get(format!("{}/{in_path}", url.trim_end_matches('/'))).body(Bytes::new())).await
 }
 
-async fn send(request: hyper::http::Result<Request<Bytes>>, tls: Option<&ClientContext>) -> io::Result<Bytes> {
+async fn send(request: hyper::http::Result<Request<Bytes>>) -> io::Result<Bytes> {
     let request = request.map_err(io::Error::other)?;
-    let response = http_client::send(request, tls, RESPONSE_BYTES_MAX).await?;
+    let response = http_client::send(request, None, RESPONSE_BYTES_MAX).await?;
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),
         status => Err(io::Error::other(format!("HTTP status {status}"))),
     }
-}
-
-/// TLS to responders, which few have. The files are read once, and not on a thread for handshakes.
-async fn system_authorities() -> io::Result<&'static ClientContext> {
-    static CONTEXT: OnceCell<ClientContext> = OnceCell::const_new();
-    let load =
-        || async { spawn_blocking(|| ClientContext::load(&TlsOptions::default())).await?.map_err(io::Error::other) };
-    CONTEXT.get_or_try_init(load).await
 }
