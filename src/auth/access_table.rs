@@ -19,6 +19,7 @@ use super::accounts::wanted::WantedAccounts;
 use super::callout::Callouts;
 use super::grant::{Grant, Reason};
 use super::leafnodes::LeafnodeAccess;
+use super::pins::Pins;
 use super::rights::permissions::Permissions;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
@@ -68,6 +69,7 @@ pub struct AccessTable {
     /// Credentials for the listener for WebSocket.
     websocket: Door,
     pub(super) leafnodes: LeafnodeAccess,
+    pub(super) pins: Pins,
     /// The kinds of connections on which a certificate can select one of `users`.
     mapping_kinds: Vec<ConnectionType>,
     /// Accounts whose users have tokens. If there is this, nobody else may log in.
@@ -199,6 +201,7 @@ impl AccessTable {
             clients: Door::default(),
             websocket: Door::default(),
             leafnodes: LeafnodeAccess::default(),
+            pins: Pins::default(),
             mapping_kinds: Vec::new(),
             trust: None,
             resolved: Resolved::default(),
@@ -241,6 +244,7 @@ impl AccessTable {
         table.add_callouts(access);
         (table.clients, table.websocket) = table.doors(options);
         table.admit_leafnodes(options);
+        table.pins = Pins::new(options);
         table.mapping_kinds = mapping_kinds(options);
         table
     }

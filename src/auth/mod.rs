@@ -26,6 +26,7 @@ pub(crate) mod callout;
 mod grant;
 mod judge;
 mod leafnodes;
+mod pins;
 mod review;
 pub(crate) mod rights;
 mod user_token;

@@ -30,6 +30,9 @@ impl Shard {
         self.reload_neighbours();
         self.configure_service();
         for slot in self.open_slots() {
+            if !self.enforce_pins(io, slot) {
+                continue;
+            }
             self.ping_earlier(slot);
             let conn = &self.local.conns[slot];
             let kind = conn.kind();

@@ -11,7 +11,6 @@ use super::settings::Settings;
 use crate::auth::verify::equal;
 use crate::config::Secret;
 use crate::config::links::{Credentials, LinkOptions, ServerUrl};
-use crate::io::net::tls::handshakes::not_pinned;
 use crate::wire::errors::CloseReason;
 use crate::wire::tls::TlsFacts;
 
@@ -58,7 +57,7 @@ impl Login {
         known: &[ServerUrl],
         pinned: &[String],
     ) -> Option<CloseReason> {
-        if self.tls.as_ref().map_or(!pinned.is_empty(), |facts| not_pinned(facts, pinned).is_some()) {
+        if !TlsFacts::satisfy_pins(self.tls.as_deref(), pinned) {
             return Some(CloseReason::TlsHandshakeFailure);
         }
         (!self.holds(node, link, known).await).then_some(CloseReason::AuthorizationViolation)

@@ -273,7 +273,14 @@ fn a_reload_keeps_only_those_who_would_get_in_again() {
     let credentials = Credentials::new();
     let accounts = &credentials.accounts();
     let (mapped, more_users) = (Setup([MAP, MAP, MAP], "", accounts), accounts.replace("{user: guest}", "{user: new}"));
+    let [both, one] = [&["client", "server"][..], &["server"]]
+        .map(|names| format!("verify: true, {}", credentials.authority.pins(names)));
     let changes = BTreeMap::from([
+        (
+            "a pin is removed",
+            (Setup([&both; 3], "", accounts), Setup([&one; 3], "", accounts), "websocket/server/nkey"),
+        ),
+        ("first pins", (Setup(["verify: true"; 3], "", ""), Setup([&one; 3], "", ""), "client/-/nothing")),
         ("another user", (mapped, Setup(mapped.0, "", &more_users), "client/client/nothing")),
         (
             "first users",

@@ -16,6 +16,7 @@ mod moving;
 mod network;
 mod nodes;
 mod ocsp;
+mod pins;
 mod readiness;
 mod replication;
 mod resolvers;

@@ -12,6 +12,7 @@ use rcgen::{
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
+use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
 use crate::support::{PATIENCE, Server, ServerBuilder};
@@ -49,6 +50,16 @@ impl Authority {
         let certificate = params.signed_by(&key, issuer).expect("a certificate should be signed");
         fs::write(self.path(&format!("{name}.pem")), certificate.pem()).expect("a certificate should be written");
         fs::write(self.path(&format!("{name}-key.pem")), key.serialize_pem()).expect("a key should be written");
+    }
+
+    /// The key `pinned_certs` for the certificates of these names.
+    pub(crate) fn pins(&self, names: &[&str]) -> String {
+        let pin = |name| {
+            let chain = certificates(&self.path(&format!("{name}.pem")));
+            let (_, certificate) = x509_parser::parse_x509_certificate(&chain[0]).expect("a certificate");
+            data_encoding::HEXLOWER.encode(&Sha256::digest(certificate.public_key().raw))
+        };
+        format!("pinned_certs: {:?}", Vec::from_iter(names.iter().map(pin)))
     }
 
     /// Makes the server's certificate anew, valid for longer.

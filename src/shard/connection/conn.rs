@@ -224,6 +224,8 @@ pub(crate) struct Conn {
     pub(crate) start: Moment,
     pub(crate) peer: SocketAddr,
     pub(crate) identity: Option<Box<ClientIdentity>>,
+    /// It has no handshake before it any more, and is read.
+    pub(crate) has_begun: bool,
     /// Results of the TLS handshake; `None` without TLS.
     pub(crate) tls: Option<Arc<TlsFacts>>,
     /// The HTTP request that opened the WebSocket; `None` without WebSocket.
@@ -277,6 +279,7 @@ impl Conn {
             start: Moment { tick: Tick::from_nanos(now), label: SystemTime::now() },
             peer,
             identity: None,
+            has_begun: false,
             tls: None,
             websocket: None,
             neighbour: None,

@@ -57,7 +57,7 @@ pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arr
     if is_full {
         shard.close(io, slot, CloseReason::MaximumConnections);
     } else if greeting == Greeting::Open {
-        shard.begin(slot);
+        shard.begin(io, slot);
     } else if shard.config.info.tls.required {
         tracing::debug!("{} - Starting TLS client connection handshake", shard.local.conns[slot].label());
     }
@@ -72,7 +72,11 @@ impl Shard {
     }
 
     /// Starts the timers of a connection whose commands may come now, and reads it from the next turn on.
-    pub(crate) fn begin(&mut self, slot: ConnSlot) {
+    pub(crate) fn begin<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        self.local.conns[slot].has_begun = true;
+        if !self.enforce_pins(io, slot) {
+            return;
+        }
         let conn = &mut self.local.conns[slot];
         let (cid, now) = (conn.cid, self.now);
         if conn.stage == Stage::Unauthenticated {

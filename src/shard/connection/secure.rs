@@ -106,7 +106,18 @@ impl Shard {
                 self.greet(slot, Some(peer.ip()));
             }
         }
-        self.begin(slot);
+        self.begin(io, slot);
+    }
+
+    /// Closes a client whose key is not pinned any more; `false` if it has.
+    pub(crate) fn enforce_pins<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> bool {
+        let conn = &self.local.conns[slot];
+        let may_stay = !conn.has_begun || self.config.access.pins_allow(conn.kind(), conn.tls.as_deref());
+        if !may_stay {
+            tracing::error!("{} - Disconnected: certificate not pinned", conn.label());
+            self.close(io, slot, CloseReason::TlsHandshakeFailure);
+        }
+        may_stay
     }
 
     /// A load balancer has told where the connection comes from.

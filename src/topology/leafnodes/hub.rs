@@ -19,7 +19,6 @@ use crate::config::compression::{Compression, Mode};
 use crate::config::host_and_port;
 use crate::config::leafnodes::Version;
 use crate::io::net::admission::{ConnectionLimit, Permit};
-use crate::io::net::tls::handshakes::not_pinned;
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::handover::Event;
 use crate::topology::documents::{Info, Rules};
@@ -32,7 +31,7 @@ use crate::topology::settings::Settings;
 use crate::topology::transport::Connection;
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Lapse};
-use crate::wire::tls::{HandshakeFirst, TlsFacts};
+use crate::wire::tls::HandshakeFirst;
 
 /// Whether a user's time is over is looked at this often at least, since the clock can be set.
 const EXPIRY_LOOK: Duration = Duration::from_secs(3600);
@@ -67,7 +66,6 @@ struct Guest {
     seat: Seat,
     grant: Grant,
     kind: ConnectionType,
-    tls: Option<Arc<TlsFacts>>,
     /// The setting that it was offered.
     compression: Compression,
     /// What it knows of this server.
@@ -174,6 +172,9 @@ impl Hub {
         check_server(&connect, &told.cluster, options.min_version)?;
 
         let access = self.node().settings().access.clone();
+        if !access.pins_allow(kind, greeting.connection.tls().map(AsRef::as_ref)) {
+            return Err(Failure::of_tls("TLS leafnode handshake error: certificate not pinned"));
+        }
         let seat = self.leafnodes.seats.take(&access, grant.account, occupant(&connect, greeting.id)).await?;
         let (peer, account) = (peer(connect, &grant, compression), access.account(grant.account));
         let answer = Info {
@@ -187,8 +188,8 @@ impl Hub {
             ..told.clone()
         };
         greeting.say(&answer.line()).await?;
-        let (tls, compression) = (greeting.connection.tls().cloned(), options.compression.clone());
-        Ok((peer, Guest { seat, grant, kind, tls, compression, told, reloads, changes }))
+        let compression = options.compression.clone();
+        Ok((peer, Guest { seat, grant, kind, compression, told, reloads, changes }))
     }
 
     async fn log_in(
@@ -250,7 +251,7 @@ impl Hub {
                     tracing::warn!("{} - Replacing connection from same server", joined.label);
                     break CloseReason::DuplicateLeafnode;
                 }
-                Ok(()) = guest.reloads.changed() => match guest.review(&joined.peer, &self.node().settings()) {
+                Ok(()) = guest.reloads.changed() => match guest.review(&joined, &self.node().settings()) {
                     Ok(()) => joined.renew(),
                     Err(reason) => break reason,
                 },
@@ -273,20 +274,15 @@ impl Hub {
 
 impl Guest {
     /// Whether it may stay under other settings.
-    fn review(&mut self, peer: &Peer, settings: &Settings) -> Result<(), CloseReason> {
+    fn review(&mut self, Joined { peer, tls, .. }: &Joined, settings: &Settings) -> Result<(), CloseReason> {
         self.grant = match settings.access.review_leafnode(&self.grant, self.kind) {
             Review::Stays(grant) => grant,
             Review::Denied | Review::Gone => return Err(CloseReason::AuthorizationViolation),
             Review::Lapsed(lapse) => return Err(CloseReason::Lapsed(lapse)),
         };
         let options = &settings.options;
-        let required = match self.kind {
-            ConnectionType::LeafnodeWs => options.websocket.as_ref().and_then(|listener| listener.tls.as_ref()),
-            _ => options.leafnodes.link.tls.as_ref(),
-        };
-        if required
-            .is_some_and(|tls| self.tls.as_ref().is_none_or(|facts| not_pinned(facts, &tls.pinned_certs).is_some()))
-        {
+        let lacks_tls = self.kind == ConnectionType::Leafnode && options.leafnodes.link.tls.is_some() && tls.is_none();
+        if lacks_tls || !settings.access.pins_allow(self.kind, tls.as_deref()) {
             return Err(CloseReason::TlsHandshakeFailure);
         }
         if self.seat.is_surplus(&settings.access) {

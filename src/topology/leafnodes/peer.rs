@@ -1,6 +1,7 @@
 //! The other end of a leafnode connection, and the link settings that follow from it and from the server's.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
@@ -14,6 +15,7 @@ use crate::topology::node::{Adopted, Node};
 use crate::topology::services;
 use crate::topology::settings::Settings;
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::TlsFacts;
 
 /// By these nats-server replicates streams in the system account.
 const REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.>"];
@@ -54,6 +56,7 @@ pub(super) struct Joined {
     pub(super) events: mpsc::Receiver<Event>,
     /// How log lines about it begin.
     pub(super) label: String,
+    pub(super) tls: Option<Arc<TlsFacts>>,
     node: Rc<Node>,
     adopted: Adopted,
     link_settings: LinkSettings,
@@ -72,9 +75,9 @@ impl Peer {
                  give them different domains to reach the other's"
             );
         }
-        let link_settings = self.link_settings(&settings);
+        let (link_settings, tls) = (self.link_settings(&settings), greeting.connection.tls().cloned());
         let (adopted, events) = node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
-        Joined { peer: self, events, label, node: node.clone(), adopted, link_settings }
+        Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
     fn link_settings(&self, settings: &Settings) -> LinkSettings {

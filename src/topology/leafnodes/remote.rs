@@ -20,6 +20,7 @@ use crate::topology::dial::Attempts;
 use crate::topology::documents::{self, Info, Rules};
 use crate::topology::greeting::{Failure, Greeting};
 use crate::wire::errors::CloseReason;
+use crate::wire::tls::TlsFacts;
 
 /// Pause after an error that only an operator can mend.
 const LONG_DELAY: Duration = Duration::from_secs(30);
@@ -191,6 +192,9 @@ impl Keeper {
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
         // By the name of the cluster the hub keeps messages from coming back to it.
         while own_cluster(&node) == self.cluster {
+            if !self.pins_allow(joined) {
+                return CloseReason::TlsHandshakeFailure;
+            }
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,
@@ -218,6 +222,16 @@ impl Keeper {
             }
         }
         CloseReason::ClientClosed
+    }
+
+    /// Whether the keys that are pinned now allow the hub. Those of the listener do not demand TLS of a remote.
+    fn pins_allow(&self, joined: &Joined) -> bool {
+        let settings = self.leafnodes.node.settings();
+        let options = &settings.options.leafnodes;
+        let remote = options.remotes.iter().find(|remote| remote.connects_as(&self.remote));
+        remote
+            .zip(joined.tls.as_deref())
+            .is_none_or(|(remote, tls)| TlsFacts::satisfy_pins(Some(tls), &options.tls_of(remote).pinned_certs))
     }
 
     /// Puts off the next attempt if that would only meet the same error.

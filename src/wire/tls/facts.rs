@@ -50,6 +50,12 @@ pub(crate) struct PeerNames {
 }
 
 impl TlsFacts {
+    /// Whether the peer's key is among the `pinned` ones, or none is pinned. `facts` is `None` without TLS.
+    pub(crate) fn satisfy_pins(facts: Option<&Self>, pinned: &[String]) -> bool {
+        let own = facts.and_then(|facts| facts.peer_certificates.first());
+        pinned.is_empty() || own.is_some_and(|own| pinned.contains(&own.spki_sha256))
+    }
+
     /// Whether a DNS name in the peer's certificate stands for `host`.
     pub(crate) fn names_host(&self, host: &str) -> bool {
         let names = self.peer_names.iter().flat_map(|names| &names.dns);

@@ -1,21 +1,12 @@
 //! Only servers with the right password or certificate get a route.
 
-use sha2::{Digest, Sha256};
-use x509_parser::parse_x509_certificate;
-
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, cluster, in_each_role, tls};
-use crate::support::tls::{Authority, certificates};
+use crate::support::tls::Authority;
 use crate::support::{Client, free_port};
 
 fn presenting(credentials: &str, text: &str) -> String {
     text.replace("nats://", &format!("nats://{credentials}@"))
-}
-
-fn pinned(authority: &Authority, name: &str) -> String {
-    let chain = certificates(&authority.path(&format!("{name}.pem")));
-    let (_, certificate) = parse_x509_certificate(&chain[0]).expect("a certificate");
-    format!("pinned_certs: [{:?}]", data_encoding::HEXLOWER.encode(&Sha256::digest(certificate.public_key().raw)))
 }
 
 #[test]
@@ -90,7 +81,7 @@ fn certificates_say_who_may_connect() {
         for (rule, keys, friend, stranger, complaint) in [
             ("verify_and_map: true", mapped, "client", "server", "authentication error"),
             ("verify_cert_and_check_known_urls: true", &known, "server", "client", "authentication error"),
-            (&pinned(&authority, "client"), "", "client", "server", "TLS route handshake error"),
+            (&authority.pins(&["client"]), "", "client", "server", "TLS route handshake error"),
         ] {
             let first = Site::start(accepting, &cluster(&(tls(&authority, "server", rule) + keys), &[]));
             let join = |name| Site::start(dialling, &cluster(&tls(&authority, name, ""), &[first.route]));
@@ -106,7 +97,7 @@ fn certificates_say_who_may_connect() {
 fn a_reload_disconnects_a_server_that_is_no_longer_pinned() {
     let authority = Authority::new();
     let first = Site::start(Leat(1), &cluster(&tls(&authority, "server", ""), &[]));
-    let pinning = |name| cluster(&tls(&authority, "client", &pinned(&authority, name)), &[first.route]);
+    let pinning = |name| cluster(&tls(&authority, "client", &authority.pins(&[name])), &[first.route]);
     let second = Site::start(Leat(2), &pinning("server"));
     second.await_routes(4);
     second.reload(&pinning("stranger"));

@@ -262,11 +262,10 @@ impl Begin {
 }
 
 pub(crate) fn not_pinned(facts: &TlsFacts, pinned: &[String]) -> Option<Failure> {
-    if pinned.is_empty() {
+    if TlsFacts::satisfy_pins(Some(facts), pinned) {
         return None;
     }
     let detail = match facts.peer_certificates.first() {
-        Some(own) if pinned.contains(&own.spki_sha256) => return None,
         Some(own) => format!("Failed pinned cert test for key id: {}", own.spki_sha256),
         None => "Failed pinned cert test as client did not provide a certificate".to_owned(),
     };
