@@ -131,7 +131,7 @@ impl AccessTable {
             Some(end) => return end,
         }
         let now = unix_seconds(now);
-        match account.signer_by_key(&user.issuer) {
+        match account.signer(&user.issuer) {
             _ if account.has_expired(now) => Review::Lapsed(Lapse::Account),
             _ if account.has_revoked(&user.subject, user.issued_at) => Review::Lapsed(Lapse::Revoked),
             Some(scope) if *scope == user.scope => {

@@ -181,7 +181,7 @@ pub(super) fn rules_in(
     token: &Token<User>,
     now: i64,
 ) -> Result<(UserRules, Option<Arc<UserRules>>), &'static str> {
-    let scope = account.signer(token).ok_or("the account does not know the issuer")?;
+    let scope = account.signer(&token.issuer).ok_or("the issuer is no signing key of the account")?;
     let rules = match scope {
         None => token.claims.rules.clone(),
         Some(_) if token.claims.rules != UserRules::default() => {

@@ -510,7 +510,7 @@ fn a_sentinel_lets_in_who_has_no_token(shards: usize) {
     log_in_as(&server, &second, &world.user, &json!({})).fence();
 }
 
-/// An operator may sign with other keys than its own, and with those only; accounts may then sign as they do.
+/// An operator may sign with other keys than its own, and with those only.
 #[test]
 fn operators_have_signing_keys() {
     let world = World::new();

@@ -35,6 +35,8 @@ struct Credentials {
     operator: jwt::World,
     /// The account into which the service of an auth callout puts users, where there is an operator.
     guests: KeyPair,
+    /// Signing keys of the operator and of its account.
+    signers: [KeyPair; 2],
 }
 
 /// A server with all listeners.
@@ -51,6 +53,7 @@ impl Credentials {
             nkey: KeyPair::new_user(),
             operator: jwt::World::new(),
             guests: KeyPair::new_account(),
+            signers: [KeyPair::new_operator(), KeyPair::new_account()],
         }
     }
 
@@ -72,9 +75,22 @@ impl Credentials {
         )
     }
 
+    /// An operator that requires signing keys, and its account.
+    fn strict_operator(&self) -> String {
+        let (world, [of_operator, of_account]) = (&self.operator, &self.signers);
+        let claims =
+            json!({"type": "operator", "signing_keys": [of_operator.public_key()], "strict_signing_key_usage": true});
+        let operator = jwt::token(&world.operator, &world.operator.public_key(), &claims, &json!({}));
+        let claims = json!({"type": "account", "limits": jwt::no_limits(), "signing_keys": [of_account.public_key()]});
+        let account = jwt::token(of_operator, &world.account.public_key(), &claims, &json!({}));
+        world.text(&[(&world.account, account)], "").replace(&world.operator_jwt, &operator)
+    }
+
     /// A `sig` that is `true` stands for the signature of the nonce.
-    fn proofs(&self) -> [(&str, Value); 14] {
+    fn proofs(&self) -> [(&str, Value); 16] {
         let (nkey, jwt) = (self.nkey.public_key(), jwt::user_jwt(&self.operator.account, &self.nkey, &json!({})));
+        let by_signer =
+            jwt::user_jwt(&self.signers[1], &self.nkey, &json!({"issuer_account": self.operator.account.public_key()}));
         [
             ("nothing", json!({})),
             ("name", json!({"user": "client@example.org"})),
@@ -90,6 +106,8 @@ impl Credentials {
             ("unsigned-nkey", json!({"nkey": nkey})),
             ("jwt", json!({"jwt": jwt, "sig": true})),
             ("unsigned-jwt", json!({"jwt": jwt})),
+            ("jwt-of-signing-key", json!({"jwt": by_signer, "sig": true})),
+            ("foreign-jwt", json!({"jwt": "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJ4In0.c2ln"})),
         ]
     }
 
@@ -240,7 +258,9 @@ fn verdicts_are_those_of_the_reference() {
         (&credentials.guests, operator.account_of(&credentials.guests, &json!({}), &json!({}))),
     ];
     let delegating = operator.text(&delegating, &format!("system_account: {}", credentials.guests.public_key()));
+    let strict = credentials.strict_operator();
     let setups = BTreeMap::from([
+        ("strict operator", Setup(["", "", ""], "", &strict)),
         ("callout", Setup(["", "verify: true", ""], "", &of_all)),
         ("callout for some accounts", Setup(["", "", ""], "", &of_some)),
         ("callout of an operator", Setup(["", "", ""], "", &delegating)),

@@ -59,7 +59,7 @@ pub(crate) struct TrustedAccount {
     pub(crate) number: AccountNo,
     /// Its JWT.
     pub(crate) token: AccountToken,
-    /// Keys that may sign users, the account's own among them, with what they give to their users.
+    /// Keys that may sign users, with what they give to them. The account's own is one, unless its operator is strict.
     signers: HashMap<String, Option<Arc<UserRules>>>,
     /// Permissions of users that have none of their own.
     pub(crate) default_permissions: Option<Arc<Permissions>>,
@@ -109,7 +109,10 @@ impl Trust {
                             format!("Account [{key}] is not in force: its JWT has expired or is not yet valid");
                         trust.warnings.insert(warning);
                     }
-                    trust.accounts.insert(key.clone(), TrustedAccount::new(token, &claimed.account, number(key)));
+                    let is_strict = operators.requires_signing_keys(&token.issuer);
+                    trust
+                        .accounts
+                        .insert(key.clone(), TrustedAccount::new(token, &claimed.account, number(key), is_strict));
                     // Once it has expired, others cannot import from it either.
                     if token.is_in_force(now) {
                         usable.push((token, claimed));
@@ -170,7 +173,7 @@ impl Trust {
         activation: &Token<Activation>,
         now: i64,
     ) -> bool {
-        let signs = self.accounts.get(&exporter.subject).is_some_and(|account| account.signer(activation).is_some());
+        let signs = self.accounts.get(&exporter.subject).is_some_and(|account| account.has_signed(activation));
         let revoked =
             exporter.claims.exports.get(export).is_none_or(|export| is_revoked(&export.revocations, activation));
         signs && !revoked && activation.is_in_force(now)
@@ -211,7 +214,7 @@ impl Trust {
 }
 
 impl TrustedAccount {
-    fn new(token: &AccountToken, account: &Account, number: AccountNo) -> Self {
+    fn new(token: &AccountToken, account: &Account, number: AccountNo, is_strict: bool) -> Self {
         let mut signers: HashMap<String, Option<Arc<UserRules>>> = HashMap::new();
         for key in &token.claims.signing_keys {
             match key {
@@ -221,7 +224,9 @@ impl TrustedAccount {
                 }
             };
         }
-        signers.insert(token.subject.clone(), None);
+        if !is_strict {
+            signers.insert(token.subject.clone(), None);
+        }
         let authorization = &token.claims.authorization;
         let callout = (!authorization.auth_users.is_empty()).then(|| AuthCallout {
             issuer: token.subject.clone(),
@@ -250,13 +255,13 @@ impl TrustedAccount {
         self.token.expires.is_some_and(|expires| expires <= now)
     }
 
-    /// What the signer of a token gives to users; `None` if the account does not know it.
-    pub(crate) fn signer<C>(&self, token: &Token<C>) -> Option<&Option<Arc<UserRules>>> {
-        self.signer_by_key(&token.issuer)
+    /// Whether it has signed an activation or the answer of its callout. Its own key may, also under a strict operator.
+    pub(crate) fn has_signed<C>(&self, token: &Token<C>) -> bool {
+        token.issuer == self.token.subject || self.signers.contains_key(&token.issuer)
     }
 
-    /// As [`TrustedAccount::signer`].
-    pub(crate) fn signer_by_key(&self, key: &str) -> Option<&Option<Arc<UserRules>>> {
+    /// What a key gives to the users that it signs; `None` if it may sign none.
+    pub(crate) fn signer(&self, key: &str) -> Option<&Option<Arc<UserRules>>> {
         self.signers.get(key)
     }
 

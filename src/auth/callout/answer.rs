@@ -130,7 +130,7 @@ fn user_in(
     let response = response.map_err(|error| format!("Auth callout response cannot be used: {error}"))?;
     // Without an operator only the signer of the user counts, as on nats-server. A seal proves the service as well.
     let is_signed = |trust: &Arc<Trust>| {
-        trust.account(&service.issuer).is_some_and(|own| own.is_in_force(now) && own.signer(&response).is_some())
+        trust.account(&service.issuer).is_some_and(|own| own.is_in_force(now) && own.has_signed(&response))
     };
     for (holds, what) in [
         (response.subject == user_nkey, "auth callout response is not for expected user"),

@@ -93,6 +93,12 @@ impl Operators {
         own.chain(signing.chain(&self.trusted_keys).map(String::as_str))
     }
 
+    /// Whether the accounts that this key has signed must sign their users with signing keys.
+    pub(crate) fn requires_signing_keys(&self, issuer: &str) -> bool {
+        let strict = self.operators.iter().filter(|operator| operator.claims.strict_signing_key_usage);
+        strict.flat_map(|operator| &operator.claims.signing_keys).any(|key| key == issuer)
+    }
+
     /// The system account that a single operator names.
     pub(crate) fn system_account(&self) -> Option<&str> {
         let [only] = self.operators.as_slice() else { return None };

@@ -19,7 +19,7 @@ pub(crate) struct Operator {
     pub(crate) system_account: String,
     /// The oldest server that may serve the operator's accounts, as `major.minor.update`.
     pub(crate) assert_server_version: String,
-    /// Nothing is signed with the operator's own key.
+    /// No account is signed with the operator's own key, and no user with its account's own key.
     pub(crate) strict_signing_key_usage: bool,
 }
 
