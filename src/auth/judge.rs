@@ -58,21 +58,18 @@ impl AccessTable {
 
     /// A token is judged elsewhere, with all that has to fit it.
     fn check_token(&self, trust: &Arc<Trust>, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
-        let (jwt, is_sentinel) = match (&connect.jwt, &trust.sentinel) {
-            (Some(jwt), _) => (jwt.as_str(), false),
-            (None, Some(sentinel)) => (sentinel.expose(), true),
-            (None, None) => return LoginVerdict::Denied,
-        };
+        if connect.jwt.is_none() && trust.sentinel.is_none() {
+            return LoginVerdict::Denied;
+        }
         let check = Check::new(Task::Token(Box::new(Presented {
             trust: trust.clone(),
-            jwt: jwt.to_owned(),
-            is_sentinel,
+            jwt: connect.jwt.clone().unwrap_or_default(),
             nonce: client.nonce.to_owned(),
             signature: connect.sig.clone().unwrap_or_default(),
             kind: client.kind,
             ip: client.ip,
         })));
-        LoginVerdict::Undecided(match self.callout(&Connect { jwt: Some(jwt.to_owned()), ..connect.clone() }, client) {
+        LoginVerdict::Undecided(match self.callout(connect, client) {
             Some(callout) => check.or_ask(callout),
             None => check,
         })

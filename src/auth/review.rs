@@ -126,6 +126,9 @@ impl AccessTable {
         if user.admitted_by.is_some_and(|callout_account| !self.may_place(callout_account, &user.account)) {
             return Review::Denied;
         }
+        if user.is_sentinel && trust.sentinel.as_ref().is_none_or(|jwt| jwt.expose().trim_end() != user.jwt) {
+            return Review::Denied;
+        }
         match user.presented.as_ref().map(|presented| self.review_token(presented, now)) {
             None | Some(Review::Stays(_)) => {}
             Some(end) => return end,

@@ -21,9 +21,8 @@ use crate::wire::jwt::{self, Token, Values, moment, unix_seconds};
 #[derive(Debug)]
 pub(super) struct Presented {
     pub(super) trust: Arc<Trust>,
+    /// The sentinel stands in for whatever is not the JWT of a user.
     pub(super) jwt: String,
-    /// The token is not the client's: everybody without one gets it.
-    pub(super) is_sentinel: bool,
     pub(super) nonce: String,
     /// Signature of the nonce, base64 in either of its alphabets.
     pub(super) signature: String,
@@ -51,8 +50,10 @@ impl<T: Into<String>> From<T> for Objection {
 /// A user that a token has proved.
 #[derive(Debug)]
 pub struct TokenUser {
-    /// The token, unless everybody has it or a service has made it.
+    /// The token, unless a service has made it.
     pub(crate) jwt: String,
+    /// The token is not the client's: everybody without one gets it.
+    pub(super) is_sentinel: bool,
     /// Public key of the user.
     pub(crate) subject: String,
     /// Name of the user for people.
@@ -115,6 +116,7 @@ impl TokenUser {
         let limit = |number: i64| usize::try_from(number).ok();
         Ok(Self {
             jwt: String::new(),
+            is_sentinel: false,
             account,
             admitted_by: None,
             presented: None,
@@ -143,7 +145,11 @@ impl Presented {
     /// # Errors
     /// Why it lets the client be nothing.
     pub(super) fn decide(self, now: SystemTime) -> Result<Grant, Objection> {
-        let token = Token::<User>::decode(&self.jwt).map_err(|error| error.to_string())?;
+        let (token, is_sentinel) = match (Token::<User>::decode(&self.jwt), &self.trust.sentinel) {
+            (Err(_), Some(sentinel)) => (Token::decode(sentinel.expose()), true),
+            (own, _) => (own, false),
+        };
+        let token = token.map_err(|error| error.to_string())?;
         if !token.is_in_force(unix_seconds(now)) {
             return Err("the JWT has expired or is not yet valid".into());
         }
@@ -160,8 +166,9 @@ impl Presented {
             return Err("the nonce is not signed by the user".into());
         }
         let needs_callout = account.callout.as_ref().is_some_and(|service| !service.users.contains(&token.subject));
-        let jwt = if self.is_sentinel { String::new() } else { self.jwt };
-        let user = TokenUser { jwt, scope, ..TokenUser::new(token, key, &rules, (self.kind, self.ip), now)? };
+        let jwt = token.text().to_owned();
+        let user =
+            TokenUser { jwt, is_sentinel, scope, ..TokenUser::new(token, key, &rules, (self.kind, self.ip), now)? };
         let grant = Grant::to_token_user(Arc::new(user), account.number, account.default_permissions.as_ref());
         if needs_callout { Err(Objection::NeedsCallout(grant)) } else { Ok(grant) }
     }

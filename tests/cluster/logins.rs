@@ -86,6 +86,17 @@ impl Credentials {
         world.text(&[(&world.account, account)], "").replace(&world.operator_jwt, &operator)
     }
 
+    /// An operator, and the line that names a sentinel, which a scoped signing key makes a bearer token.
+    fn operator_and_sentinel(&self) -> [String; 2] {
+        let (world, key) = (&self.operator, KeyPair::new_account());
+        let scope = json!({"kind": "user_scope", "key": key.public_key(), "template": {"bearer_token": true}});
+        let claims = json!({"type": "user", "issuer_account": world.account.public_key()});
+        [
+            world.text(&[(&world.account, world.account(&json!({"signing_keys": [scope]})))], ""),
+            format!("default_sentinel: {:?}", jwt::token(&key, &world.user.public_key(), &claims, &json!({}))),
+        ]
+    }
+
     /// A `sig` that is `true` stands for the signature of the nonce.
     fn proofs(&self) -> [(&str, Value); 16] {
         let (nkey, jwt) = (self.nkey.public_key(), jwt::user_jwt(&self.operator.account, &self.nkey, &json!({})));
@@ -259,7 +270,9 @@ fn verdicts_are_those_of_the_reference() {
     ];
     let delegating = operator.text(&delegating, &format!("system_account: {}", credentials.guests.public_key()));
     let strict = credentials.strict_operator();
+    let sentinel = credentials.operator_and_sentinel().concat();
     let setups = BTreeMap::from([
+        ("sentinel", Setup(["", "", ""], "", &sentinel)),
         ("strict operator", Setup(["", "", ""], "", &strict)),
         ("callout", Setup(["", "verify: true", ""], "", &of_all)),
         ("callout for some accounts", Setup(["", "", ""], "", &of_some)),
@@ -295,7 +308,10 @@ fn a_reload_keeps_only_those_who_would_get_in_again() {
     let (mapped, more_users) = (Setup([MAP, MAP, MAP], "", accounts), accounts.replace("{user: guest}", "{user: new}"));
     let [both, one] = [&["client", "server"][..], &["server"]]
         .map(|names| format!("verify: true, {}", credentials.authority.pins(names)));
+    let [operator, sentinel] = credentials.operator_and_sentinel();
+    let sentinel = operator.clone() + &sentinel;
     let changes = BTreeMap::from([
+        ("the sentinel is removed", (Setup([""; 3], "", &sentinel), Setup([""; 3], "", &operator), "client/-/jwt")),
         (
             "a pin is removed",
             (Setup([&both; 3], "", accounts), Setup([&one; 3], "", accounts), "websocket/server/nkey"),

@@ -95,6 +95,7 @@ impl Callout {
     /// The login of a user whose account leaves the decision to its service.
     pub(super) fn behind(mut self: Box<Self>, grant: &Grant) -> Box<Self> {
         (self.account, self.user) = (grant.account, grant.basis.token_user().cloned());
+        self.connect.jwt = self.user.as_ref().map(|user| user.jwt.clone());
         self
     }
 }

@@ -12,7 +12,7 @@ use crate::config::access::accounts::Access;
 use crate::config::access::resolver::{self, Resolver};
 use crate::config::keys::Item;
 use crate::config::keys::read;
-use crate::wire::jwt::claims::{Account, Operator, User};
+use crate::wire::jwt::claims::{Account, Operator, User, UserRules};
 use crate::wire::jwt::{self, Token, is_key};
 use crate::wire::tls::TlsOptions;
 
@@ -161,6 +161,8 @@ impl Operators {
         }
         match self.default_sentinel.as_ref().map(|jwt| Token::<User>::decode(jwt.expose())) {
             Some(Err(_)) => errors.push("default sentinel JWT not valid".into()),
+            // The template of a scoped signing key may make it a bearer token.
+            Some(Ok(user)) if !user.claims.issuer_account.is_empty() && user.claims.rules == UserRules::default() => {}
             Some(Ok(user)) if !user.claims.rules.bearer_token => {
                 errors.push("default sentinel must be a bearer token".into());
             }
