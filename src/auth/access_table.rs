@@ -530,6 +530,12 @@ impl User {
         matches!(&self.identity, Identity::Password { user, .. } if user.is_empty())
     }
 
+    /// Its name or its nkey.
+    pub(super) fn name(&self) -> &str {
+        let (Identity::Password { user: name, .. } | Identity::Nkey(name)) = &self.identity;
+        name
+    }
+
     /// The password, plain or a hash; empty if there is none.
     pub(super) fn secret(&self) -> Secret {
         self.password.clone().unwrap_or_else(|| Secret::new(""))

@@ -120,6 +120,11 @@ impl Grant {
         }
     }
 
+    /// Name or key of the user that the login has proved, whatever else its CONNECT says.
+    pub(crate) fn proven_user(&self) -> Option<&str> {
+        self.user.as_deref().or_else(|| self.configured_user())
+    }
+
     /// Name or nkey of the user of the configuration that it is for, if it is for one.
     pub(super) fn configured_user(&self) -> Option<&str> {
         match self.basis.claim() {
@@ -137,14 +142,16 @@ impl Grant {
 
     /// What a user may be that a certificate names.
     pub(super) fn by_certificate(user: &Arc<User>) -> Self {
-        let (Identity::Password { user: name, .. } | Identity::Nkey(name)) = &user.identity;
-        Self { user: Some(name.clone()), basis: Basis(Reason::Certificate(user.clone())), ..Self::to_user(user) }
+        Self {
+            user: Some(user.name().to_owned()),
+            basis: Basis(Reason::Certificate(user.clone())),
+            ..Self::to_user(user)
+        }
     }
 
     /// What the user for clients without credentials may be.
     pub(super) fn without_credentials(user: &Arc<User>) -> Self {
-        let (Identity::Password { user: name, .. } | Identity::Nkey(name)) = &user.identity;
-        Self { user: Some(name.clone()), basis: Basis(Reason::NoCredentials), ..Self::to_user(user) }
+        Self { user: Some(user.name().to_owned()), basis: Basis(Reason::NoCredentials), ..Self::to_user(user) }
     }
 
     /// A client of the default account that may do everything.

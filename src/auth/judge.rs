@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::access_table::{AccessTable, NamedBySubject, SharedSecret};
+use super::access_table::{AccessTable, SharedSecret, User};
 use super::accounts::trust::Trust;
 use super::grant::{Grant, Reason, Unasked};
 use super::user_token::Presented;
@@ -80,13 +80,14 @@ impl AccessTable {
         let given = |field: &Option<String>| field.clone().unwrap_or_default();
         if self.knows_users(client.kind) {
             let nkey = connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && self.needs_nonce());
-            return match (nkey, &self.door(client.kind).by_subject, client.certificate()) {
-                (Some(nkey), ..) => self.check_nkey(nkey, connect, client),
-                (None, Some(by_subject), Some(names)) => {
-                    self.check_certificate(by_subject, names, connect, client.kind)
-                }
-                (None, Some(_), None) => LoginVerdict::Denied,
-                (None, None, _) => self.check_user(connect, client),
+            return match nkey {
+                Some(nkey) => self.check_nkey(nkey, connect, client),
+                // The certificate has been verified; a user with a password has to give that too.
+                None if self.maps_certificates(client.kind) => match self.user_of_certificate(client) {
+                    Some(user) => judge(Grant::by_certificate(user), &user.secret(), given(&connect.pass)),
+                    None => LoginVerdict::Denied,
+                },
+                None => self.check_user(connect, client),
             };
         }
         let Some(shared) = &self.door(client.kind).shared else {
@@ -106,25 +107,20 @@ impl AccessTable {
     }
 
     /// The first name of a certificate that is a user's says who the client is: e-mail addresses, DNS names, URIs, and
-    /// then the subject, best in the order in which the user is written. The certificate has been verified; a user with
-    /// a password has to give that too.
-    fn check_certificate(
-        &self,
-        by_subject: &NamedBySubject,
-        names: &PeerNames,
-        connect: &Connect,
-        kind: ConnectionType,
-    ) -> LoginVerdict {
+    /// then the subject, best in the order in which the user is written.
+    pub(super) fn user_of_certificate(&self, client: &Client<'_>) -> Option<&Arc<User>> {
+        let (by_subject, names) = (self.door(client.kind).by_subject.as_ref()?, client.certificate()?);
         let alternative = names.emails.iter().chain(&names.dns).chain(&names.uris);
         let same_parts = names.subject.key().and_then(|key| by_subject.get(&key)).into_iter().flatten();
         let (exact, reordered): (Vec<_>, Vec<_>) = same_parts.partition(|(subject, _)| *subject == names.subject);
         let summaries = names.subject.summaries();
-        for name in alternative.chain(exact.iter().chain(&reordered).map(|(_, name)| name)).chain(&summaries) {
-            if let Some(user) = self.users.get(name).filter(|user| user.may_use(kind)) {
-                return judge(Grant::by_certificate(user), &user.secret(), connect.pass.clone().unwrap_or_default());
-            }
-        }
-        LoginVerdict::Denied
+        let names = alternative.chain(exact.iter().chain(&reordered).map(|(_, name)| name)).chain(&summaries);
+        names.filter_map(|name| self.users.get(name)).find(|user| user.may_use(client.kind))
+    }
+
+    /// Whether certificates say who the clients of a listener are.
+    pub(super) fn maps_certificates(&self, kind: ConnectionType) -> bool {
+        self.door(kind).by_subject.is_some() && self.knows_users(kind)
     }
 
     fn check_nkey(&self, nkey: &str, connect: &Connect, client: &Client<'_>) -> LoginVerdict {

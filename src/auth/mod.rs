@@ -29,6 +29,7 @@ mod leafnodes;
 mod pins;
 mod review;
 pub(crate) mod rights;
+mod user_info;
 mod user_token;
 pub(crate) mod verify;
 
@@ -38,5 +39,6 @@ pub use access_table::{AccessTable, AccountNo};
 pub use grant::{Basis, Grant};
 pub use judge::{Client, LoginVerdict};
 pub use review::Review;
+pub(crate) use user_info::UserInfo;
 pub use user_token::{TokenUser, UserLimits};
 pub use verify::{Check, Decision, Presence, Refusal};

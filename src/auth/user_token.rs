@@ -51,7 +51,7 @@ impl<T: Into<String>> From<T> for Objection {
 #[derive(Debug)]
 pub struct TokenUser {
     /// The token, unless a service has made it.
-    pub(crate) jwt: String,
+    pub(super) jwt: String,
     /// The token is not the client's: everybody without one gets it.
     pub(super) is_sentinel: bool,
     /// Public key of the user.

@@ -116,10 +116,10 @@ impl Shard {
 
     fn renew(&mut self, slot: ConnSlot, grant: Grant) {
         let conn = &mut self.local.conns[slot];
-        conn.basis = grant.basis;
-        if let (Some(identity), Some(user)) = (&mut conn.identity, grant.user) {
-            identity.user = Some(user);
+        if let (Some(identity), Some(user)) = (&mut conn.identity, grant.proven_user()) {
+            identity.user = Some(user.to_owned());
         }
+        conn.basis = grant.basis;
         if broken(Rule::RightsNotRenewed) {
             return;
         }

@@ -21,7 +21,7 @@ use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
 use super::snapshot::{ConnKind, ConnSnapshot, Want};
-use crate::auth::AccountNo;
+use crate::auth::{AccountNo, UserInfo};
 use crate::base::clock::Moment;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
@@ -99,6 +99,7 @@ pub(crate) struct ConnEvent {
     pub(crate) account: AccountNo,
     pub(crate) subject: Vec<u8>,
     pub(crate) conn: ConnSnapshot,
+    pub(crate) user: UserInfo,
     /// Why it has ended, where there is more to say than the snapshot does.
     pub(crate) reason: Option<String>,
 }
@@ -352,10 +353,12 @@ impl Shard {
         let of = self.config.access.account(of);
         (conn.account, conn.name_tag) = (of.name.to_string(), of.name_tag.clone());
         (conn.stop, conn.reason) = end.map(|reason| (Moment::now(), reason.monitor_text())).unzip();
-        let jwt = conn.token_user.as_ref().map(|user| &user.jwt);
-        let texts = [&conn.name, &conn.lang, &conn.version].into_iter().chain(&conn.authorized_user).chain(jwt);
-        let bytes = subject.len() + texts.chain(&reason).map(String::len).sum::<usize>();
-        mailbox.events.push(bytes, || ConnEvent { account: to, subject: subject.to_vec(), conn, reason });
+        // Events name the account where headers name the user.
+        let mut user = self.local.conns[slot].user_info();
+        user.name_tag = Some(of.name_tag.to_string());
+        let texts = [&conn.name, &conn.lang, &conn.version].into_iter();
+        let bytes = subject.len() + user.bytes() + texts.chain(&reason).map(String::len).sum::<usize>();
+        mailbox.events.push(bytes, || ConnEvent { account: to, subject: subject.to_vec(), conn, user, reason });
     }
 
     /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.

@@ -6,6 +6,7 @@ mod copies;
 mod failures;
 mod ft_groups;
 mod gateways;
+mod identity;
 mod jetstream;
 mod leafnodes;
 mod load;

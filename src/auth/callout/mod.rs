@@ -18,6 +18,7 @@ use super::access_table::{AccessTable, AccountNo};
 use super::grant::{Grant, Reason};
 use super::judge::{Client, LoginVerdict};
 use super::rights::permissions::Permissions;
+use super::user_info::UserInfo;
 use super::user_token::TokenUser;
 use super::verify::{Check, Conclude, Presence};
 use crate::config::DEFAULT_ACCOUNT;
@@ -37,7 +38,9 @@ pub(crate) struct Callout {
     /// Version of the access table that has called for it. No earlier one may judge the answer.
     pub(crate) table_version: u64,
     queue: Sender<PendingLogin>,
+    /// With what the server has filled in: the user of a certificate, the `no_auth_user`, the sentinel.
     connect: Connect,
+    identity: UserInfo,
     id: u64,
     kind: ConnectionType,
     ip: IpAddr,
@@ -96,6 +99,9 @@ impl Callout {
     pub(super) fn behind(mut self: Box<Self>, grant: &Grant) -> Box<Self> {
         (self.account, self.user) = (grant.account, grant.basis.token_user().cloned());
         self.connect.jwt = self.user.as_ref().map(|user| user.jwt.clone());
+        // Many clients share that JWT, so services expect the name that a client gives beside it.
+        let named = self.connect.claim().filter(|claim| *claim != Claim::Token).map(Claim::shown);
+        self.identity = UserInfo::new(named.or(grant.proven_user()), self.user.as_deref());
         self
     }
 }
@@ -138,6 +144,7 @@ impl AccessTable {
                 table_version: self.version(),
                 queue: self.callouts.queue.0.clone(),
                 connect: connect.clone(),
+                identity: UserInfo::default(),
                 id: client.id,
                 kind: client.kind,
                 ip: client.ip,
@@ -150,14 +157,15 @@ impl AccessTable {
 
     /// What becomes of the verdict of the file's own users where the file also names a service.
     pub(super) fn delegate(&self, own: LoginVerdict, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
-        let Some(callout) = self.callout(connect, client) else { return own };
+        let Some(mut callout) = self.callout(connect, client) else { return own };
         let grant = match &own {
             LoginVerdict::Granted(grant) => Some(grant),
             LoginVerdict::Undecided(check) => check.grant(),
             LoginVerdict::Denied => None,
         };
+        self.identify(&mut callout, grant, client);
         // The service is never asked about its own users, whatever their password is.
-        let name = grant.map_or_else(|| connect.claim().map(Claim::shown), Grant::configured_user);
+        let name = grant.map_or_else(|| callout.connect.claim().map(Claim::shown), Grant::configured_user);
         if name.is_some_and(|name| self.is_user_of_service(callout.account, name)) {
             return own;
         }
@@ -167,6 +175,23 @@ impl AccessTable {
             own if is_exempt => own,
             _ => LoginVerdict::Undecided(Check::of_callout(callout)),
         }
+    }
+
+    /// Fills in the user that the server has found. Where certificates name users, no claim takes its place.
+    fn identify(&self, Callout { connect, identity, .. }: &mut Callout, grant: Option<&Grant>, client: &Client<'_>) {
+        let name = if self.maps_certificates(client.kind) {
+            let name = self.user_of_certificate(client).map(|user| user.name());
+            name.inspect(|name| connect.user = Some((*name).to_owned()))
+        } else {
+            if let Some(user) = &self.door(client.kind).no_auth_user
+                && grant.is_some_and(|grant| matches!(grant.basis.0, Reason::NoCredentials))
+            {
+                connect.user = Some(user.name().to_owned());
+                connect.pass = Some(user.secret().expose().to_owned());
+            }
+            grant.and_then(Grant::proven_user).or_else(|| connect.claim().map(Claim::shown))
+        };
+        *identity = UserInfo::new(name, None);
     }
 
     fn is_user_of_service(&self, account: AccountNo, name: &str) -> bool {

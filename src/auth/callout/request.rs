@@ -10,7 +10,6 @@ use super::Callout;
 use crate::auth::AccessTable;
 use crate::base::version::COMPATIBLE_WITH;
 use crate::config::access::authorization::ConnectionType;
-use crate::wire::connect::Claim;
 use crate::wire::jwt::{self, unix_seconds};
 use crate::wire::tls::TlsFacts;
 
@@ -86,15 +85,14 @@ impl Callout {
             ConnectionType::Websocket => ("Client", "websocket"),
             _ => ("Client", "nats"),
         };
-        let (connect, user) = (&self.connect, self.user.as_deref());
-        let named = connect.claim().filter(|claim| user.is_none() || *claim != Claim::Token).map(Claim::shown);
+        let Self { connect, identity, .. } = self;
         json!({
             "host": self.ip.to_canonical(),
             "id": self.id,
-            "user": named.or(user.map(|user| user.subject.as_str())),
+            "user": identity.user,
             "name": connect.name,
-            "tags": user.map(|user| &user.tags),
-            "name_tag": user.map(|user| &user.name),
+            "tags": identity.tags,
+            "name_tag": identity.name_tag,
             "kind": kind,
             "type": transport,
             "nonce": connect.sig.as_ref().map(|_| &self.nonce),

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use serde::Serialize;
 
+use crate::auth::UserInfo;
 use crate::auth::rights::permissions::Permissions;
 use crate::base::clock::timestamp;
 use crate::base::version::COMPATIBLE_WITH;
@@ -103,8 +104,8 @@ struct Client<'a> {
     host: String,
     id: u64,
     acc: &'a str,
-    #[serde(skip_serializing_if = "is_default")]
-    user: &'a str,
+    #[serde(flatten)]
+    user: &'a UserInfo,
     #[serde(skip_serializing_if = "is_default")]
     name: &'a str,
     #[serde(skip_serializing_if = "is_default")]
@@ -116,27 +117,19 @@ struct Client<'a> {
     rtt: Option<u128>,
     #[serde(skip_serializing_if = "is_default")]
     stop: Option<String>,
-    #[serde(skip_serializing_if = "is_default")]
-    jwt: Option<&'a str>,
-    #[serde(skip_serializing_if = "is_default")]
-    issuer_key: Option<&'a str>,
-    name_tag: &'a str,
-    #[serde(skip_serializing_if = "is_default")]
-    tags: &'a [String],
     kind: &'static str,
     #[serde(skip_serializing_if = "is_default")]
     client_type: Option<&'static str>,
 }
 
 impl<'a> ConnDocument<'a> {
-    pub(super) fn new(server: Origin, conn: &'a ConnSnapshot, reason: Option<&'a str>) -> Self {
-        let user = conn.token_user.as_deref();
+    pub(super) fn new(server: Origin, conn: &'a ConnSnapshot, user: &'a UserInfo, reason: Option<&'a str>) -> Self {
         let client = Client {
             start: timestamp(conn.start.label),
             host: conn.ip(),
             id: conn.cid,
             acc: &conn.account,
-            user: conn.authorized_user.as_deref().unwrap_or_default(),
+            user,
             name: &conn.name,
             lang: &conn.lang,
             ver: &conn.version,
@@ -146,10 +139,6 @@ impl<'a> ConnDocument<'a> {
                 rtt => rtt.into(),
             }),
             stop: conn.stop.map(|stop| timestamp(stop.label)),
-            jwt: user.and_then(|user| user.shown_jwt()),
-            issuer_key: user.map(|user| &*user.issuer),
-            name_tag: &conn.name_tag,
-            tags: user.map_or(&[], |user| &user.tags),
             kind: conn.kind.name(),
             client_type: conn.client_type(),
         };

@@ -166,10 +166,10 @@ impl System {
         loop {
             self.wait(&signals);
             self.facts = Arc::new(self.reporter.source.facts());
-            for ConnEvent { account, subject, conn, reason } in
+            for ConnEvent { account, subject, conn, user, reason } in
                 std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX)
             {
-                let document = documents::text(&ConnDocument::new(self.origin(), &conn, reason.as_deref()));
+                let document = documents::text(&ConnDocument::new(self.origin(), &conn, &user, reason.as_deref()));
                 self.post(Letter::publication(account, &subject), b"", &document);
             }
             match signals.announced.try_recv() {

@@ -29,12 +29,13 @@ use smallvec::SmallVec;
 use super::admission::Reservation;
 use super::outbound::Outbound;
 use super::pacing::Lag;
-use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence};
+use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::Neighbour;
+use crate::shard::neighbours::handover::Role;
 use crate::shard::slots::ConnSlot;
 use crate::shard::slots::SubSlot;
 use crate::shard::snapshot::{ConnKind, Counters};
@@ -319,6 +320,15 @@ impl Conn {
     /// Who is at the other end.
     pub(crate) fn role(&self) -> ConnKind {
         self.neighbour.as_deref().map_or(ConnKind::Client, Neighbour::kind)
+    }
+
+    /// Who a client or a leafnode has logged in as.
+    pub(crate) fn user_info(&self) -> UserInfo {
+        if let Some(Role::Leafnode(leaf)) = self.neighbour.as_deref().map(Neighbour::role) {
+            return UserInfo::clone(&leaf.user);
+        }
+        let name = self.identity.as_ref().and_then(|identity| identity.user.as_deref());
+        UserInfo::new(name, self.basis.token_user().map(AsRef::as_ref))
     }
 
     /// What the client has said of itself until now, credentials left out.

@@ -176,9 +176,9 @@ impl Shard {
     }
 
     /// Lets a client in. Without `grant` it stays who it was.
-    fn log_in<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, mut grant: Option<Grant>) {
-        if let Some(user) = grant.as_mut().and_then(|grant| grant.user.take()) {
-            (connect.nkey, connect.user) = (None, Some(user));
+    fn log_in<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, grant: Option<Grant>) {
+        if let Some(user) = grant.as_ref().and_then(Grant::proven_user) {
+            (connect.nkey, connect.user) = (None, Some(user.to_owned()));
         }
         let conn = &mut self.local.conns[slot];
         conn.stage = Stage::Open;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::fnv1a;
+use crate::auth::{AccountNo, UserInfo};
 use crate::config::access::permissions::SubjectRules;
 use crate::wire::errors::CloseReason;
 use crate::wire::tls::TlsFacts;
@@ -118,7 +118,7 @@ pub(crate) struct LeafSettings {
     /// It is not told what other leafnodes want.
     pub(crate) is_isolated: bool,
     /// Who it has logged in as.
-    pub(crate) user: Option<String>,
+    pub(crate) user: Arc<UserInfo>,
     /// Limits of its account and its user.
     pub(crate) max_payload: Option<usize>,
     pub(crate) max_subscriptions: Option<usize>,

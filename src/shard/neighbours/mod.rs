@@ -120,7 +120,7 @@ impl Neighbour {
         }
     }
 
-    fn role(&self) -> &Role {
+    pub(super) fn role(&self) -> &Role {
         &self.card.settings.role
     }
 
@@ -141,7 +141,7 @@ impl Neighbour {
     pub(crate) fn describe(&self, conn: &mut ConnSnapshot, lists_subscriptions: bool) {
         let settings = &self.card.settings;
         (conn.name, conn.authorized_user) = match &settings.role {
-            Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.user.clone()),
+            Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.user.user.clone()),
             _ => (settings.server_id.clone(), None),
         };
         for interest in self.heard.snapshots(lists_subscriptions) {

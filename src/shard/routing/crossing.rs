@@ -26,7 +26,7 @@ use super::deliver::{Publisher, Spread, Status, pick};
 use super::latency::is_measured;
 use super::traced::headers::rewritten;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
-use crate::auth::{AccessTable, AccountNo};
+use crate::auth::{AccessTable, AccountNo, UserInfo};
 use crate::base::server_id::digit;
 use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
@@ -220,8 +220,8 @@ pub(super) struct Asker {
     /// The account whose service has passed the request on.
     #[serde(skip_serializing_if = "Option::is_none")]
     svc: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    user: Option<String>,
+    #[serde(flatten)]
+    user: UserInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -698,11 +698,12 @@ impl Shard {
         self.rng.u64(1..1 << 62) << 2 | u64::from(leads_on)
     }
 
-    /// All that there is to say of a connection of this shard, as JSON; little if it has gone.
+    /// What an advisory says of a connection of this shard, as JSON: all but its JWT, or little if it has gone.
     pub(crate) fn described(&self, account: AccountNo, source: Source) -> Vec<u8> {
         let here = self.local.conns.get(source.conn).filter(|conn| conn.cid == source.cid).map(|_| source.conn);
         let acc = self.config.access.account(account).name.to_string();
-        let asker = self.asker(&Publisher { origin: source, here, echo: true }, acc, true);
+        let mut asker = self.asker(&Publisher { origin: source, here, echo: true }, acc, true);
+        asker.user.jwt = None;
         serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
     }
 
@@ -716,14 +717,15 @@ impl Shard {
             asker.start = Some(crate::base::clock::timestamp(conn.start.label));
             asker.host = Some(conn.peer.ip().to_canonical().to_string());
             asker.id = Some(conn.cid);
-            asker.user = identity.user;
+            asker.user = conn.user_info();
             asker.name = given(identity.name);
             asker.lang = given(identity.lang);
             asker.ver = given(identity.version);
             asker.server = Some(self.config.info.server_name.clone());
             asker.cluster.clone_from(&self.cluster.name);
             asker.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
-            asker.client_type = conn.neighbour.is_none().then(|| "nats".into());
+            let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
+            asker.client_type = conn.neighbour.is_none().then(|| transport.into());
         }
         asker
     }

@@ -138,7 +138,7 @@ impl Server {
                 cluster: cluster.to_owned(),
                 is_spoke,
                 is_isolated: false,
-                user: None,
+                user: Default::default(),
                 max_payload: None,
                 max_subscriptions: None,
             })

@@ -106,7 +106,7 @@ impl Layout {
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,
                 is_isolated: false,
-                user: None,
+                user: Default::default(),
                 max_payload: None,
                 max_subscriptions: None,
             };

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::peer::{Flows, Joined, Peer};
 use super::seats::{Occupant, Seat};
 use super::{Connect, KIND, LOOP, Leafnodes, SAME_CLUSTER, TOO_OLD, own_cluster};
-use crate::auth::{self, Check, Client, Decision, Grant, LoginVerdict, Refusal, Review};
+use crate::auth::{self, Check, Client, Decision, Grant, LoginVerdict, Refusal, Review, UserInfo};
 use crate::config::access::authorization::ConnectionType;
 use crate::config::access::permissions::SubjectRules;
 use crate::config::compression::{Compression, Mode};
@@ -377,6 +377,7 @@ fn occupant(connect: &Connect, id: u64) -> Occupant {
 }
 
 fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
+    let name = grant.proven_user().or_else(|| grant.basis.claim().map(connect::Claim::shown));
     Peer {
         server_id: connect.server_id,
         server_name: connect.name,
@@ -389,7 +390,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         is_spoke: connect.is_hub,
         is_isolated: connect.isolate,
         account: grant.account,
-        user: grant.user.clone().or_else(|| grant.basis.claim().map(|claim| claim.shown().to_owned())),
+        user: Arc::new(UserInfo::new(name, grant.basis.token_user().map(AsRef::as_ref))),
         limits: grant.basis.limits(),
         permitted: permitted(grant),
         denied: Flows { imports: Vec::new(), exports: connect.deny_pub },

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use crate::auth::{AccountNo, UserLimits};
+use crate::auth::{AccountNo, UserInfo, UserLimits};
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
@@ -35,7 +35,7 @@ pub(super) struct Peer {
     pub(super) is_spoke: bool,
     pub(super) is_isolated: bool,
     pub(super) account: AccountNo,
-    pub(super) user: Option<String>,
+    pub(super) user: Arc<UserInfo>,
     pub(super) limits: UserLimits,
     /// The permissions of the leafnode's user.
     pub(super) permitted: Flows<SubjectRules>,

@@ -180,7 +180,7 @@ impl Keeper {
             is_spoke: !remote.is_hub,
             is_isolated: remote.isolates,
             account,
-            user: None,
+            user: Default::default(),
             limits: UserLimits::default(),
         };
         Ok((peer, seat))
