@@ -25,16 +25,9 @@ pub(super) const PATTERN: &[u8] = b"ACCOUNT.PURGE.*";
 
 pub(super) const ANSWER_TYPE: &str = "account_purge_response";
 
-/// Servers without JetStream pass the requests of all accounts into the system account, with a header field. It is
-/// searched for as text, since a client could malform its headers to hide it from a parser.
-pub(super) fn is_of_other_account(request: Passed<'_>) -> bool {
-    memchr::memmem::find(request.headers, b"Nats-Request-Info").is_some()
-}
-
-/// The account that a request names; `None` if the request is not of the system account.
-pub(super) fn account(request: Passed<'_>) -> Option<Cow<'_, str>> {
-    let name = crate::base::subject::tokens(request.subject).last().unwrap_or_default();
-    (!is_of_other_account(request)).then(|| String::from_utf8_lossy(name))
+/// The account that a request names. [`crate::shard::routing::system_requests`] has decided about the right to make it.
+pub(super) fn account(request: Passed<'_>) -> Cow<'_, str> {
+    String::from_utf8_lossy(crate::base::subject::tokens(request.subject).last().unwrap_or_default())
 }
 
 /// Has the catalog forget the streams of an account, and returns their names.
@@ -74,8 +67,7 @@ struct PurgeRequest {
 impl AccountPurges {
     /// Takes a request, on the catalog's shard.
     pub(super) fn begin(&mut self, office: &mut Office<'_>, catalog: &mut Catalog, request: Passed<'_>) {
-        let Some(account) = account(request) else { return };
-        let account = &*account;
+        let account = &*account(request);
         forget(office.server, catalog, account);
         let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
         self.last_number += 1;

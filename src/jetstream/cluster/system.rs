@@ -110,7 +110,7 @@ impl Cluster {
     pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         let call = passed.subject.strip_prefix(API).unwrap_or_default();
         let known = REQUESTS.iter().find(|(_, pattern, _)| subject::matches(pattern.as_bytes(), call));
-        let Some((request, _, answer_type)) = known.filter(|_| !account_purge::is_of_other_account(passed)) else {
+        let Some((request, _, answer_type)) = known else {
             return;
         };
         let asker = Asker::of_type(passed.account, passed.reply, answer_type);
@@ -194,7 +194,7 @@ impl Cluster {
 
     /// Takes a request to delete all streams of an account. They go after the answer.
     pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
-        let Some(account) = account_purge::account(passed) else { return };
+        let account = account_purge::account(passed);
         let (asker, server) = (Asker::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
         let is_late = self.is_late(desk, source);
         let Some(leader) = self.leader.as_mut().filter(|_| !is_late) else {

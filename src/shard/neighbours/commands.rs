@@ -16,6 +16,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
 use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::{Wish, without_destination};
 use crate::shard::service::Purpose;
@@ -227,6 +228,9 @@ impl Shard {
         if is_leaf && !self.may_come_from(slot, subject, passage) {
             return;
         }
+        if is_system_only(subject) && !self.may_ask_as_system(slot, account, message) {
+            return;
+        }
         if subject.len() != message.destination().len() {
             self.forward_answer(io, account, &publisher, message, passage);
         } else if is_leaf
@@ -239,6 +243,20 @@ impl Shard {
             self.publish_from(io, account, &publisher, message, passage);
         }
         self.after_deliveries();
+    }
+
+    #[cold]
+    fn may_ask_as_system(&mut self, slot: ConnSlot, account: AccountNo, request: &Message<'_>) -> bool {
+        // Leat 0.1.0 passes on the requests of other accounts, with the header field that says so.
+        let vouches = self.local.neighbour(slot).dialect.has_purposes && self.local.conns[slot].options.headers;
+        let may = !self.config.access.account(account).is_system || is_of_system_user(request, vouches);
+        if !may {
+            let (label, subject) = (self.local.conns[slot].label(), Quoted(request.destination()));
+            tracing::debug!(
+                "{label} - Request to {subject} is dropped: it is of another account, or has no reply subject"
+            );
+        }
+        may
     }
 
     fn may_come_from(&mut self, slot: ConnSlot, subject: &[u8], passage: &Passage<'_>) -> bool {

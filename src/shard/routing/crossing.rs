@@ -24,6 +24,7 @@ use smallvec::{SmallVec, smallvec};
 use super::account::Destinations;
 use super::deliver::{Publisher, Spread, Status, pick};
 use super::latency::is_measured;
+use super::system_requests::{is_system_only, moves_own_stream};
 use super::traced::headers::rewritten;
 use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, ServiceCrossing};
 use crate::auth::{AccessTable, AccountNo, UserInfo};
@@ -378,8 +379,10 @@ impl Shard {
                 crossings.streams.matching(message.destination())
             };
             for stream in streams {
-                if stream.allows_trace || !self.local.tracer.is_only() {
-                    let leg = self.leg(stream.to, stream.carry(message.destination()));
+                let subject = stream.carry(message.destination());
+                let is_denied = is_system_only(&subject) && access.account(stream.to).is_system;
+                if !is_denied && (stream.allows_trace || !self.local.tracer.is_only()) {
+                    let leg = self.leg(stream.to, subject);
                     legs.push(Leg { allows_trace: stream.allows_trace, ..leg });
                 }
             }
@@ -587,7 +590,11 @@ impl Shard {
             };
             let subject = service.carry(message.destination());
             let subject = self.mapped(service.to, &subject).unwrap_or(subject);
-            if chain.services().any(|passed| passed == (service.to, &subject[..])) {
+            // Only a server without JetStream has the built-in service.
+            let is_denied = is_system_only(&subject)
+                && access.account(service.to).is_system
+                && !(built_in.is_some() && moves_own_stream(&subject, &facts.name));
+            if is_denied || chain.services().any(|passed| passed == (service.to, &subject[..])) {
                 continue;
             }
             let (id, mut reply) = self.await_answer(account, service, message.reply());

@@ -80,5 +80,6 @@ pub(crate) mod deliver;
 pub(crate) mod inquiries;
 pub(crate) mod latency;
 pub(crate) mod receive;
+pub(crate) mod system_requests;
 pub(crate) mod tally;
 pub(crate) mod traced;

@@ -4,6 +4,7 @@
 mod documents;
 mod fairness;
 mod one_server;
+mod rights;
 mod several;
 mod tools;
 
