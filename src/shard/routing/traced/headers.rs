@@ -96,7 +96,8 @@ pub(super) fn with_field(body: &[u8], header_bytes: usize, name: &str, value: &[
     rewritten(body, header_bytes, name, (!value.is_empty()).then_some(write))
 }
 
-/// The same for a value that is written in place.
+/// The same for a value that is written in place. The block is made one in which every parser finds that value: without
+/// empty or unfinished lines, and without the name in another spelling.
 pub(crate) fn rewritten(
     body: &[u8],
     header_bytes: usize,
@@ -105,9 +106,12 @@ pub(crate) fn rewritten(
 ) -> (Vec<u8>, usize) {
     let (headers, payload) = body.split_at(header_bytes);
     let mut changed = Vec::with_capacity(body.len() + 256);
-    for line in headers.strip_suffix(b"\r\n").unwrap_or(headers).split_inclusive(|byte| *byte == b'\n') {
-        if !line.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b":")) {
+    for line in headers.split_inclusive(|byte| *byte == b'\n').filter_map(|line| line.strip_suffix(b"\n")) {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let field = line.split(|byte| *byte == b':').next().unwrap_or_default().trim_ascii();
+        if !line.trim_ascii().is_empty() && !field.eq_ignore_ascii_case(name.as_bytes()) {
             changed.extend_from_slice(line);
+            changed.extend_from_slice(b"\r\n");
         }
     }
     if changed.is_empty() {
@@ -180,6 +184,15 @@ mod tests {
         }
         assert_eq!(wish(b"NATS/1.0\r\ntraceparent: 00-1-2-01\r\n\r\n", false), None);
         assert_eq!(wish(b"A: b\r\nNATS/1.0\r\nNats-Trace-Dest: a\r\n\r\n", false), unclear(false));
+    }
+
+    #[test]
+    fn no_block_hides_or_forges_a_field() {
+        for rest in ["\r\n", "\n\n", "\r\nB: c", "\r\n\r\n\r\n", "\r\nwho: boss\r\n\r\n", "\r\n Who : boss\r\n\r\n"] {
+            let headers = format!("NATS/1.0\r\nA: b{rest}");
+            let (changed, _) = with_field(headers.as_bytes(), headers.len(), "Who", b"guest");
+            assert_eq!(changed, b"NATS/1.0\r\nA: b\r\nWho: guest\r\n\r\n", "{rest:?}");
+        }
     }
 
     #[test]
