@@ -560,6 +560,8 @@ fn accounts_that_contradict_themselves() {
         json!({"exports": [{"subject": "a", "type": "service", "service_latency": {"sampling": 100, "results": "r".repeat(4097)}}]}),
         json!({"mappings": {"w": [{"subject": "a", "weight": 90}, {"subject": "b", "weight": 50}]}}),
         json!({"signing_keys": ["x"]}),
+        json!({"authorization": {"allowed_accounts": ["*"]}}),
+        json!({"authorization": {"auth_users": [world.user.public_key()], "allowed_accounts": ["*", second.public_key()]}}),
         json!({"default_permissions": {"pub": {"allow": ["a..b"]}}}),
     ] {
         let accounts =
@@ -695,4 +697,18 @@ fn resolvers_and_callouts_that_cannot_work_are_refused() {
         assert_eq!(tested.code, Some(0));
         assert!(tested.stderr.contains("a start would be refused") && tested.stderr.contains(expected));
     }
+}
+
+#[test]
+fn fields_without_effect_are_named() {
+    skip_on_peer("it says nothing");
+    let mut world = World::new();
+    world.operator_jwt =
+        token(&world.operator, &world.operator.public_key(), &json!({"type": "operator"}), &json!({"exp": 1}));
+    let server =
+        world.config(&json!({"limits": limits(&json!({"data": 1})), "cluster_traffic": "owner"})).server().start();
+    for field in ["exp and nbf of an operator have", "limits.data has", "cluster_traffic has"] {
+        server.await_stderr(&format!("{field} no effect"));
+    }
+    log_in(&server, &world, &world.user_jwt(&json!({})));
 }

@@ -109,6 +109,8 @@ impl Trust {
                             format!("Account [{key}] is not in force: its JWT has expired or is not yet valid");
                         trust.warnings.insert(warning);
                     }
+                    let ignored = claims::without_effect(&token.claims);
+                    trust.warnings.extend(ignored.map(|field| format!("Account [{key}]: {field} has no effect")));
                     let is_strict = operators.requires_signing_keys(&token.issuer);
                     trust
                         .accounts

@@ -37,6 +37,7 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
     let claims = &token.claims;
     check_counts(claims)?;
     check_lengths(claims)?;
+    check_callout(&claims.authorization)?;
     for key in &claims.signing_keys {
         let (SigningKey::Plain(key) | SigningKey::Scoped { key, .. }) = key;
         if !is_key(key, &KeyPairType::Account) {
@@ -178,6 +179,25 @@ fn check_counts(claims: &claims::Account) -> Result<(), String> {
         return Err("the account contains wildcard exports that are not allowed by the operator".into());
     }
     Ok(())
+}
+
+/// Half a callout would let the users in that its service is meant to judge.
+fn check_callout(
+    claims::Authorization { auth_users, allowed_accounts, .. }: &claims::Authorization,
+) -> Result<(), &'static str> {
+    if auth_users.is_empty() && !allowed_accounts.is_empty() {
+        return Err("its authorization has allowed_accounts, but no auth_users");
+    }
+    if allowed_accounts.len() > 1 && allowed_accounts.iter().any(|account| account == "*") {
+        return Err("allowed_accounts of its authorization must be either a list of accounts or \"*\"");
+    }
+    Ok(())
+}
+
+/// The fields that an account has set and that have no effect.
+pub(crate) fn without_effect(claims: &claims::Account) -> impl Iterator<Item = &'static str> {
+    let fields = [(claims.limits.data > 0, "limits.data"), (claims.cluster_traffic == "owner", "cluster_traffic")];
+    fields.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))
 }
 
 fn check_lengths(claims: &claims::Account) -> Result<(), String> {

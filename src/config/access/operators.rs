@@ -122,7 +122,9 @@ impl Operators {
     pub(crate) fn advice(&self, access: &Access) -> impl Iterator<Item = String> {
         let has_tls = matches!(self.resolver(), Some(Resolver::Url(url)) if url.expose().starts_with("https"));
         let lacks_system_account = !self.operators.is_empty() && access.system_account().is_none();
+        let has_term = self.operators.iter().any(|operator| operator.expires.or(operator.not_before).is_some());
         let all = [
+            (has_term, "exp and nbf of an operator have no effect: it is trusted while the configuration names it"),
             (lacks_system_account, "Trusted Operators should utilize a System Account"),
             (
                 self.resolver_tls.is_some() && !has_tls,

@@ -45,6 +45,8 @@ pub(crate) struct Account {
     pub(crate) trace: Option<Trace>,
     /// Delegation of logins to a service.
     pub(crate) authorization: Authorization,
+    /// The account in which nats-server replicates its streams: `system` or `owner`.
+    pub(crate) cluster_traffic: String,
 }
 
 /// Limits of an account: negative means none, and what is absent is zero.
@@ -55,6 +57,8 @@ pub(crate) struct AccountLimits {
     pub(crate) subs: i64,
     /// Bytes of one message.
     pub(crate) payload: i64,
+    /// Bytes altogether. Servers do not count them.
+    pub(crate) data: i64,
     /// Client connections.
     pub(crate) conn: i64,
     /// Leafnode connections.
