@@ -298,3 +298,13 @@ fn redirects_are_followed_but_leak_no_password_and_do_not_leave_tls() {
         refusal.inspect(|reason| site.server.await_stderr(reason));
     }
 }
+
+#[test]
+fn the_operator_names_the_account_server() {
+    let (mut realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+    let claims = json!({"type": "operator", "account_server_url": format!("http://u:p@{}/jwt", web.address)});
+    realm.world.operator_jwt =
+        jwt::token(&realm.world.operator, &realm.world.operator.public_key(), &claims, &json!({}));
+    web.put(&account, &realm.account(&account, &json!({})));
+    realm.log_in(&Site::start(Leat(1), &realm.text_with("")).server, &account);
+}

@@ -338,3 +338,16 @@ fn consumers_go_on_rightly_when_their_account_is_back() {
     wait_until("the idle one is removed", PATIENCE, || has(&mut caller, json!(["pulled"])));
     assert_eq!(caller.expect("CONSUMER.INFO.S.pulled", &json!({}))["num_waiting"], 0);
 }
+
+#[test]
+fn a_hard_deletion_leaves_no_file() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let site = Site::start(Leat(1), &realm.text("type: full, allow_delete: true, hard_delete: true", ""));
+    let mut admin = realm.admin(&site.server);
+    realm.push(&mut admin, &realm.account(&account, &json!({})));
+    let mut client = realm.log_in(&site.server, &account);
+    admin.insist("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account));
+    client.read_to_end();
+    realm.expect_refused(&site.server, &account);
+    assert_eq!([".jwt", ".jwt.deleted"].map(|suffix| stored(&site.server, &account, suffix)), [None, None]);
+}
