@@ -108,7 +108,11 @@ impl Operators {
     /// Source of accounts: what the file names, or else the account server of a single operator.
     pub(crate) fn resolver(&self) -> Option<Resolver> {
         self.resolver.clone().or_else(|| match self.operators.as_slice() {
-            [only] => resolver::url(&only.claims.account_server_url).ok(),
+            [only] => {
+                // nsc pushes to that path below the URL.
+                let server = only.claims.account_server_url.trim_end_matches('/');
+                resolver::url(&format!("{}/accounts", server.strip_suffix("/accounts").unwrap_or(server))).ok()
+            }
             _ => None,
         })
     }

@@ -18,7 +18,7 @@ use crate::support::redirector::redirector;
 use crate::support::tls::Authority;
 use crate::support::{PATIENCE, jwt, side_by_side, wait_until};
 
-/// A web server that has JWTs below `/jwt/`, for the user `u` with the password `p`.
+/// A web server that has JWTs in any folder below its root, for the user `u` with the password `p`.
 struct AccountServer {
     address: SocketAddr,
     /// By key. It answers with 503 while there is none at all.
@@ -302,7 +302,7 @@ fn redirects_are_followed_but_leak_no_password_and_do_not_leave_tls() {
 #[test]
 fn the_operator_names_the_account_server() {
     let (mut realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
-    let claims = json!({"type": "operator", "account_server_url": format!("http://u:p@{}/jwt", web.address)});
+    let claims = json!({"type": "operator", "account_server_url": format!("http://u:p@{}", web.address)});
     realm.world.operator_jwt =
         jwt::token(&realm.world.operator, &realm.world.operator.public_key(), &claims, &json!({}));
     web.put(&account, &realm.account(&account, &json!({})));
