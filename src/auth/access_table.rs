@@ -565,7 +565,7 @@ impl AccountFacts {
     }
 
     /// Whether something in force describes it.
-    pub(super) fn is_configured(&self) -> bool {
+    pub(crate) fn is_configured(&self) -> bool {
         self.written.is_some() || self.is_system
     }
 

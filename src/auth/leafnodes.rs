@@ -9,6 +9,7 @@ use super::review::Review;
 use crate::config::access::authorization::{ConnectionType, User};
 use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::wire::connect::Connect;
+use crate::wire::tls::TlsFacts;
 
 /// What an [`AccessTable`] knows of leafnodes.
 #[derive(Debug, Default)]
@@ -55,8 +56,7 @@ impl AccessTable {
     /// As [`AccessTable::check`].
     pub(crate) fn check_leafnode(&self, connect: &Connect, leafnode: &Client<'_>) -> LoginVerdict {
         let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
-        // The listener for WebSocket need not ask for certificates, and users that these name often have no password.
-        if table.door(leafnode.kind).by_subject.is_some() && leafnode.certificate().is_none() {
+        if table.lacks_certificate(leafnode.kind, leafnode.tls) {
             return LoginVerdict::Denied;
         }
         match table.check(connect, leafnode) {
@@ -66,8 +66,11 @@ impl AccessTable {
     }
 
     /// As [`AccessTable::review`].
-    pub(crate) fn review_leafnode(&self, grant: &Grant, kind: ConnectionType) -> Review {
+    pub(crate) fn review_leafnode(&self, grant: &Grant, kind: ConnectionType, tls: Option<&TlsFacts>) -> Review {
         let table = self.leafnodes.own_users.as_deref().unwrap_or(self);
+        if table.lacks_certificate(kind, tls) {
+            return Review::Denied;
+        }
         let stays_open = matches!(grant.basis.0, Reason::Open(_)) && !table.is_required(kind);
         match table.review(&grant.basis, if stays_open { AccountNo::DEFAULT } else { grant.account }, kind) {
             Review::Stays(new) => self
@@ -77,6 +80,11 @@ impl AccessTable {
                 .map_or(Review::Gone, Review::Stays),
             other => other,
         }
+    }
+
+    /// The listener for WebSocket need not ask for certificates, and users that these name often have no password.
+    fn lacks_certificate(&self, kind: ConnectionType, tls: Option<&TlsFacts>) -> bool {
+        self.door(kind).by_subject.is_some() && tls.is_none_or(|tls| tls.peer_names.is_none())
     }
 
     /// Puts a leafnode that was asked for nothing into the account for those, if there is one.

@@ -66,6 +66,7 @@ struct Guest {
     seat: Seat,
     grant: Grant,
     kind: ConnectionType,
+    version: Option<Version>,
     /// The setting that it was offered.
     compression: Compression,
     /// What it knows of this server.
@@ -170,6 +171,7 @@ impl Hub {
         let login = timeout_at(greeting.deadline, self.log_in(greeting, &connect, kind, &first.nonce)).await;
         let grant = login.map_err(|_| CloseReason::AuthenticationTimeout)??;
         check_server(&connect, &told.cluster, options.min_version)?;
+        let version = Version::parse(&connect.version);
 
         let access = self.node().settings().access.clone();
         if !access.pins_allow(kind, greeting.connection.tls().map(AsRef::as_ref)) {
@@ -189,7 +191,7 @@ impl Hub {
         };
         greeting.say(&answer.line()).await?;
         let compression = options.compression.clone();
-        Ok((peer, Guest { seat, grant, kind, compression, told, reloads, changes }))
+        Ok((peer, Guest { seat, grant, kind, version, compression, told, reloads, changes }))
     }
 
     async fn log_in(
@@ -275,7 +277,7 @@ impl Hub {
 impl Guest {
     /// Whether it may stay under other settings.
     fn review(&mut self, Joined { peer, tls, .. }: &Joined, settings: &Settings) -> Result<(), CloseReason> {
-        self.grant = match settings.access.review_leafnode(&self.grant, self.kind) {
+        self.grant = match settings.access.review_leafnode(&self.grant, self.kind, tls.as_deref()) {
             Review::Stays(grant) => grant,
             Review::Denied | Review::Gone => return Err(CloseReason::AuthorizationViolation),
             Review::Lapsed(lapse) => return Err(CloseReason::Lapsed(lapse)),
@@ -285,13 +287,16 @@ impl Guest {
         if lacks_tls || !settings.access.pins_allow(self.kind, tls.as_deref()) {
             return Err(CloseReason::TlsHandshakeFailure);
         }
-        if self.seat.is_surplus(&settings.access) {
-            return Err(CloseReason::MaximumAccountConnections);
-        }
+        self.seat.review(&settings.access)?;
         // Both take a new handshake: nats-server does not tell the interest that it has held back so far.
         let is_as_agreed =
             permitted(&self.grant) == peer.permitted && options.leafnodes.compression == self.compression;
-        if is_as_agreed { Ok(()) } else { Err(CloseReason::ClientClosed) }
+        // That handshake also tells a leafnode that it is too old.
+        if is_as_agreed && self.version >= options.leafnodes.min_version {
+            Ok(())
+        } else {
+            Err(CloseReason::ClientClosed)
+        }
     }
 }
 

@@ -199,8 +199,8 @@ impl Keeper {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,
                 Ok(()) = reloads.changed() => {
-                    if seat.is_surplus(&node.settings().access) {
-                        return CloseReason::MaximumAccountConnections;
+                    if let Err(reason) = seat.review(&node.settings().access) {
+                        return reason;
                     }
                     joined.renew();
                     continue;

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::auth::{AccessTable, AccountNo};
 use crate::topology::greeting::Failure;
-use crate::wire::errors::CloseReason;
+use crate::wire::errors::{CloseReason, Lapse};
 
 /// Each with the way to ask for its seat, which closes when that is free.
 type Occupants = HashMap<Occupant, mpsc::Sender<()>>;
@@ -38,7 +38,7 @@ impl Seats {
     /// Takes a seat, after an earlier connection of the same occupant has ended.
     ///
     /// # Errors
-    /// The account is full.
+    /// As [`Seat::review`].
     pub(super) async fn take(
         &self,
         access: &AccessTable,
@@ -54,16 +54,26 @@ impl Seats {
         let (claim, claims) = mpsc::channel(1);
         self.0.borrow_mut().entry(account).or_default().insert(occupant.clone(), claim);
         let seat = Seat { seats: self.clone(), account, occupant, claims };
-        if seat.is_surplus(access) { Err(CloseReason::MaximumAccountConnections.into()) } else { Ok(seat) }
+        seat.review(access)?;
+        Ok(seat)
     }
 }
 
 impl Seat {
-    /// Whether the account has more connections than it may, on all servers together.
-    pub(super) fn is_surplus(&self, access: &AccessTable) -> bool {
+    /// Whether the connection may keep its seat.
+    ///
+    /// # Errors
+    /// The account is not in force, or has more connections than it may, on all servers together.
+    pub(super) fn review(&self, access: &AccessTable) -> Result<(), CloseReason> {
         let taken = self.seats.0.borrow().get(&self.account).map_or(0, HashMap::len);
         let account = access.account(self.account);
-        account.limits.max_leafnodes.is_some_and(|max| taken + account.elsewhere().leafnodes > max)
+        if !account.is_configured() {
+            Err(CloseReason::Lapsed(Lapse::Account))
+        } else if account.limits.max_leafnodes.is_some_and(|max| taken + account.elsewhere().leafnodes > max) {
+            Err(CloseReason::MaximumAccountConnections)
+        } else {
+            Ok(())
+        }
     }
 
     /// Waits until a later connection wants it.

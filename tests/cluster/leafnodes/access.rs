@@ -4,6 +4,7 @@ use nkeys::KeyPair;
 
 use super::*;
 use crate::support::jwt::{self, World};
+use crate::support::tls::Authority;
 
 const ACCOUNTS: &str = "accounts { A { users: [{user: a, password: a}] }, B { users: [{user: b, password: b}] } }";
 const REFUSED: &str = "Authorization Violation";
@@ -185,4 +186,39 @@ fn a_lower_limit_closes_only_the_excess() {
     hub.reload("authorization { account: A, user: l, password: l }", &account(2));
     hub.await_links(0);
     assert_eq!(hub.server.stderr().matches("closed: Maximum Account Connections").count(), 1);
+}
+
+#[test]
+fn an_account_that_is_not_in_force_has_no_leafnodes() {
+    let world = World::new();
+    let account = format!("account: {}", world.account.public_key());
+    let [valid, expired] = [0, 1].map(|exp| {
+        world.text(&[(&world.account, world.account_of(&world.account, &json!({}), &json!({"exp": exp})))], "")
+    });
+    let login = format!("authorization {{ user: l, password: l, {account} }}");
+    let hub = Site::hub(Leat(1), &login, &valid);
+    let remotes = remote(&hub.url("l:l@"), &account);
+    let leaf = Site::start(Leat(1), 0, &remotes, &valid);
+    for (site, keys) in [(&leaf, &remotes), (&hub, &login)] {
+        site.await_links(1);
+        site.reload(keys, &expired);
+        site.server.await_stderr("Account Authentication Expired");
+        site.await_links(0);
+        site.reload(keys, &valid);
+    }
+    hub.await_links(1);
+}
+
+#[test]
+fn a_reload_applies_a_minimum_version_and_the_need_for_a_certificate() {
+    let authority = Authority::new();
+    let secured = |keys| sites::tls(&authority, "server", keys);
+    for keys in [secured("") + "min_version: \"9.0.0\"", secured("verify_and_map: true")] {
+        let hub = Site::hub(Leat(1), &secured(""), "");
+        let _leaf =
+            Site::leaf(Leat(1), &hub.url(""), &format!("tls {{ ca_file: {:?} }}", authority.file("ca.pem")), "");
+        hub.await_links(1);
+        hub.reload(&keys, "");
+        hub.await_links(0);
+    }
 }
