@@ -102,7 +102,11 @@ const KEYS: &[Key<GatewayOptions>] = &[
     Key::<GatewayOptions>::block(
         &["authorization"],
         "Credentials of other clusters: user, password, timeout",
-        |gateway, item, map, reader| drop(gateway.link.authorize(item, map, "Gateway", reader)),
+        |gateway, item, map, reader| {
+            if gateway.link.authorize(item, map, "Gateway", reader).default_permissions.is_some() {
+                gateway.link.unenforced = Some("permissions");
+            }
+        },
         Vec::new,
     ),
     links::tls(),

@@ -21,6 +21,8 @@ pub(crate) struct LinkOptions {
     pub(crate) advertise: Option<String>,
     /// What others have to present.
     pub(crate) credentials: Option<Credentials>,
+    /// A key of `authorization` that cannot be enforced.
+    pub(super) unenforced: Option<&'static str>,
     pub(super) auth_timeout: Option<Duration>,
     pub(crate) tls: Option<TlsOptions>,
     /// Attempts to connect to a server that was learnt of, after the first one.
@@ -72,6 +74,10 @@ impl LinkOptions {
         reader: &mut KeyReader,
     ) -> AuthorizationBlock {
         let mut block = authorization::single_user(item, map, owner, reader);
+        self.unenforced = match (&block.user, &block.pass) {
+            (None, Some(_)) => Some("a password without a user name"),
+            _ => block.proxy_required.then_some("proxy_required"),
+        };
         let password = block.pass.take().unwrap_or_else(|| Secret::new(""));
         self.credentials = block.user.take().map(|user| Credentials { user, password });
         self.auth_timeout = block.timeout.filter(|time| !time.is_zero());
@@ -84,7 +90,14 @@ impl LinkOptions {
         let wrong =
             wrong.map(|text| format!("invalid advertise value {text:?}: write host, host:port or [address]:port"));
         let missing = self.port.and(self.tls.as_ref()).and_then(TlsOptions::missing_certificate);
-        wrong.as_deref().into_iter().chain(missing).map(|what| format!("{owner}: {what}")).collect()
+        let unenforced = self.unenforced.map(|what| format!("cannot enforce {what} in authorization"));
+        wrong
+            .as_deref()
+            .into_iter()
+            .chain(missing)
+            .chain(unenforced.as_deref())
+            .map(|what| format!("{owner}: {what}"))
+            .collect()
     }
 }
 

@@ -620,6 +620,7 @@ impl Options {
         }
         lines.extend(self.advise_on_streaming_elsewhere());
         lines.extend(self.access.operators.advice(&self.access));
+        lines.extend(super::access::overridden::warnings(self));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());
         if plain(&self.pass) || plain(&self.auth_token) {
             let who = match secrets {

@@ -3,6 +3,7 @@
 mod activations;
 mod mappings;
 mod operators;
+mod overridden;
 mod permissions;
 mod sharing;
 mod storage;

@@ -325,11 +325,19 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
     let config = Config::new(&off);
     let server = config.server().start();
     let key = nkeys::KeyPair::new_user().public_key();
+    let link = |block: &str, keys: &str| {
+        format!("{block} {{ name: C, listen: \"127.0.0.1:-1\", authorization {{ {keys} }} }}")
+    };
     for (text, name) in [
         (tls("ocsp_peer: true"), "ocsp_peer: OCSP peer verification for client connections requires TLS verify"),
         (tls("verify: true, ca_certs_match: [ Company ]"), "cannot enforce ca_certs_match"),
         (format!("leafnodes {{ listen: \"127.0.0.1:-1\"\n{} }}", tls("cert_match: x")), "cannot enforce cert_match"),
         (format!("proxies {{ trusted: [ {{ key: {key} }} ] }}"), "cannot enforce the trusted keys of proxies"),
+        (tls("cert_store: WindowsCurrentUser"), "cert_store"),
+        (link("cluster", "password: x"), "cluster: cannot enforce a password without a user name"),
+        (link("cluster", "user: a, password: x, proxy_required: true"), "cluster: cannot enforce proxy_required"),
+        (link("gateway", "password: x"), "gateway: cannot enforce a password without a user name"),
+        (link("gateway", "user: a, password: x, permissions { import: a }"), "gateway: cannot enforce permissions"),
     ] {
         let said = config.reload(&server, &text);
         assert!(said.contains("Failed to reload") && said.contains(name), "{said}");

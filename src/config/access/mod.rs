@@ -8,5 +8,6 @@ pub(crate) mod exporters;
 pub(crate) mod exports;
 pub(crate) mod mappings;
 pub(crate) mod operators;
+pub(super) mod overridden;
 pub(crate) mod permissions;
 pub(crate) mod resolver;

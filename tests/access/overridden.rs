@@ -1,0 +1,33 @@
+//! The log names each security setting that another one overrides.
+
+use crate::support::config::Config;
+use crate::support::jwt::World;
+use crate::support::skip_on_peer;
+use crate::support::tls::Authority;
+
+#[test]
+fn settings_without_effect_are_named() {
+    skip_on_peer("it says nothing");
+    let authority = Authority::new();
+    let hub = |leafnodes: &str, websocket: &str| {
+        let listen = "listen: \"127.0.0.1:-1\"";
+        format!("leafnodes {{ {listen}\n{leafnodes} }}\nwebsocket {{ {listen}, no_tls: true\n{websocket} }}")
+    };
+    let [cert, key, ca] = ["server.pem", "server-key.pem", "ca.pem"].map(|name| authority.file(name));
+    let tls = format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {ca:?}, verify: true }}");
+    for (text, expected) in [
+        (
+            "authorization { user: a, password: x, permissions { publish: a } }".to_owned(),
+            Some("permissions in authorization"),
+        ),
+        (World::new().text(&[], "authorization { token: x }"), Some("users and tokens")),
+        (hub(&tls, ""), Some("verify and pinned_certs of leafnodes")),
+        (hub("", "authorization { token: x }"), Some("authorization of websocket")),
+        (hub("authorization { user: a, password: x }", "authorization { token: x }"), None),
+    ] {
+        let server = Config::new(&text).server().start();
+        server.await_stderr("Server is ready");
+        let log = server.stderr();
+        assert!(expected.map_or(!log.contains("no effect"), |words| log.contains(words)), "{text}: {log}");
+    }
+}
