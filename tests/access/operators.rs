@@ -501,9 +501,13 @@ fn a_sentinel_lets_in_who_has_no_token(shards: usize) {
     log_in_as(&server, &second, &world.user, &json!({})).fence();
 
     let pinned = format!("resolver_pinned_accounts: [{}]\n", world.account.public_key());
-    let server = Config::new(&world.text(&accounts, &pinned)).server().shards(shards).start();
+    let config = Config::new(&world.text(&accounts, &pinned));
+    let server = config.server().shards(shards).start();
     log_in(&server, &world, &world.user_jwt(&json!({}))).fence();
     expect_refused(&server, &user_jwt(&second, &world.user, &json!({})), Some(&world.user), "not pinned");
+    let mut client = log_in(&server, &world, &world.user_jwt(&json!({})));
+    config.reload(&server, &world.text(&accounts, &format!("resolver_pinned_accounts: [{}]", second.public_key())));
+    client.expect_then_close("-ERR 'Authorization Violation'\r\n");
     // The system account always is.
     let system = format!("{pinned}system_account: {}\n", second.public_key());
     let server = Config::new(&world.text(&accounts, &system)).server().shards(shards).start();

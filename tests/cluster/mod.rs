@@ -9,6 +9,7 @@ mod gateways;
 mod identity;
 mod jetstream;
 mod leafnodes;
+mod link_security;
 mod load;
 mod logins;
 mod long_lines;

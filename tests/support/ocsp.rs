@@ -30,6 +30,8 @@ pub(crate) enum Answer {
     SignedBy(&'static str),
     /// With a response that was made so many seconds ago, and holds for so many from then on.
     Timed { age: u64, lifetime: u64 },
+    /// With a response that was made so many seconds ago, and does not say how long it holds.
+    OpenEnded { age: u64 },
     /// To GET, and not to POST.
     GetOnly,
     /// With these bytes.
@@ -194,7 +196,8 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     state.requests += 1;
     let response = match state.answer.clone() {
         Answer::SignedBy(signer) => Some(state.respond(&request, signer)?),
-        Answer::Timed { age, lifetime } => Some(state.timed(&state.respond(&request, "ca")?, age, lifetime)),
+        Answer::Timed { age, lifetime } => Some(state.timed(&state.respond(&request, "ca")?, age, Some(lifetime))),
+        Answer::OpenEnded { age } => Some(state.timed(&state.respond(&request, "ca")?, age, None)),
         Answer::GetOnly if in_path.is_some() => Some(state.respond(&request, "ca")?),
         Answer::Fixed(bytes) => Some(bytes),
         Answer::GetOnly | Answer::Down => None,
@@ -229,13 +232,14 @@ impl State {
     }
 
     /// `openssl` counts in minutes from now.
-    fn timed(&self, response: &[u8], age: u64, lifetime: u64) -> Vec<u8> {
+    fn timed(&self, response: &[u8], age: u64, lifetime: Option<u64>) -> Vec<u8> {
         let bytes = OcspResponse::from_der(response).expect("a response").response_bytes.expect("with contents");
         let mut basic = BasicOcspResponse::from_der(bytes.response.as_bytes()).expect("of the basic type");
         let single = &mut basic.tbs_response_data.responses[0];
         let made = single.this_update.0.to_unix_duration() - Duration::from_secs(age);
         let time = |time| GeneralizedTime::from_unix_duration(time).expect("a time").into();
-        (single.this_update, single.next_update) = (time(made), Some(time(made + Duration::from_secs(lifetime))));
+        (single.this_update, single.next_update) =
+            (time(made), lifetime.map(|seconds| time(made + Duration::from_secs(seconds))));
         let key = fs::read_to_string(self.dir.join("ca-key.pem")).expect("the key has been written");
         let signed = basic.tbs_response_data.to_der().expect("they have been read");
         let signature = KeyPair::from_pem(&key).and_then(|key| key.sign(&signed)).expect("the key signs");

@@ -361,3 +361,20 @@ fn a_responder_that_has_moved_is_still_asked() {
         assert!(!gets_in(&responder, &lenient, &revoked), "{status}");
     }
 }
+
+#[test]
+fn the_keys_of_ocsp_peer_say_how_old_a_response_may_be() {
+    let responder = Responder::start();
+    let config = Config::new(&checking(&responder, ""));
+    let server = config.server().start();
+    for (key, answer) in [
+        ("allowed_clockskew", Answer::Timed { age: 500, lifetime: 1 }),
+        ("cache_ttl_when_next_update_unset", Answer::OpenEnded { age: 500 }),
+    ] {
+        responder.answer(answer);
+        for (seconds, expected) in [(1000, true), (100, false)] {
+            reload(&config, &server, &checking(&responder, &format!("{key}: {seconds}")));
+            assert_eq!(gets_in(&responder, &server, "client"), expected, "{key}: {seconds}");
+        }
+    }
+}

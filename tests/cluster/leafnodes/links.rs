@@ -171,3 +171,14 @@ fn a_hub_that_advertises_nothing_is_joined() {
         }
     });
 }
+
+#[test]
+fn a_leafnode_may_ignore_the_servers_that_it_is_told_of() {
+    let [first, second] = cluster_of_two("hubs").map(|block| Site::hub(Leat(1), "", &block));
+    wait_until("the hub names both", PATIENCE, || first.dial().info()["leafnode_urls"][1].is_string());
+    let leaf = Site::leaf(Leat(1), &first.url(""), "ignore_discovered_servers: true", "");
+    leaf.await_links(1);
+    drop(first);
+    leaf.server.await_stderr("(attempt 3)");
+    assert_eq!(second.links().len(), 0);
+}

@@ -190,6 +190,7 @@ fn accounts_come_only_from_a_web_server_that_resolver_tls_trusts() {
     for (text, reason) in [
         (text("server", &Authority::new()), "x509: certificate signed by unknown authority"),
         (text("client", &authority), "x509: certificate is not valid for 127.0.0.1"),
+        (text("server", &authority).replace("ca_file", &(authority.pins(&["client"]) + ", ca_file")), "not pinned"),
     ] {
         let site = Site::start(Leat(1), &text);
         site.server.await_stderr(reason);

@@ -2,8 +2,8 @@
 
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, cluster, in_each_role, tls};
+use crate::support::free_port;
 use crate::support::tls::Authority;
-use crate::support::{Client, free_port};
 
 fn presenting(credentials: &str, text: &str) -> String {
     text.replace("nats://", &format!("nats://{credentials}@"))
@@ -31,12 +31,6 @@ fn passwords_are_checked_against_a_hash_and_again_at_a_reload() {
             assert!(!shown.contains("s3cr3t") && !shown.contains("wr0ng"), "{shown}");
         }
     });
-}
-
-#[test]
-fn a_login_has_a_time_limit() {
-    let site = Site::start(Leat(1), &cluster("authorization { user: u, password: p, timeout: 0.1 }", &[]));
-    Client::connect(([127, 0, 0, 1], site.route).into()).expect_then_close("-ERR 'Authentication Timeout'\r\n");
 }
 
 #[test]
