@@ -243,7 +243,7 @@ pub(crate) const KEYS: &[Key<TlsBlock>] = &[
     .entries(|| rows(ocsp::PEER))
     .live(),
     Key::<TlsBlock>::text(&["cert_store"], "\"\"", "Certificate store of Windows", |_, _| {
-        Err("cert store type not implemented".to_owned())
+        Err("cert store type not implemented: cert_store is for Windows".to_owned())
     }),
     Key::<TlsBlock>::text(&["cert_match"], "\"\"", "Certificate store of Windows; refuses the start", |raw, text| {
         raw.options.store_key = raw.options.store_key.or((!text.is_empty()).then_some("cert_match"));
