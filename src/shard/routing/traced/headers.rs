@@ -96,8 +96,8 @@ pub(super) fn with_field(body: &[u8], header_bytes: usize, name: &str, value: &[
     rewritten(body, header_bytes, name, (!value.is_empty()).then_some(write))
 }
 
-/// The same for a value that is written in place. The block is made one in which every parser finds that value: without
-/// empty or unfinished lines, and without the name in another spelling.
+/// The same for a value that is written in place. So that parsers find that value, the block loses empty and unfinished
+/// lines, and the name in another spelling. Only its last line gets a missing CR, or it could outgrow `max_payload`.
 pub(crate) fn rewritten(
     body: &[u8],
     header_bytes: usize,
@@ -106,16 +106,16 @@ pub(crate) fn rewritten(
 ) -> (Vec<u8>, usize) {
     let (headers, payload) = body.split_at(header_bytes);
     let mut changed = Vec::with_capacity(body.len() + 256);
-    for line in headers.split_inclusive(|byte| *byte == b'\n').filter_map(|line| line.strip_suffix(b"\n")) {
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
+    for line in headers.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n")) {
         let field = line.split(|byte| *byte == b':').next().unwrap_or_default().trim_ascii();
         if !line.trim_ascii().is_empty() && !field.eq_ignore_ascii_case(name.as_bytes()) {
             changed.extend_from_slice(line);
-            changed.extend_from_slice(b"\r\n");
         }
     }
     if changed.is_empty() {
         changed.extend_from_slice(STATUS_LINE);
+    } else if !changed.ends_with(b"\r\n") {
+        changed.insert(changed.len() - 1, b'\r');
     }
     if let Some(write_value) = write_value {
         changed.extend_from_slice(name.as_bytes());
@@ -192,6 +192,16 @@ mod tests {
             let headers = format!("NATS/1.0\r\nA: b{rest}");
             let (changed, _) = with_field(headers.as_bytes(), headers.len(), "Who", b"guest");
             assert_eq!(changed, b"NATS/1.0\r\nA: b\r\nWho: guest\r\n\r\n", "{rest:?}");
+        }
+    }
+
+    #[test]
+    fn removing_the_destination_lengthens_no_block() {
+        for (status, end) in [("NATS/1.0\r\n", "\r\n"), ("NATS/1.0\n", "\n"), ("", "")] {
+            for lines in [0, 1, 1000] {
+                let headers = format!("{status}Nats-Trace-Dest: a\n{}{end}", "A: b\n".repeat(lines));
+                assert!(without_destination(headers.as_bytes(), headers.len()).1 <= headers.len(), "{headers:?}");
+            }
         }
     }
 
