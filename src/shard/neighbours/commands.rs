@@ -228,15 +228,15 @@ impl Shard {
         if is_leaf && !self.may_come_from(slot, subject, passage) {
             return;
         }
-        if is_system_only(subject) && !self.may_ask_as_system(slot, account, message) {
+        let is_answer = subject.len() != message.destination().len();
+        let maps = is_leaf && !is_answer && self.accounts[account.index()].maps;
+        let mapped = if maps { self.map(account, subject) } else { None };
+        if is_system_only(mapped.as_deref().unwrap_or(subject)) && !self.may_ask_as_system(slot, account, message) {
             return;
         }
-        if subject.len() != message.destination().len() {
+        if is_answer {
             self.forward_answer(io, account, &publisher, message, passage);
-        } else if is_leaf
-            && self.accounts[account.index()].maps
-            && let Some(mapped) = self.map(account, subject)
-        {
+        } else if let Some(mapped) = mapped {
             let passage = Passage { queues: passage.queues.filter(|queues| !queues.is_empty()), ..*passage };
             self.publish_from(io, account, &publisher, &message.redirected(&mapped), &passage);
         } else {

@@ -33,8 +33,8 @@ pub(super) fn moves_own_stream(subject: &[u8], account: &str) -> bool {
 
 /// Whether a request that another server sends in the system account was made there.
 ///
-/// The evidence is a reply subject of the client's own: an import replaces any but that of a consumer's message, and
-/// no connection strips it. A request without one counts only if its server `vouches`, as a Leat on a route does.
+/// The evidence is a reply subject of the client's own: an imported service replaces any but that of a consumer's message,
+/// and no connection strips it. A request without one counts only if its server `vouches`, as a Leat on a route does.
 pub(crate) fn is_of_system_user(request: &Message<'_>, vouches: bool) -> bool {
     let (reply, headers) = (request.reply(), &request.body()[..request.header_bytes]);
     // As text, since a client could malform its headers to hide the field from a parser.

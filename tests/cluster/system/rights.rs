@@ -128,6 +128,29 @@ fn from_a_hub() {
 }
 
 #[test]
+fn through_a_mapping_of_the_hub() {
+    let accounts = |of_system: &str, of_tenant: &str| {
+        format!(
+            "system_account: SYS\naccounts {{
+              SYS {{ users: [{{user: sys, password: x}}], {of_system} }}
+              A {{ users: [{{user: a, password: x}}], {of_tenant} }}
+            }}\n"
+        )
+    };
+    let far = Site::with(Leat(2), &(accounts(r#"mappings: {"js.>": "$JS.API.>"}"#, "") + HUB_BLOCK));
+    let lending =
+        accounts(r#"exports: [{service: "js.>"}]"#, r#"imports: [{service: {account: SYS, subject: "js.>"}}]"#);
+    let near = Site::with(Leat(1), &(lending + &leaf_block(&far, &["sys"])));
+    let (mut admin, mut watcher, mut tenant) = (user(&near, "sys"), user(&far, "sys"), user(&near, "a"));
+    watcher.subscribe("$JS.API.>", "js");
+    sync(&mut admin, &mut watcher);
+    for call in ["ACCOUNT.PURGE.B", "INFO"] {
+        tenant.send(format!("PUB js.{call} inbox 0\r\n\r\n"));
+    }
+    assert_eq!(watcher.next_msg().subject, "$JS.API.INFO");
+}
+
+#[test]
 fn a_system_user_in_a_cluster_of_leats_needs_no_reply_subject() {
     let cluster = Cluster::start(&[1, 1, 2]);
     let follower = cluster.others(cluster.await_meta_leader())[0];
