@@ -115,7 +115,7 @@ impl Grant {
         Self {
             account,
             permissions: user.permissions.as_ref().or(default).cloned(),
-            user: Some(name.clone()).filter(|name| !name.is_empty()),
+            user: Some(name.clone()).filter(|name| !name.is_empty()).or_else(|| user.announced.clone()),
             basis: Basis(Reason::Token(user)),
         }
     }

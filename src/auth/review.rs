@@ -48,7 +48,7 @@ impl AccessTable {
                 _ => None,
             },
             Ok(_) | Err(Refusal::ByTable) => None,
-            Err(Refusal::UnknownAccount | Refusal::ByCallout(..)) => Some(decision),
+            Err(Refusal::UnknownAccount | Refusal::ByCallout { .. }) => Some(decision),
         }
     }
 

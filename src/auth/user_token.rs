@@ -66,6 +66,8 @@ pub struct TokenUser {
     pub(crate) account: String,
     /// The callout account whose service has made the token.
     pub(super) admitted_by: Option<AccountNo>,
+    /// Who that service was told that the client is. It counts if the token has no name.
+    pub(super) announced: Option<String>,
     /// The user of that account as whom the client has come, with an operator.
     pub(super) presented: Option<Arc<Self>>,
     /// Seconds since 1970.
@@ -119,6 +121,7 @@ impl TokenUser {
             is_sentinel: false,
             account,
             admitted_by: None,
+            announced: None,
             presented: None,
             issued_at: token.issued_at,
             is_bearer: rules.bearer_token,

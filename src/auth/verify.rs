@@ -38,7 +38,14 @@ pub enum Refusal {
     /// The resolver has not found the account.
     UnknownAccount,
     /// The service in this account has not consented, for this reason.
-    ByCallout(AccountNo, String),
+    ByCallout {
+        /// The account of the service.
+        account: AccountNo,
+        /// For the log and that account.
+        reason: String,
+        /// Who the service was told that the client is.
+        user: Option<String>,
+    },
 }
 
 /// Whether a client still waits for the verdict about its login: what its shard tells those who compute it.

@@ -4,12 +4,12 @@ use async_nats::ConnectOptions;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
-use crate::cluster::callouts::service::{Service, admission};
+use crate::cluster::callouts::service::{Service, admission, refusal, response, user};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, reach, tls};
 use crate::support::jwt::{self, World};
 use crate::support::tls::{Authority, TlsStream};
-use crate::support::{Client, Msg, free_port, side_by_side};
+use crate::support::{Client, Msg, PATIENCE, free_port, side_by_side, wait_until};
 
 /// A file with these users beside that of a service, which logs in with `key`.
 fn with_callout(issuer: &KeyPair, key: &KeyPair, users: &str) -> String {
@@ -61,6 +61,40 @@ fn a_callout_is_told_the_user_of_the_certificate() {
             assert_eq!(told("server", json!({"user": "boss"})), json!([null, "boss"]));
         }
     });
+}
+
+#[test]
+fn a_nameless_answer_and_a_refusal_leave_a_client_the_user_of_its_certificate() {
+    const ANN: &str = "client@example.org";
+    let (authority, issuer, key) = (Authority::new(), KeyPair::new_account(), KeyPair::new_user());
+    let text = with_callout(&issuer, &key, &format!("{{user: {ANN:?}}}, {{user: boss}}"))
+        + &tls(&authority, "server", "verify_and_map: true")
+        + "allow_non_tls: true";
+    let site = Site::start(Leat(2), &text);
+    let login = ConnectOptions::with_nkey(key.seed().expect("it has one"));
+    let _service = Service::start(&site.server, login, None, move |request| {
+        let nameless = user(&issuer, request, json!({"subs": -1, "payload": -1}), &json!({"aud": "APP", "name": ""}));
+        let is_welcome = request["nats"]["connect_opts"]["name"] == "open";
+        Some(if is_welcome { response(&issuer, request, json!({"jwt": nameless})) } else { refusal(&issuer, request) })
+    });
+    let users = |state: &str| {
+        let listed = site.server.get_json(&format!("/connz?auth=1&state={state}"))["connections"].take();
+        let named = listed.as_array().into_iter().flatten().filter(|it| it["name"] == state);
+        Vec::from_iter(named.map(|it| it["authorized_user"].clone()))
+    };
+    for state in ["open", "closed"] {
+        let (_, mut stream) =
+            TlsStream::after_info(site.server.addr(), &authority.client_config(Some("client"))).unwrap();
+        stream.send(format!("CONNECT {}\r\n", json!({"user": "boss", "name": state})).as_bytes()).unwrap();
+        wait_until("the login has ended", PATIENCE, || !users(state).is_empty());
+        site.reload(&text);
+        assert_eq!(users(state), [ANN], "{state}");
+    }
+    wait_until("the first client has gone", PATIENCE, || users("open").is_empty());
+    let (_, mut stream) = TlsStream::after_info(site.server.addr(), &authority.client_config(Some("server"))).unwrap();
+    stream.send(format!("CONNECT {}\r\n", json!({"user": "boss", "name": "open"})).as_bytes()).unwrap();
+    wait_until("the login has ended", PATIENCE, || !users("open").is_empty());
+    assert_ne!(users("open"), ["boss"], "its certificate names no user");
 }
 
 #[test]

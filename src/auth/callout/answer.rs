@@ -101,7 +101,8 @@ impl Callout {
         let limits = UserLimits { max_subscriptions, max_payload };
         let (admitted_by, presented) = (Some(self.account), self.user.clone());
         let expires = user.expires.into_iter().chain(presented.as_ref().and_then(|it| it.expires)).min();
-        Ok(TokenUser { admitted_by, presented, is_bearer: false, limits, expires, ..user })
+        let announced = self.announced();
+        Ok(TokenUser { admitted_by, announced, presented, is_bearer: false, limits, expires, ..user })
     }
 }
 

@@ -20,7 +20,7 @@ use super::judge::{Client, LoginVerdict};
 use super::rights::permissions::Permissions;
 use super::user_info::UserInfo;
 use super::user_token::TokenUser;
-use super::verify::{Check, Conclude, Presence};
+use super::verify::{Check, Conclude, Presence, Refusal};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::accounts::Access;
 use crate::config::access::authorization::{AuthCallout, ConnectionType};
@@ -93,6 +93,16 @@ impl Callout {
     pub(super) fn ask(self: Box<Self>, presence: Presence, conclude: Conclude) {
         // Tables have the other end. If none is left, nor is the connection.
         let _ = self.queue.clone().send(PendingLogin { callout: self, presence, conclude });
+    }
+
+    /// The end of a login that the service has not let in.
+    pub(crate) fn refusal(&self, reason: String) -> Refusal {
+        Refusal::ByCallout { account: self.account, reason, user: self.announced() }
+    }
+
+    /// The user that the service is told. It is empty where a claim was withheld from the service, and so from others.
+    fn announced(&self) -> Option<String> {
+        self.identity.user.clone().or_else(|| self.connect.claim().map(|_| String::new()))
     }
 
     /// The login of a user whose account leaves the decision to its service.

@@ -15,7 +15,7 @@ use super::system::Steering;
 use crate::auth::callout::answer::Objection;
 use crate::auth::callout::request::{self, ServerKeys};
 use crate::auth::callout::{PendingLogin, SUBJECT};
-use crate::auth::{AccountNo, Grant, Refusal};
+use crate::auth::{AccountNo, Grant};
 use crate::base::server_id::name_hash;
 use crate::monitor::system::Broker as _;
 use crate::monitor::{Facts, Source};
@@ -164,7 +164,7 @@ impl Callouts {
     fn add(&mut self, login: PendingLogin) {
         if self.pending.len() >= PENDING_MAX {
             let reason = "Too many logins wait for an auth callout".to_owned();
-            return (login.conclude)(Err(Refusal::ByCallout(login.callout.account, reason)));
+            return (login.conclude)(Err(login.callout.refusal(reason)));
         }
         let (key, now) = (KeyPair::new_user().public_key(), Instant::now());
         let deadline = now + self.facts.options.auth_timeout().min(TIMEOUT_MAX);
@@ -261,7 +261,7 @@ impl Callouts {
             if !presence.is_gone() {
                 tracing::warn!("{}", reason.replace(char::is_control, " "));
             }
-            Refusal::ByCallout(callout.account, reason)
+            callout.refusal(reason)
         }));
     }
 

@@ -150,12 +150,15 @@ impl Shard {
         }
     }
 
-    fn deny<I: Io>(&mut self, io: &mut I, slot: ConnSlot, connect: Connect, refusal: Refusal) {
+    fn deny<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, refusal: Refusal) {
         let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", self.local.conns[slot].label());
+        if let Refusal::ByCallout { user: Some(user), .. } = &refusal {
+            (connect.nkey, connect.user) = (None, Some(user.clone()));
+        }
         self.identify(slot, connect);
         match refusal {
-            Refusal::ByCallout(account, reason) => self.advise_refusal(slot, account, Some(reason)),
+            Refusal::ByCallout { account, reason, .. } => self.advise_refusal(slot, account, Some(reason)),
             Refusal::ByTable | Refusal::UnknownAccount => self.advise_refusal(slot, AccountNo::DEFAULT, None),
         }
         self.close(io, slot, CloseReason::AuthorizationViolation);
