@@ -190,6 +190,8 @@ impl Keeper {
     async fn attend(&mut self, joined: &mut Joined, seat: Seat) -> CloseReason {
         let node = self.leafnodes.node.clone();
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
+        // The account may have changed during the handshake.
+        reloads.mark_changed();
         // By the name of the cluster the hub keeps messages from coming back to it.
         while own_cluster(&node) == self.cluster {
             if !self.pins_allow(joined) {

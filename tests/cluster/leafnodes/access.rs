@@ -1,5 +1,9 @@
 //! Who may join which account of a hub, and which subjects cross the link.
 
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Instant;
+
 use nkeys::KeyPair;
 
 use super::*;
@@ -221,4 +225,28 @@ fn a_reload_applies_a_minimum_version_and_the_need_for_a_certificate() {
         hub.reload(&keys, "");
         hub.await_links(0);
     }
+}
+
+#[test]
+fn an_account_that_expires_during_the_handshake_ends_the_link() {
+    let world = World::new();
+    let [valid, expired] = [0, 1].map(|exp| {
+        world.text(&[(&world.account, world.account_of(&world.account, &json!({}), &json!({"exp": exp})))], "")
+    });
+    let (hub, relay) = (Site::hub(Leat(1), "", ""), TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = format!("nats://{}", relay.local_addr().unwrap());
+    let remotes = remote(&url, &format!("account: {}", world.account.public_key()));
+    let leaf = Site::start(Leat(1), 0, &remotes, &valid);
+    let (near, _) = relay.accept().unwrap();
+    leaf.reload(&remotes, &expired);
+    let far = TcpStream::connect(("127.0.0.1", hub.port)).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| io::copy(&mut &far, &mut &near));
+        let forwarding = scope.spawn(|| io::copy(&mut &near, &mut &far));
+        let deadline = Instant::now() + PATIENCE;
+        wait_until("the leafnode hangs up", 2 * PATIENCE, || forwarding.is_finished() || Instant::now() > deadline);
+        let has_hung_up = forwarding.is_finished();
+        [&near, &far].into_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+        assert!(has_hung_up, "{:?}", leaf.links());
+    });
 }
