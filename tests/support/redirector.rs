@@ -1,4 +1,4 @@
-//! A web server that has moved.
+//! A web server that has moved. Its answers announce a long body, which never comes.
 
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -28,8 +28,9 @@ fn redirect(stream: impl Read + Write, status: u16, target: &str) -> io::Result<
     let (mut stream, mut line) = (BufReader::new(stream), String::new());
     stream.read_line(&mut line)?;
     let path = line.split(' ').nth(1).unwrap_or_default();
-    let answer =
-        format!("HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 0\r\nLocation: {target}{path}\r\n\r\n");
+    let answer = format!(
+        "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: 99999\r\nLocation: {target}{path}\r\n\r\n"
+    );
     stream.get_mut().write_all(answer.as_bytes())?;
     // Closing with unread input would reset the connection.
     io::copy(&mut stream, &mut io::sink()).map(drop)

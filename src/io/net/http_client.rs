@@ -117,6 +117,10 @@ async fn exchange(
     let (mut sender, connection) = handshake.await.map_err(io::Error::other)?;
     let response = async {
         let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+        // A redirect counts however long or broken its body is.
+        if head.status.is_redirection() {
+            return Ok(Response::from_parts(head, Bytes::new()));
+        }
         let body = Limited::new(body, body_bytes_max).collect().await.map_err(io::Error::other)?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
