@@ -103,7 +103,8 @@ const KEYS: &[Key<GatewayOptions>] = &[
         &["authorization"],
         "Credentials of other clusters: user, password, timeout",
         |gateway, item, map, reader| {
-            if gateway.link.authorize(item, map, "Gateway", reader).default_permissions.is_some() {
+            let permissions = gateway.link.authorize(item, map, "Gateway", reader).default_permissions;
+            if permissions.is_some_and(|it| !it.publish.allow_all() || !it.subscribe.allow_all()) {
                 gateway.link.unenforced = Some("permissions");
             }
         },

@@ -75,7 +75,7 @@ impl LinkOptions {
     ) -> AuthorizationBlock {
         let mut block = authorization::single_user(item, map, owner, reader);
         self.unenforced = match (&block.user, &block.pass) {
-            (None, Some(_)) => Some("a password without a user name"),
+            (None, Some(password)) if !password.expose().is_empty() => Some("a password without a user name"),
             _ => block.proxy_required.then_some("proxy_required"),
         };
         let password = block.pass.take().unwrap_or_else(|| Secret::new(""));
@@ -90,7 +90,7 @@ impl LinkOptions {
         let wrong =
             wrong.map(|text| format!("invalid advertise value {text:?}: write host, host:port or [address]:port"));
         let missing = self.port.and(self.tls.as_ref()).and_then(TlsOptions::missing_certificate);
-        let unenforced = self.unenforced.map(|what| format!("cannot enforce {what} in authorization"));
+        let unenforced = self.port.and(self.unenforced).map(|what| format!("cannot enforce {what} in authorization"));
         wrong
             .as_deref()
             .into_iter()

@@ -54,8 +54,16 @@ impl Fetcher {
     /// # Errors
     /// They cannot be used; the ones before stay.
     pub(super) fn load_tls(&mut self, options: Option<&TlsOptions>) -> Result<(), LoadError> {
-        let default = self.base.expose().starts_with("https").then(TlsOptions::default);
-        self.tls = options.or(default.as_ref()).map(ClientContext::load).transpose()?.map(Arc::new);
+        let is_secure = self.base.expose().starts_with("https");
+        let context = match options.or(is_secure.then(TlsOptions::default).as_ref()).map(ClientContext::load) {
+            Some(Err(error)) if !is_secure => {
+                tracing::warn!("resolver_tls cannot be used, so no redirect to HTTPS is followed: {error}");
+                // No certificate has this key.
+                Some(ClientContext::load(&TlsOptions { pinned_certs: vec![String::new()], ..TlsOptions::default() }))
+            }
+            context => context,
+        };
+        self.tls = context.transpose()?.map(Arc::new);
         self.tls.iter().flat_map(|tls| &tls.warnings).for_each(|warning| tracing::warn!("{warning}"));
         Ok(())
     }

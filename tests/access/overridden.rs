@@ -31,3 +31,19 @@ fn settings_without_effect_are_named() {
         assert!(expected.map_or(!log.contains("no effect"), |words| log.contains(words)), "{text}: {log}");
     }
 }
+
+#[test]
+fn settings_that_promise_nothing_are_taken() {
+    let link = |block: &str, keys: &str| format!("{block} {{ name: C, {keys} }}");
+    let listen = "listen: \"127.0.0.1:-1\"";
+    for text in [
+        link("cluster", &format!("{listen}, authorization {{ password: \"\" }}")),
+        link("cluster", "authorization { password: x }"),
+        link(
+            "gateway",
+            &format!("{listen}, authorization {{ user: a, password: x, permissions {{ import: \">\" }} }}"),
+        ),
+    ] {
+        Config::new(&text).server().start().await_stderr("Server is ready");
+    }
+}

@@ -26,6 +26,13 @@ pub(crate) struct SubjectRules {
     pub(crate) deny: Vec<SubjectRule>,
 }
 
+impl SubjectRules {
+    pub(crate) fn allow_all(&self) -> bool {
+        let is_all = |rule: &SubjectRule| rule.subject == ">" && rule.queue.is_none();
+        self.deny.is_empty() && self.allow.as_ref().is_none_or(|allow| allow.iter().any(is_all))
+    }
+}
+
 /// One rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SubjectRule {

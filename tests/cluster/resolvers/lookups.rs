@@ -309,3 +309,13 @@ fn the_operator_names_the_account_server() {
     web.put(&account, &realm.account(&account, &json!({})));
     realm.log_in(&Site::start(Leat(1), &realm.text_with("")).server, &account);
 }
+
+#[test]
+fn a_url_without_tls_is_asked_although_resolver_tls_cannot_be_used() {
+    let (realm, web, account) = (Realm::new(), AccountServer::start(), KeyPair::new_account());
+    web.put(&account, &realm.account(&account, &json!({})));
+    let keys = format!("resolver: URL(\"http://u:p@{}/jwt\")\nresolver_tls {{ ocsp_peer: true }}", web.address);
+    let site = Site::start(Leat(1), &realm.text_with(&keys));
+    site.server.await_stderr("no redirect to HTTPS is followed");
+    realm.log_in(&site.server, &account);
+}
