@@ -157,7 +157,8 @@ impl Resolver {
             }
         }
         let of_remotes = options.leafnodes.remotes.iter().map(|remote| remote.account.as_str());
-        for key in of_remotes.chain(self.store.system_account()) {
+        let of_users = options.leafnodes.authorization.accounts();
+        for key in of_remotes.chain(of_users).chain(self.store.system_account()) {
             self.wanted.add(key, None);
         }
         for token in Vec::from_iter(self.store.all().cloned()) {

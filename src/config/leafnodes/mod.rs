@@ -54,6 +54,13 @@ pub(crate) struct Authorization {
     pub(super) proxy_required: bool,
 }
 
+impl Authorization {
+    /// Those that it names.
+    pub(crate) fn accounts(&self) -> impl Iterator<Item = &str> {
+        self.users.iter().map(|(_, account)| account).chain([&self.account]).flatten().map(String::as_str)
+    }
+}
+
 /// `major.minor.patch` of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version([u32; 3]);
@@ -114,11 +121,10 @@ impl LeafnodeOptions {
     /// What keeps a server with these settings from starting.
     pub(super) fn check(&self, access: &Access) -> Vec<String> {
         let mut errors = self.link.check("leafnodes");
-        let Authorization { users, account, has_password_without_user, .. } = &self.authorization;
-        if *has_password_without_user {
+        if self.authorization.has_password_without_user {
             errors.push("leafnodes: a password without a user name would let everybody in".to_owned());
         }
-        for name in users.iter().map(|(_, account)| account).chain([account]).flatten() {
+        for name in self.authorization.accounts() {
             errors.extend(check_account(name, "leafnode authorization", access));
         }
         for (at, remote) in self.remotes.iter().enumerate() {

@@ -16,7 +16,7 @@ use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::redirector::redirector;
 use crate::support::tls::Authority;
-use crate::support::{PATIENCE, jwt, side_by_side, wait_until};
+use crate::support::{PATIENCE, free_port, jwt, side_by_side, wait_until};
 
 /// A web server that has JWTs in any folder below its root, for the user `u` with the password `p`.
 struct AccountServer {
@@ -318,4 +318,19 @@ fn a_url_without_tls_is_asked_although_resolver_tls_cannot_be_used() {
     let site = Site::start(Leat(1), &realm.text_with(&keys));
     site.server.await_stderr("no redirect to HTTPS is followed");
     realm.log_in(&site.server, &account);
+}
+
+#[test]
+fn the_account_of_a_leafnode_with_a_password_is_looked_up() {
+    let (realm, web, account, port) = (Realm::new(), AccountServer::start(), KeyPair::new_account(), free_port());
+    web.put(&account, &realm.account(&account, &json!({})));
+    let keys = format!(
+        "resolver: URL(\"http://u:p@{}/jwt\")
+         leafnodes {{ listen: \"127.0.0.1:{port}\", authorization {{ user: l, password: l, account: {} }} }}",
+        web.address,
+        account.public_key()
+    );
+    let hub = Site::start(Leat(1), &realm.text_with(&keys));
+    let _leaf = Site::start(Leat(1), &format!("leafnodes {{ remotes: [{{ url: \"nats://l:l@127.0.0.1:{port}\" }}] }}"));
+    wait_until("the leafnode is in", PATIENCE, || hub.server.get_json("/leafz")["leafnodes"] == 1);
 }
