@@ -170,7 +170,7 @@ impl<C: Claims> Token<C> {
             return Err(TokenError::Algorithm);
         }
         let mut claims: Value = json(encoded, "payload")?;
-        drop_nulls(&mut claims);
+        normalise(&mut claims, false)?;
         let unreadable = |_| TokenError::Malformed("payload");
         let mut document: Document = serde_json::from_value(claims).map_err(unreadable)?;
         let version = document.version();
@@ -294,15 +294,25 @@ fn json<T: DeserializeOwned>(text: &str, part: &'static str) -> Result<T, TokenE
     serde_json::from_slice(&decode_base64(text, part)?).map_err(|_| TokenError::Malformed(part))
 }
 
-/// Removes members without a value: issuers write what is empty in either way. The depth is bounded by the parser.
-fn drop_nulls(value: &mut Value) {
+/// Removes members without a value, since issuers write what is empty in either way, and puts names in lower case, since
+/// nats-server obeys a `Deny` too. A name may come once. The keys of a map are data.
+/// The depth is bounded by the parser.
+fn normalise(value: &mut Value, is_map: bool) -> Result<(), TokenError> {
     match value {
         Value::Object(members) => {
-            members.retain(|_, member| !member.is_null());
-            members.values_mut().for_each(drop_nulls);
+            for (mut name, mut member) in std::mem::take(members).into_iter().filter(|(_, member)| !member.is_null()) {
+                if !is_map {
+                    name.make_ascii_lowercase();
+                }
+                normalise(&mut member, !is_map && matches!(&*name, "revocations" | "mappings" | "tiered_limits"))?;
+                if members.insert(name, member).is_some() {
+                    return Err(TokenError::Malformed("payload"));
+                }
+            }
+            Ok(())
         }
-        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
-        _ => {}
+        Value::Array(items) => items.iter_mut().try_for_each(|item| normalise(item, false)),
+        _ => Ok(()),
     }
 }
 

@@ -47,6 +47,18 @@ impl Pair {
 }
 
 #[test]
+fn names_count_in_any_case() {
+    let pair = Pair::new();
+    assert_eq!(pair.with("/Exp", json!(9)).unwrap().expires, Some(9));
+    let token = pair.with("/nats/Sub", json!({"DENY": ["Secret"]})).unwrap();
+    assert_eq!(token.claims.rules.permissions.subscribe.deny, ["Secret"]);
+    assert!(pair.with("/nats/Pub", json!({"deny": ["x"]})).is_err(), "it has pub too");
+    let mut claims = json!({"Revocations": {"UABC": 1}, "mappings": {"A.b": [{"Subject": "C"}]}});
+    normalise(&mut claims, false).unwrap();
+    assert_eq!(claims, json!({"revocations": {"UABC": 1}, "mappings": {"A.b": [{"subject": "C"}]}}));
+}
+
+#[test]
 fn a_user() {
     let pair = Pair::new();
     let token = Token::<User>::decode(&pair.sign(&pair.document())).unwrap();
