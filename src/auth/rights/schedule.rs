@@ -36,7 +36,7 @@ fn is_in(ip: IpAddr, base: IpAddr, bits: u32) -> bool {
 }
 
 /// The end of the part of the day that `now` is in, by the clock of `location`, an IANA time zone, or of the server if
-/// that is empty. `None` if all times are allowed.
+/// that is empty or `Local`. `None` if all times are allowed.
 ///
 /// # Errors
 /// When `now` is in none of the parts, or they cannot be read.
@@ -48,19 +48,19 @@ pub(crate) fn allowed_until(
     if ranges.is_empty() {
         return Ok(None);
     }
-    let zone = if location.is_empty() {
+    let zone = if matches!(location, "" | "Local") {
         TimeZone::try_system().map_err(|_| "the time zone of the server cannot be found out")?
     } else {
         TimeZone::get(location).map_err(|_| "the time zone of the user is not known")?
     };
     let now = Timestamp::try_from(now).map_err(|_| "the time is out of range")?.to_zoned_datetime(zone);
+    let mut latest = None;
     for range in ranges {
         let (start, end) = (time_of_day(&range.start)?, time_of_day(&range.end)?);
-        if let Some(end) = end_of_range(&now, start, end) {
-            return SystemTime::try_from(end.timestamp()).map(Some).map_err(|_| "the time is out of range");
-        }
+        latest = latest.max(end_of_range(&now, start, end).map(|end| end.timestamp()));
     }
-    Err("the user may not be connected at this time")
+    let end = latest.ok_or("the user may not be connected at this time")?;
+    SystemTime::try_from(end).map(Some).map_err(|_| "the time is out of range")
 }
 
 fn time_of_day(text: &str) -> Result<Time, &'static str> {
@@ -127,6 +127,8 @@ mod tests {
         assert!(until("2026-03-01T16:30:00Z", &day, "Europe/Berlin").is_err());
         assert_eq!(until("2026-03-01T23:00:00Z", &night, "UTC"), text("2026-03-02T06:00:00Z"));
         assert_eq!(until("2026-03-01T02:00:00Z", &night, "UTC"), text("2026-03-01T06:00:00Z"));
+        let nested = [range("08:00:00", "09:00:00"), range("07:00:00", "10:00:00")];
+        assert_eq!(until("2026-03-01T08:30:00Z", &nested, "UTC"), text("2026-03-01T10:00:00Z"));
         assert!(until("2026-03-01T12:00:00Z", &night, "UTC").is_err());
         assert!(until("2026-03-01T09:00:00Z", &day, "No/Where").is_err());
         for wrong in [range("x", "12:00:00"), range("08:00:00", ""), range("25:00:00", "26:00:00")] {
