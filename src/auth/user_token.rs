@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::access_table::AccountNo;
-use super::accounts::trust::{Trust, TrustedAccount};
+use super::accounts::trust::{Scope, Trust, TrustedAccount};
 use super::accounts::wanted::WantedAccounts;
 use super::grant::Grant;
 use super::rights::permissions::Permissions;
@@ -74,7 +74,7 @@ pub struct TokenUser {
     pub(super) issued_at: i64,
     pub(super) is_bearer: bool,
     /// What the issuer gives to all its users, if that is fixed.
-    pub(super) scope: Option<Arc<UserRules>>,
+    pub(super) scope: Option<Arc<Scope>>,
     /// Permissions that are not the account's defaults.
     pub(super) permissions: Option<Arc<Permissions>>,
     /// Limits of the connection.
@@ -190,14 +190,14 @@ pub(super) fn rules_in(
     account: &TrustedAccount,
     token: &Token<User>,
     now: i64,
-) -> Result<(UserRules, Option<Arc<UserRules>>), &'static str> {
+) -> Result<(UserRules, Option<Arc<Scope>>), &'static str> {
     let scope = account.signer(&token.issuer).ok_or("the issuer is no signing key of the account")?;
     let rules = match scope {
         None => token.claims.rules.clone(),
         Some(_) if token.claims.rules != UserRules::default() => {
             return Err("the issuer gives permissions and limits to its users, so the JWT must have none");
         }
-        Some(template) => scoped(template, token, account_of(token), account)?,
+        Some(scope) => scoped(&scope.template, token, account_of(token), account)?,
     };
     if !account.is_in_force(now) {
         return Err("the account has expired or is not yet valid");

@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
+
 use super::wanted::WantedAccounts;
 use crate::auth::AccountNo;
 use crate::auth::rights::permissions::Permissions;
@@ -16,8 +18,8 @@ use crate::config::access::claims::{self, DecodedAccount};
 use crate::config::access::exporters;
 use crate::config::access::exports::{self, AcceptedImports, Export};
 use crate::config::access::operators::AccountToken;
-use crate::wire::jwt::Token;
 use crate::wire::jwt::claims::{Account as AccountClaims, Activation, SigningKey, UserRules};
+use crate::wire::jwt::{self, Token};
 
 /// Stands for all users or accounts in a list of revocations.
 const EVERYBODY: &str = "*";
@@ -60,7 +62,7 @@ pub(crate) struct TrustedAccount {
     /// Its JWT.
     pub(crate) token: AccountToken,
     /// Keys that may sign users, with what they give to them. The account's own is one, unless its operator is strict.
-    signers: HashMap<String, Option<Arc<UserRules>>>,
+    signers: HashMap<String, Option<Arc<Scope>>>,
     /// Permissions of users that have none of their own.
     pub(crate) default_permissions: Option<Arc<Permissions>>,
     /// Users have to sign the nonce.
@@ -215,14 +217,35 @@ impl Trust {
     }
 }
 
+/// What a scoped signing key gives to its users. They are disconnected when it changes.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Scope {
+    pub(crate) template: UserRules,
+    /// A digest of the account's name and tags, if the template uses either. There may be thousands of keys and of tags.
+    account: Option<[u8; 32]>,
+}
+
+impl Scope {
+    fn new(template: &UserRules, account: [u8; 32]) -> Self {
+        let lists = [&template.permissions.publish, &template.permissions.subscribe];
+        let mut subjects = lists.into_iter().flat_map(|list| list.allow.iter().chain(&list.deny));
+        let is_used = subjects.any(|subject| jwt::uses_account(subject));
+        Self { template: template.clone(), account: is_used.then_some(account) }
+    }
+}
+
 impl TrustedAccount {
     fn new(token: &AccountToken, account: &Account, number: AccountNo, is_strict: bool) -> Self {
-        let mut signers: HashMap<String, Option<Arc<UserRules>>> = HashMap::new();
+        let mut signers: HashMap<String, Option<Arc<Scope>>> = HashMap::new();
+        let texts = std::iter::once(&token.name).chain(&token.tags);
+        let digest =
+            texts.fold(Sha256::new(), |hash, text| hash.chain_update(text.len().to_le_bytes()).chain_update(text));
+        let digest: [u8; 32] = digest.finalize().into();
         for key in &token.claims.signing_keys {
             match key {
                 SigningKey::Plain(key) => signers.insert(key.clone(), None),
                 SigningKey::Scoped { key, template, .. } => {
-                    signers.insert(key.clone(), Some(Arc::new((**template).clone())))
+                    signers.insert(key.clone(), Some(Arc::new(Scope::new(template, digest))))
                 }
             };
         }
@@ -263,7 +286,7 @@ impl TrustedAccount {
     }
 
     /// What a key gives to the users that it signs; `None` if it may sign none.
-    pub(crate) fn signer(&self, key: &str) -> Option<&Option<Arc<UserRules>>> {
+    pub(crate) fn signer(&self, key: &str) -> Option<&Option<Arc<Scope>>> {
         self.signers.get(key)
     }
 

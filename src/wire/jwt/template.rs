@@ -80,6 +80,12 @@ fn spend(work: &mut usize, more: usize) -> Result<(), &'static str> {
     if *work > WORK_MAX { Err(TOO_MANY) } else { Ok(()) }
 }
 
+/// Whether what a subject expands to may depend on the name or the tags of the account.
+pub(crate) fn uses_account(subject: &str) -> bool {
+    let subject = subject.to_ascii_lowercase();
+    subject.contains("account-name(") || subject.contains("account-tag(")
+}
+
 fn function<'a>(call: &str, values: &Values<'a>) -> Result<Vec<&'a str>, &'static str> {
     let call = call.trim().to_ascii_lowercase();
     let tagged = |tags: &'a [String], function: &str| -> Option<Vec<&'a str>> {

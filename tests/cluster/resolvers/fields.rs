@@ -67,6 +67,28 @@ fn limits_and_permissions() {
 }
 
 #[test]
+fn tags_that_a_template_uses() {
+    let (realm, account, signer) = (Realm::new(), KeyPair::new_account(), KeyPair::new_account());
+    let site = Site::start(Leat(2), &realm.text("type: full", ""));
+    let mut admin = realm.admin(&site.server);
+    let template = json!({"subs": -1, "payload": -1, "pub": {"allow": ["{{account-tag(zone)}}"]}});
+    let keys = json!([{"kind": "user_scope", "key": signer.public_key(), "template": template}]);
+    let mut push =
+        |tags: Value| realm.push(&mut admin, &realm.account(&account, &json!({"signing_keys": keys, "tags": tags})));
+    push(json!(["zone:a", "zone:b"]));
+    let claims = json!({"type": "user", "issuer_account": account.public_key()});
+    let user = jwt::token(&signer, &realm.world.user.public_key(), &claims, &json!({}));
+    let client = site.server.connect();
+    let options = realm.world.connect(&client, &user);
+    let mut client = client.login(&options);
+    push(json!(["zone:a", "zone:b"]));
+    client.publish("b", "");
+    client.fence();
+    push(json!(["zone:a"]));
+    client.read_to_end();
+}
+
+#[test]
 fn exports() {
     let (realm, exporter, importer) = (Realm::new(), KeyPair::new_account(), KeyPair::new_account());
     let site = Site::start(Leat(2), &realm.text("type: full", ""));
