@@ -49,6 +49,15 @@ pub(crate) struct ServerUrl {
     pub(crate) credentials: Option<Credentials>,
 }
 
+/// For an `authorization` block that has given nobody to let in. Its credentials may be variables that were not set.
+pub(super) fn warn_of_empty_credentials(item: &Item<'_>, map: &Map, reader: &mut KeyReader) {
+    let is_credential =
+        |key: &str| ["user", "username", "users", "nkey", "pass", "password"].contains(&&*key.to_ascii_lowercase());
+    if map.entries().any(|(key, _)| is_credential(key)) {
+        reader.warn(item.at, "authorization has no effect: its credentials are empty");
+    }
+}
+
 impl LinkOptions {
     /// The host to listen on.
     pub(crate) fn host(&self) -> &str {
@@ -78,6 +87,11 @@ impl LinkOptions {
             (None, Some(password)) if !password.expose().is_empty() => Some("a password without a user name"),
             _ => block.proxy_required.then_some("proxy_required"),
         };
+        if block.user.as_ref().is_none_or(String::is_empty)
+            && block.pass.as_ref().is_none_or(|it| it.expose().is_empty())
+        {
+            warn_of_empty_credentials(item, map, reader);
+        }
         let password = block.pass.take().unwrap_or_else(|| Secret::new(""));
         self.credentials = block.user.take().map(|user| Credentials { user, password });
         self.auth_timeout = block.timeout.filter(|time| !time.is_zero());

@@ -127,6 +127,12 @@ impl Resolver {
             system.filter(|key| resolver.is_full() && resolver.get(key).is_none() && !resolver.store.has_file(key));
         if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
             tracing::info!("Using bootstrapping system account");
+            if options.access.operators.requires_signing_keys(operator) {
+                tracing::warn!(
+                    "Nobody can log in to push accounts: with strict_signing_key_usage the system account's JWT has to be \
+                     in resolver_preload or in the resolver's directory"
+                );
+            }
             let limits = AccountLimits { subs: -1, payload: -1, conn: -1, leaf: -1, ..AccountLimits::default() };
             resolver.bootstrap =
                 Some(Arc::new(Token::provisional(operator, key, Account { limits, ..Account::default() })));

@@ -1,5 +1,7 @@
 //! The log names each security setting that another one overrides.
 
+use nkeys::KeyPair;
+
 use crate::support::config::Config;
 use crate::support::jwt::World;
 use crate::support::skip_on_peer;
@@ -15,12 +17,32 @@ fn settings_without_effect_are_named() {
     };
     let [cert, key, ca] = ["server.pem", "server-key.pem", "ca.pem"].map(|name| authority.file(name));
     let tls = format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, ca_file: {ca:?}, verify: true }}");
+    let [account, nkey] = [KeyPair::new_account(), KeyPair::new_user()].map(|key| key.public_key());
     for (text, expected) in [
         (
             "authorization { user: a, password: x, permissions { publish: a } }".to_owned(),
             Some("permissions in authorization"),
         ),
         (World::new().text(&[], "authorization { token: x }"), Some("users and tokens")),
+        (tls.replace("verify", "verify_and_map"), Some("verify_and_map has no effect")),
+        (format!("resolver_pinned_accounts: [{account}]"), Some("without an operator")),
+        (
+            World::new().text(&[], &hub(&format!("authorization {{ user: a, password: x, account: {account} }}"), "")),
+            Some("have no effect on leafnodes: they log in"),
+        ),
+        (
+            hub("authorization { account: A, users: [{user: a, password: x}] }", "") + "\naccounts { A {} }",
+            Some("account in the authorization of leafnodes"),
+        ),
+        (
+            hub(&format!("authorization {{ user: a, password: x, nkey: {nkey} }}"), ""),
+            Some("nkey in the authorization"),
+        ),
+        (hub("authorization { users: [] }", ""), Some("credentials are empty")),
+        (
+            "cluster { listen: \"127.0.0.1:-1\", authorization { user: \"\" } }".to_owned(),
+            Some("credentials are empty"),
+        ),
         (hub(&tls, ""), Some("verify and pinned_certs of leafnodes")),
         (hub("", "authorization { token: x }"), Some("authorization of websocket")),
         (hub("authorization { user: a, password: x }", "authorization { token: x }"), None),

@@ -336,6 +336,10 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
         (tls("cert_store: WindowsCurrentUser"), "cert_store"),
         (link("cluster", "password: x"), "cluster: cannot enforce a password without a user name"),
         (link("cluster", "user: a, password: x, proxy_required: true"), "cluster: cannot enforce proxy_required"),
+        (
+            format!("leafnodes {{ authorization {{ user: a, password: \"\", nkey: {key} }} }}"),
+            "would get in by its name alone",
+        ),
         (link("gateway", "password: x"), "gateway: cannot enforce a password without a user name"),
         (link("gateway", "user: a, password: x, permissions { import: a }"), "gateway: cannot enforce permissions"),
     ] {

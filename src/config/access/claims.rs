@@ -196,7 +196,11 @@ fn check_callout(
 
 /// The fields that an account has set and that have no effect.
 pub(crate) fn without_effect(claims: &claims::Account) -> impl Iterator<Item = &'static str> {
-    let fields = [(claims.limits.data > 0, "limits.data"), (claims.cluster_traffic == "owner", "cluster_traffic")];
+    let fields = [
+        (claims.limits.data > 0, "limits.data"),
+        (!matches!(&*claims.cluster_traffic, "" | "system"), "cluster_traffic"),
+        (claims.authorization.auth_users.is_empty() && !claims.authorization.xkey.is_empty(), "authorization.xkey"),
+    ];
     fields.into_iter().filter_map(|(is_set, name)| is_set.then_some(name))
 }
 

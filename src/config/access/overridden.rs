@@ -15,13 +15,40 @@ pub(crate) fn warnings(options: &Options) -> impl Iterator<Item = String> {
         let other = websocket.and_then(|listener| listener.tls.as_ref()).filter(|other| other.verify);
         other.map_or(!own.verify_and_map, |other| other.pinned_certs.is_empty() && !own.pinned_certs.is_empty())
     });
+    let (operators, leafnode_users) = (&access.operators, &leafnodes.authorization.users);
+    let is_leafnode_account_unused = leafnodes.authorization.account.as_ref().is_some_and(|account| {
+        let is_of_user = leafnode_users.iter().any(|(_, own)| own.as_ref() == Some(account));
+        leafnodes_log_in && !is_of_user
+    });
+    let has_jwt_keys = !operators.pinned_accounts.is_empty() || !operators.preload.is_empty();
+    let has_users_in_accounts = access.accounts.iter().any(|account| !account.users.is_empty());
+    let maps_nobody = [options.tls.as_ref(), leafnodes.link.tls.as_ref().filter(|_| leafnode_users.is_empty())]
+        .into_iter()
+        .flatten()
+        .any(|tls| tls.verify_and_map)
+        && (operators.are_asked() || !access.has_users());
     let all = [
         (
-            access.default_permissions.is_some() && access.users.is_empty(),
-            "permissions in authorization have no effect: they apply only to its list of users",
+            maps_nobody,
+            "verify_and_map has no effect beyond verify: there is no list of users that certificates could name",
         ),
         (
-            access.operators.are_asked() && (has_shared || guards_websocket || access.has_users()),
+            has_jwt_keys && !operators.are_asked(),
+            "resolver_preload and resolver_pinned_accounts have no effect without an operator: no JWT is asked for",
+        ),
+        (
+            operators.are_asked() && !leafnode_users.is_empty(),
+            "the operator and resolver_pinned_accounts have no effect on leafnodes: they log in by their own authorization",
+        ),
+        (is_leafnode_account_unused, "account in the authorization of leafnodes has no effect: each user has its own"),
+        (leafnodes.authorization.has_unused_nkey, "nkey in the authorization of leafnodes has no effect beside a user"),
+        (
+            access.default_permissions.is_some() && (access.users.is_empty() || has_users_in_accounts),
+            "permissions in authorization have no effect outside of its own list of users",
+        ),
+        (
+            access.operators.are_asked()
+                && (has_shared || guards_websocket || access.has_users() || access.no_auth_user.is_some()),
             "users and tokens of the configuration have no effect: clients log in with JWTs",
         ),
         (

@@ -51,6 +51,8 @@ pub(crate) struct Authorization {
     /// The account of leafnodes where nobody has to log in.
     pub(crate) account: Option<String>,
     has_password_without_user: bool,
+    /// A user is named beside an nkey, which then does not count.
+    pub(crate) has_unused_nkey: bool,
     pub(super) proxy_required: bool,
 }
 
@@ -330,11 +332,19 @@ fn authorize(block: &mut LeafnodeOptions, item: &Item<'_>, map: &Map, reader: &m
         let named = login.user.clone().map(|user| Identity::Password { user, password: login.password.clone() });
         Some((named.or(login.nkey.clone().map(Identity::Nkey))?, login.account.clone()))
     };
+    let lacks_password = |login: &Login| login.password.as_ref().is_none_or(|it| it.expose().is_empty());
+    if logins().any(|login| login.user.is_some() && login.nkey.is_some() && lacks_password(login)) {
+        reader.error(item.at, "a user beside an nkey in leafnode authorization would get in by its name alone");
+    }
+    if logins().filter_map(user).next().is_none() {
+        links::warn_of_empty_credentials(item, map, reader);
+    }
     block.link.auth_timeout = single.timeout;
     block.authorization = Authorization {
         users: logins().filter_map(user).collect(),
         account: single.account.clone(),
         has_password_without_user: single.password.is_some() && single.user.is_none(),
+        has_unused_nkey: logins().any(|login| login.user.is_some() && login.nkey.is_some()),
         proxy_required: logins().any(|login| login.proxy_required),
     };
 }
