@@ -3,6 +3,7 @@
 //! This is knowledge and not state: copies of a stream may have more or less of it, and have the same messages.
 
 use super::*;
+use crate::base::clock::Tick;
 use crate::storage::log::Detail;
 
 /// What a read of a block has brought.
@@ -103,9 +104,14 @@ impl Stream {
     }
 
     /// Gives back the memory of ids that have left the window. Decisions ignore those anyway.
-    pub(super) fn forget_ids(&mut self, now: &Clock) {
+    pub(crate) fn forget_ids(&mut self, now: &Clock) {
         if let Some(dedup) = &mut self.dedup {
             dedup.expire(now, self.config.duplicate_window);
         }
+    }
+
+    /// When the last id leaves the window.
+    pub(crate) fn ids_end(&self, now: &Clock) -> Option<Tick> {
+        self.dedup.as_ref()?.end(now, self.config.duplicate_window)
     }
 }

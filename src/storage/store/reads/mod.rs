@@ -481,7 +481,7 @@ impl Store {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
             if slot.is_follower() {
-                return;
+                return self.forget_ids_of_follower(now, of);
             }
         }
         if self.pause_for_room(of) {

@@ -138,10 +138,21 @@ impl Store {
         let applied = self.replica_mut(of).applied;
         if applied != before && self.streams[&of].is_follower() {
             self.note_resized(of);
+            self.forget_ids_of_follower(now, of);
         }
         if applied != before && !self.streams[&of].stream.config().is_memory() {
             // Before all that cleaning appends because of these entries, so that recovery meets it in this order.
             self.log.control(now, Some(of), Kind::RaftMark, &records::commit(applied), Urgency::RideAlong);
+        }
+    }
+
+    /// No entry tells a follower that ids have left the window, so it goes by its own clock, as it would if it led.
+    pub(in crate::storage::store) fn forget_ids_of_follower(&mut self, now: &Clock, of: Incarnation) {
+        let Some(StreamSlot { stream, armed, .. }) = self.streams.get_mut(&of).map(|slot| &mut **slot) else { return };
+        stream.forget_ids(now);
+        // A timer that comes too early is set anew, which is cheaper than moving it with each entry.
+        if let Some(end) = stream.ids_end(now).filter(|end| armed.is_none_or(|armed| *end < armed)) {
+            self.arm(Wake::Stream(of), Some(end));
         }
     }
 

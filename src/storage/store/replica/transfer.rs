@@ -372,6 +372,7 @@ impl Store {
         self.discard(dropped.map_err(|_| Unfinished::Invalid)?);
         self.has_found = true;
         self.note_resized(of);
+        self.forget_ids_of_follower(now, of);
         if is_memory {
             return Ok(Pending::NONE);
         }

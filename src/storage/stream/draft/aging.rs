@@ -12,12 +12,10 @@ impl Decider<'_> {
         let config = &self.draft.config;
         let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aged_upto + 1)));
         let aged = oldest.and_then(|oldest| config.aged_at(now, oldest.time));
-        let forgotten =
-            self.stream.dedup.as_ref().and_then(|dedup| dedup.end(now, self.stream.config.duplicate_window));
         let expired = self.stream.expiry.next().filter(|_| self.may_expire()).map(|time| now.tick_of(time));
         // A commit that empties the queue is followed by a settle.
         let shrinks = self.draft.shrinks_at.filter(|_| self.draft.queue.len() == 0);
-        [aged, expired, forgotten, shrinks].into_iter().flatten().min()
+        [aged, expired, self.stream.ids_end(now), shrinks].into_iter().flatten().min()
     }
 
     /// The stream lists a message as due until its removal is applied. So that the same ones are not passed again and
