@@ -751,6 +751,11 @@ impl JetStream {
         Outlet { home: &mut self.homes[log], now, server: &self.server, random: &mut self.random }
     }
 
+    /// What makes the server unhealthy until its configuration changes.
+    pub(crate) fn fault(&self) -> Option<&'static str> {
+        self.cluster.as_ref()?.fault()
+    }
+
     /// Tells what monitoring asks for.
     pub(crate) fn snapshot(&mut self, now: &Clock, logs: &mut [SharedLog], want: &JetStreamWant) -> JetStreamSnapshot {
         let cluster = self.cluster.as_ref().filter(|_| self.server.membership.mode != Mode::Standalone);

@@ -43,6 +43,8 @@ pub struct Options {
     pub(crate) max_ha_assets: Option<i64>,
     /// The server is configured to dial others, which may have JetStream too.
     pub(crate) awaits_servers: bool,
+    /// It has routes or gateways.
+    pub(crate) is_clustered: bool,
     /// Its JetStream may span several clusters.
     pub(crate) has_gateways: bool,
     /// The block says that there is nothing to be served.

@@ -193,6 +193,8 @@ pub(super) struct Cluster {
     boot: u64,
     /// Whether the server has routes or gateways, or a replica of the meta group. Otherwise nothing happens here.
     is_active: bool,
+    /// The cluster has other members, and the configuration no way to them.
+    is_unconnected: bool,
     tags: Vec<String>,
     /// As the shards were last told.
     membership: Membership,
@@ -247,6 +249,7 @@ impl Cluster {
         Self {
             boot: fastrand::u64(1..),
             is_active: awaits_servers || replica.is_some(),
+            is_unconnected: false,
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
@@ -655,6 +658,10 @@ impl Cluster {
             desk.out.announce_meta_group(cluster);
         }
         let me = self.peers.me;
+        let is_unconnected = !desk.server.options.is_clustered && self.directory.members().any(|(id, _)| *id != me);
+        if !std::mem::replace(&mut self.is_unconnected, is_unconnected) && is_unconnected {
+            tracing::error!("{}", snapshot::UNCONNECTED);
+        }
         let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
         let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
         self.tell_shards(desk, mode, &self.membership.cluster_name.clone(), names);

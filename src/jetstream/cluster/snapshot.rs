@@ -20,7 +20,15 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) replicated: i64,
 }
 
+pub(super) const UNCONNECTED: &str = "JetStream serves no replicated streams: its store is of a cluster, and the \
+    configuration has no cluster block; add that again, or name the other servers as lost to $JS.API.META.RECOVER";
+
 impl Cluster {
+    /// Why this server can never be current, if it cannot.
+    pub(in crate::jetstream) fn fault(&self) -> Option<&'static str> {
+        self.is_unconnected.then_some(UNCONNECTED)
+    }
+
     fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
         log.groups.status(now, &log.store, self.replica?)
     }

@@ -260,7 +260,11 @@ impl Service for Persistence {
 
     fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot {
         let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
-        ServiceSnapshot { faults: self.logs.iter().flat_map(|log| log.faults(now)).collect(), details }
+        let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
+        ServiceSnapshot {
+            faults: self.logs.iter().flat_map(|log| log.faults(now)).chain(of_jetstream).collect(),
+            details,
+        }
     }
 }
 
