@@ -64,6 +64,9 @@ pub(super) struct Hello {
     pub(super) standing: Standing,
     pub(super) record: ServerRecord,
     pub(super) is_meta_leader: bool,
+    /// Its replica of the meta group may have forgotten votes or entries. Leat 0.1.0 does not tell.
+    #[serde(default)]
+    pub(super) is_in_doubt: bool,
     /// Its disk or its memory has no room for another stream.
     pub(super) is_full: bool,
     /// Bytes by which all its logs can grow, rounded down to a power of two so that it seldom changes.

@@ -210,6 +210,8 @@ pub(super) struct Cluster {
     briefed: Vec<ServerId>,
     /// Of the meta group.
     replica: Option<Incarnation>,
+    /// Whether that was in doubt at the last turn, and the version of its members.
+    standing: (bool, u64),
     /// The shard has been told the id of that.
     is_announced: bool,
     /// What is committed, and how far that has been read.
@@ -259,6 +261,7 @@ impl Cluster {
             owed: Vec::new(),
             briefed: Vec::new(),
             replica,
+            standing: (false, 0),
             is_announced: false,
             directory: Directory::default(),
             watch: ValueWatch::default(),
@@ -527,6 +530,8 @@ impl Cluster {
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
         let is_outdated = told.is_some_and(|told| told != condition);
+        let standing = self.replica.and_then(|of| desk.log.groups.standing(of)).unwrap_or_default();
+        self.is_stirred |= std::mem::replace(&mut self.standing, standing) != standing;
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -741,6 +746,7 @@ impl Cluster {
             standing,
             record,
             is_meta_leader,
+            is_in_doubt: self.standing.0,
             is_full,
             room_to_grow: room_to_grow(desk),
             is_leaving,

@@ -2,6 +2,9 @@
 //!
 //! A server that is removed first gives its streams to others. It stays a member of the meta group until then, unless it is
 //! offline. Streams for which no other server fits go on with fewer replicas, and get one when a server joins.
+//!
+//! A voter that is in doubt, as after the loss of its disk, needs the reports of all members. While one of those is away, the
+//! leader takes it out of the meta group and then in again: a new member needs only those of a majority.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +13,7 @@ use super::directory::{Key, ServerRecord};
 use super::leader::Session;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::storage::replication::MemberStatus;
 
 impl Session<'_, '_> {
     /// Records what the servers that are online say of themselves, and fits the meta group and the streams to the servers.
@@ -23,8 +27,14 @@ impl Session<'_, '_> {
         }
         let directory = &self.draft.directory;
         let stays = |id: &ServerId| !directory.is_removed(*id) || peers.hello(*id).is_some_and(|hello| !hello.has_left);
-        let servers = self.meta_members().into_iter().chain(directory.servers.keys().copied());
-        let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(stays)));
+        let members = self.meta_group();
+        let is_any_away = members.iter().any(|member| !peers.is_online(member.id));
+        let must_rejoin = |id: &ServerId| {
+            let is_voter = members.iter().any(|member| member.id == *id && member.is_voter);
+            is_any_away && is_voter && peers.hello(*id).is_some_and(|hello| hello.is_in_doubt)
+        };
+        let servers = members.iter().map(|member| member.id).chain(directory.servers.keys().copied());
+        let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(|id| stays(id) && !must_rejoin(id))));
         self.desk.log.groups.set_goal(self.draft.of, 0, &servers);
         let count = directory.members().count();
         let is_short = |assignment: &&Assignment| {
@@ -51,9 +61,13 @@ impl Session<'_, '_> {
         self.draft.directory.servers.insert(id, record);
     }
 
-    fn meta_members(&self) -> Vec<ServerId> {
+    fn meta_group(&self) -> Vec<MemberStatus> {
         let status = self.desk.log.groups.status(self.desk.now, &self.desk.log.store, self.draft.of);
-        status.into_iter().flat_map(|status| status.members).map(|member| member.id).collect()
+        status.map(|status| status.members).unwrap_or_default()
+    }
+
+    fn meta_members(&self) -> Vec<ServerId> {
+        self.meta_group().into_iter().map(|member| member.id).collect()
     }
 
     /// The streams that a server has in the end.

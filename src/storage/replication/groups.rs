@@ -289,6 +289,11 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
+    /// Whether a replica is in doubt, and the version of its members, without the cost of a [`Status`].
+    pub(crate) fn standing(&self, of: Incarnation) -> Option<(bool, u64)> {
+        self.group(of).map(Group::standing)
+    }
+
     pub(crate) fn elections(&self) -> Elections {
         self.common.elections
     }

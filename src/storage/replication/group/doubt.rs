@@ -359,7 +359,9 @@ impl Group {
         if !self.state.is_in_doubt {
             wants.wake_at(doubt.until);
         }
-        let to_ask = doubt.servers.iter().filter(|asked| asked.report.is_none() || doubt.awaits_leader());
+        // The meta leader may take this replica out and in again, which only a later report tells.
+        let asks_again = doubt.awaits_leader() || self.id().is_meta() && self.state.is_in_doubt && doubt.goal.is_none();
+        let to_ask = doubt.servers.iter().filter(|asked| asked.report.is_none() || asks_again);
         let to_ask = Vec::from_iter(to_ask.map(|asked| asked.id).filter(|id| self.is_reachable(&cx.common.links, *id)));
         if !doubt.has_enough_reports() && !to_ask.is_empty() {
             if doubt.ask_at <= cx.now {

@@ -226,6 +226,10 @@ impl Group {
         self.leader.map(|(leader, _)| leader)
     }
 
+    pub(super) fn standing(&self) -> (bool, u64) {
+        (self.state.is_in_doubt, self.node.members().version)
+    }
+
     /// What its applied entries take in memory.
     pub(super) fn cached_bytes(&self) -> usize {
         self.node.entries().cached_bytes()
