@@ -10,10 +10,14 @@ use std::collections::BTreeSet;
 
 use super::Assignment;
 use super::directory::{Key, ServerRecord};
+use super::errands::unreachable;
 use super::leader::Session;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::replication::MemberStatus;
+
+/// Most streams that a refusal names.
+const NAMES_MAX: usize = 100;
 
 impl Session<'_, '_> {
     /// Records what the servers that are online say of themselves, and fits the meta group and the streams to the servers.
@@ -119,6 +123,7 @@ impl Session<'_, '_> {
         if 2 * self.peers.online(&others) <= others.len() {
             return Err(errors::MAJORITY_NEEDED);
         }
+        self.check_majorities(server)?;
         let is_stuck = |it: &&Assignment| match self.obstacle(it) {
             Some(_) => is_online,
             None => self.without(it, Some(server)).is_none(),
@@ -132,6 +137,24 @@ impl Session<'_, '_> {
         self.record_removal(server);
         self.enrol();
         Ok(())
+    }
+
+    /// Refuses to remove a server while streams with further replicas have no majority: they could not let it go.
+    fn check_majorities(&self, server: ServerId) -> Result<(), ApiError> {
+        let has_other =
+            |it: &Assignment| it.voters().iter().any(|id| *id != server && !self.draft.directory.is_removed(*id));
+        let stalled = self.streams_of(server).filter(|it| has_other(it) && unreachable(self.peers, it).is_some());
+        let names = Vec::from_iter(stalled.take(NAMES_MAX).map(|it| format!("'{} > {}'", it.account, it.config.name)));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let description = format!(
+            "{}: without a majority of replicas online, {} cannot let the server go; start their servers, delete these \
+             streams, or name the lost servers to $JS.API.META.RECOVER",
+            errors::PEER_REMAP.description,
+            names.join(", ")
+        );
+        Err(ApiError { description: description.into(), ..errors::PEER_REMAP })
     }
 
     pub(super) fn record_removal(&mut self, server: ServerId) {
