@@ -169,8 +169,7 @@ impl<'a> Instances<'a> {
     /// The instance of a shard, with its logs.
     pub(crate) fn next(&mut self, shard: u16, logs: &[SharedLog]) -> JetStream {
         let central = (shard == CATALOG).then(|| {
-            let cluster =
-                Cluster::open(&logs[0], self.known.iter().map(|known| &known.stream), self.options.awaits_servers);
+            let cluster = Cluster::open(&logs[0], self.known.iter().map(|known| &known.stream), &self.options);
             self.membership = cluster.membership().clone();
             let own = self.known.drain(..).map(|known| known.stream).filter(|stream| stream.number.is_none());
             (Catalog::new(own.map(|stream| (stream.account, stream.config))), cluster)

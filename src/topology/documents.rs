@@ -42,6 +42,8 @@ pub(super) struct Info {
     pub(super) jetstream_servers: Vec<Info>,
     /// It knows of none, but servers are missing that may have JetStream.
     pub(super) may_have_jetstream_servers: bool,
+    /// The domains of the JetStream clusters that it has met. Only a Leat without JetStream tells them, on routes.
+    pub(super) clustered_domains: Vec<String>,
     /// It understands `PURPOSE`. Only Leat says so, on routes and gateways.
     pub(super) has_purposes: bool,
     /// The connection is no route or gateway, but part of a replication link.

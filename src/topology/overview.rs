@@ -44,6 +44,8 @@ pub(crate) struct Overview {
     pub(crate) is_lame_duck: bool,
     /// Clients may know of other servers. They keep those if they are told an empty list.
     pub(super) has_had_members: bool,
+    /// The domains of the JetStream clusters that routes have led to since the start, or that servers there knew of.
+    pub(super) clustered_domains: BTreeSet<String>,
 }
 
 /// Where one server is reached.
@@ -86,7 +88,7 @@ impl Overview {
         if options.is_clustered() {
             let (cluster_name, have_all_answered) =
                 (overview.cluster_name.clone().unwrap_or_default(), !options.awaits_servers());
-            overview.roster = Roster { cluster_name, is_clustered: true, have_all_answered, peers: Vec::new() };
+            overview.roster = Roster { cluster_name, is_clustered: true, have_all_answered, ..Roster::default() };
         }
         overview
     }

@@ -81,6 +81,16 @@ const KEYS: &[Key<Options>] = &[
         options.serves_channels = on;
     })
     .compared(compare!(serves_channels)),
+    Key::<Options>::boolean(
+        &["standalone"],
+        "false",
+        "Whether a new store is served before it has met others",
+        |options, on| {
+            options.is_standalone = Some(on);
+        },
+    )
+    .compared(compare!(is_standalone))
+    .example(),
     Key::<Options>::block(
         &["limits"],
         "Limits of streams and consumers",
@@ -348,6 +358,12 @@ fn show_size(bytes: Option<i64>, is_unlimited: bool) -> String {
 
 fn show_nanos(nanos: Option<i64>) -> String {
     nanos.map(|nanos| Duration::from_nanos(nanos.unsigned_abs())).log_value()
+}
+
+impl LogValue for Option<bool> {
+    fn log_value(&self) -> String {
+        self.map(|on| on.to_string()).unwrap_or_default()
+    }
 }
 
 impl LogValue for Option<i64> {

@@ -43,6 +43,8 @@ pub struct Options {
     pub(crate) max_ha_assets: Option<i64>,
     /// The server is configured to dial others, which may have JetStream too.
     pub(crate) awaits_servers: bool,
+    /// Whether the server is the only one with JetStream among its routes; `None` if they are to show that.
+    pub(crate) is_standalone: Option<bool>,
     /// It has routes or gateways.
     pub(crate) is_clustered: bool,
     /// Its JetStream may span several clusters.

@@ -8,7 +8,8 @@
 //!   founder creates the meta group.
 //! - A promise is flushed before it is told, and holds until the founder has given up. So no server helps to found two
 //!   clusters.
-//! - A server serves alone if its routes lead to no other JetStream, or if its store is from such a time. It goes on
+//! - A server serves alone if its routes lead to no other JetStream and it expects none, or if its store is from such a
+//!   time. The setting `standalone` says whether it does; without that, the roster. It goes on
 //!   until the cluster is founded, unless it meets another one that does.
 
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,11 @@ pub(super) struct Founding {
     others: Vec<ServerId>,
     have_all_answered: bool,
     has_met_others: bool,
+    /// The setting.
+    is_standalone: Option<bool>,
+    expects_others: bool,
+    /// The log says why it waits although all routes have answered.
+    has_explained: bool,
     /// When the roster will have been unchanged for long enough.
     settles: Option<Tick>,
 }
@@ -88,7 +94,7 @@ pub(super) struct Founding {
 impl Founding {
     /// `cluster` is that of the store's meta group. `is_alone` if the store has streams from outside of a cluster, or
     /// the server has no routes to wait for.
-    pub(super) fn open(store: &Store, cluster: Option<u32>, is_alone: bool) -> Self {
+    pub(super) fn open(store: &Store, cluster: Option<u32>, is_alone: bool, is_standalone: Option<bool>) -> Self {
         let set = store.sets().find(|set| store.value(*set, KEY).is_some());
         let record = set.and_then(|set| serde_json::from_slice(store.value(set, KEY)?).ok());
         let record: Record = record.unwrap_or_default();
@@ -107,6 +113,9 @@ impl Founding {
             others: Vec::new(),
             have_all_answered: false,
             has_met_others: false,
+            is_standalone,
+            expects_others: false,
+            has_explained: false,
             settles: None,
         }
     }
@@ -114,6 +123,7 @@ impl Founding {
     pub(super) fn roster_changed(&mut self, now: &Clock, roster: &Roster) {
         self.others = roster.peers.iter().map(|peer| peer.id).collect();
         self.have_all_answered = roster.have_all_answered;
+        self.expects_others = self.is_standalone.map_or(roster.expects_peers, |is_standalone| !is_standalone);
         self.has_met_others |= !self.others.is_empty();
         self.settles = Some(now.tick() + SETTLE_NS);
     }
@@ -165,7 +175,13 @@ impl Founding {
             // Behind the replica in the log, so the membership is not told before that is flushed.
             return self.save(now, store, Record::default());
         }
-        let is_lone = is_ready && !self.has_met_others && self.record.promise.is_none();
+        let is_first = is_ready && !self.has_met_others && self.record.promise.is_none();
+        let is_lone = is_first && !self.expects_others;
+        if is_first && !is_lone && !may_serve_alone && !std::mem::replace(&mut self.has_explained, true) {
+            tracing::warn!(
+                "JetStream waits for the other servers of its cluster; if this is the only one, set jetstream {{ standalone: true }}"
+            );
+        }
         let promise = self.next_promise(peers, is_ready);
         let record = Record { has_served_alone: self.record.has_served_alone || is_lone, promise };
         self.standing =

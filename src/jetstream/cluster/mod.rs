@@ -87,6 +87,7 @@ use super::uncommitted::Change;
 use super::{Server, TAGS};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
+use crate::config::jetstream::Options;
 use crate::shard::service::{Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Event, GroupId};
@@ -239,12 +240,14 @@ impl Cluster {
     pub(super) fn open<'a>(
         log: &SharedLog,
         streams: impl Iterator<Item = &'a KnownStream> + Clone,
-        awaits_servers: bool,
+        options: &Options,
     ) -> Self {
         let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
         let (replica, cluster) = meta.unzip();
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
-        let founding = Founding::open(&log.store, cluster, !awaits_servers || !offers.is_empty());
+        let awaits_servers = options.awaits_servers || options.is_clustered && options.is_standalone == Some(false);
+        let founding =
+            Founding::open(&log.store, cluster, !awaits_servers || !offers.is_empty(), options.is_standalone);
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
         let trust = if log.store.was_damaged() { Trust::None } else { Trust::Found };
@@ -707,7 +710,9 @@ impl Cluster {
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
         match (self.membership.mode, mode) {
-            (Mode::Undecided, Mode::Standalone) => tracing::info!("JetStream serves alone: no other server has it"),
+            (Mode::Undecided, Mode::Standalone) => tracing::info!(
+                "JetStream serves alone: no other server has it; jetstream {{ standalone: false }} would make it wait"
+            ),
             (Mode::Standalone, Mode::Undecided) => {
                 tracing::warn!(
                     "JetStream cluster bootstrapping: nothing is served while two servers would do so alone"

@@ -13,6 +13,8 @@ pub struct Roster {
     /// another one has been connected. So has a gateway to every cluster that is known, if this server has a name. The
     /// servers behind what has answered are among the peers by then, if they are any.
     pub have_all_answered: bool,
+    /// Other servers with JetStream are to come: a server that a route leads to has met a JetStream cluster.
+    pub expects_peers: bool,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }

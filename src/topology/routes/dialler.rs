@@ -113,7 +113,9 @@ impl Routes {
         answered.extend(connected.map(|(address, _)| address.clone()));
         // The name of a service means this server alone until the others have started.
         let has_company = !members.is_empty() || self.node.overview().has_had_members;
-        in_force.cluster.routes.iter().all(|url| has_company && answered.contains(&url.address()))
+        let is_standalone =
+            in_force.settings.options.jetstream.as_ref().is_some_and(|it| it.is_standalone == Some(true));
+        in_force.cluster.routes.iter().all(|url| (has_company || is_standalone) && answered.contains(&url.address()))
     }
 
     /// Ends the pauses of the addresses that have never answered: a server that has just dialled may be behind one, and

@@ -130,6 +130,7 @@ impl Routes {
             member.is_leaving |= info.ldm;
             (member.info.connect_urls, member.info.ws_connect_urls) = (info.connect_urls, info.ws_connect_urls);
             member.info.leafnode_urls = info.leafnode_urls;
+            member.info.clustered_domains = info.clustered_domains;
             if let Some((known, told)) = member.info.replication.as_mut().zip(info.replication) {
                 known.meta_group = told.meta_group;
             }

@@ -26,6 +26,8 @@ use crate::wire::errors::CloseReason;
 
 /// Subjects of services that are remembered. Beyond it those of servers that have gone are forgotten.
 const SERVED_MAX: usize = 1024;
+/// Domains of JetStream clusters that are remembered. They have to fit into an INFO.
+const DOMAINS_MAX: usize = 16;
 
 /// Another server of the cluster, as long as there is a route to it.
 pub(super) struct Member {
@@ -218,6 +220,15 @@ impl Routes {
             let urls = |member: &Member| member.urls(in_force.cluster.no_advertise);
             overview.members = members.iter().map(|(id, member)| (id.clone(), urls(member))).collect();
             overview.has_had_members |= !members.is_empty();
+            for Member { info, .. } in members.values() {
+                let own = services::meta_group(info).map(|_| &info.domain);
+                let room = DOMAINS_MAX.saturating_sub(overview.clustered_domains.len());
+                let new = own
+                    .into_iter()
+                    .chain(&info.clustered_domains)
+                    .filter(|it| !overview.clustered_domains.contains(*it));
+                overview.clustered_domains.extend(Vec::from_iter(new.take(room).cloned()));
+            }
             overview.member_names = members.values().map(|member| member.info.server_name.clone()).collect();
             if overview.served.len() > SERVED_MAX {
                 overview.served.clear();
@@ -233,10 +244,11 @@ impl Routes {
             }
         });
         let have_all_answered = self.have_all_answered(&in_force, &members);
+        let expects_peers = self.node.overview().clustered_domains.contains(&own.domain);
         self.node.update(|overview| overview.awaits_routes = !have_all_answered);
         let candidate = |member: &Member| Candidate::of(&own, &member.info, Port::Routes, member.destination());
         let candidates = members.values().filter_map(candidate).collect();
-        self.links.follow_routes(Reach { candidates, have_all_answered });
+        self.links.follow_routes(Reach { candidates, have_all_answered, expects_peers });
         self.changed.notify_waiters();
     }
 

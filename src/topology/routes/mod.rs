@@ -151,6 +151,7 @@ impl Routes {
             export: Rules::of(&cluster.permissions.subscribe),
             replication: Replication::of(settings, overview.meta_group),
             streaming: StreamingRole::of(settings),
+            clustered_domains: overview.clustered_domains.into_iter().filter(|_| !settings.info.jetstream).collect(),
             has_purposes: true,
             lnoc: true,
             lnocu: true,
