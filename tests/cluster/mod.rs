@@ -1,5 +1,6 @@
 //! Servers that form a cluster: those of this program, and those of the reference among them.
 
+mod balanced_routes;
 mod callouts;
 mod certificate_policies;
 mod copies;

@@ -6,7 +6,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -197,8 +197,11 @@ impl Routes {
             // The other server has dialled for the same slot, and its connection is about to arrive.
             Attempt::Met if number == 1 => return Some(Duration::ZERO),
             Attempt::Met | Attempt::Refused | Attempt::Itself => false,
-            // A name may come to mean other servers as well.
-            Attempt::OnlyItself if dialler.url.borrow().host.parse::<std::net::IpAddr>().is_err() => {
+            // A name may come to mean other servers as well, and so may the address of a load balancer.
+            Attempt::OnlyItself if !self.is_own_listener(&dialler.url.borrow()) => {
+                if self.members.borrow().is_empty() {
+                    dialler.own_addresses.borrow_mut().retain(|address| self.listens_at(*address));
+                }
                 return dialler.is_explicit.get().then(|| attempts.pause(true));
             }
             Attempt::OnlyItself | Attempt::Replaced => return None,
@@ -212,6 +215,15 @@ impl Routes {
             return Some(attempts.pause(cluster.link.connect_backoff));
         }
         attempts.implicit_pause(&cluster.link, is_gone)
+    }
+
+    fn is_own_listener(&self, url: &ServerUrl) -> bool {
+        url.host.parse().is_ok_and(|ip| self.listens_at(SocketAddr::new(ip, url.port)))
+    }
+
+    /// Whether an address that has led to this server is its own, with nothing in between. Only those can be bound.
+    fn listens_at(&self, address: SocketAddr) -> bool {
+        self.node.overview().route_port == Some(address.port()) && UdpSocket::bind((address.ip(), 0)).is_ok()
     }
 
     async fn attempt(self: &Rc<Self>, dialler: &Dialler, attempts: Attempts, tried: &mut BTreeSet<Slot>) -> Attempt {
