@@ -7,9 +7,9 @@
     tools/sim-long.py --minutes 60 --count 1000000       # as many as come in an hour
     tools/sim-long.py --list
 
-A scenario is a test of `sim::storage`, `sim::cluster` or `sim::jetstream::crashes`, named by any part of its path that
-is its own. Each seed that fails is printed with the command that runs it again, and the run goes on with the seeds
-behind it. Exits with 1 if any failed.
+A scenario is a test of `sim::storage`, `sim::cluster`, `sim::servers` or `sim::jetstream::crashes` that is not ignored,
+named by any part of its path that is its own. Each seed that fails is printed with the command that runs it again, and
+the run goes on with the seeds behind it. Exits with 1 if any failed.
 """
 
 import argparse
@@ -23,7 +23,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-MODULES = ("sim::storage", "sim::jetstream::crashes", "sim::cluster")
+MODULES = ("sim::storage", "sim::jetstream::crashes", "sim::cluster", "sim::servers")
 # Their seeds are fixed.
 NOT_SEEDED = (
     "sim::storage::store::erased_messages_leave_the_disk",
@@ -45,10 +45,14 @@ def build() -> str:
     sys.exit("cargo names no test executable")
 
 
+def listed(executable: str, *flags: str) -> list[str]:
+    output = subprocess.run([executable, "--list", *flags, *MODULES], stdout=subprocess.PIPE, check=True, text=True)
+    return [line.removesuffix(": test") for line in output.stdout.splitlines() if line.endswith(": test")]
+
+
 def scenarios(executable: str) -> list[str]:
-    command = [executable, "--list", *MODULES]
-    listed = subprocess.run(command, stdout=subprocess.PIPE, check=True, text=True).stdout
-    names = [line.removesuffix(": test") for line in listed.splitlines() if line.endswith(": test")]
+    ignored = listed(executable, "--ignored")
+    names = [name for name in listed(executable) if name not in ignored]
     return [name for name in names if name not in NOT_SEEDED and not name.startswith(NOT_SEEDED_MODULES)]
 
 

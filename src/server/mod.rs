@@ -32,6 +32,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
 pub use start::{StartError, store_options};
+#[cfg(test)]
+pub(crate) use start::{jetstream_options, server_info};
 pub(crate) use start::{store_directory, store_keys};
 
 use crossbeam_channel::{Receiver, Sender, bounded};

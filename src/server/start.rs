@@ -351,7 +351,7 @@ fn listen_for_clients(options: &Options, shards: usize) -> Result<ClientListener
 }
 
 /// The options of JetStream, with the directory that is said for all stores and the defaults of this machine.
-fn jetstream_options(options: &Options) -> Option<jetstream::Options> {
+pub(crate) fn jetstream_options(options: &Options) -> Option<jetstream::Options> {
     let jetstream = options.jetstream.clone()?;
     Some(jetstream::Options {
         store_dir: jetstream.store_dir.or_else(|| options.store_dir.clone()),
@@ -450,7 +450,7 @@ pub fn store_options(options: &Options) -> store::Options {
     store::Options { log, cache_bytes: options.cache_size.unwrap_or(defaults.cache_bytes), ..defaults }
 }
 
-fn server_info(options: &Options, server_id: String, address: SocketAddr) -> ServerInfo {
+pub(crate) fn server_info(options: &Options, server_id: String, address: SocketAddr) -> ServerInfo {
     let (host, port) = advertised(options, address);
     ServerInfo {
         server_name: options.server_name.clone().unwrap_or_else(|| server_id.clone()),

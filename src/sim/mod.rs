@@ -24,7 +24,8 @@
 //! Logins are judged at once or later, one overtaking the other, and reloads reach each shard in its own time.
 //!
 //! Not simulated: slow consumers, stall gates, timers other than short ones, imported services. Several servers are
-//! simulated in `network`, replicated streams in `cluster`, and mirrors and sources on a failing link in `copies`.
+//! simulated in `network`, replicated streams in `cluster`, whole servers and their operator in `servers`, and mirrors and
+//! sources on a failing link in `copies`.
 //!
 //! *Seeds.* A seed decides everything. Each test looks at a few that are always the same and at others in what is left
 //! of its time (`seeds`). A failure prints the seed and the test to run with it:
@@ -47,6 +48,7 @@ mod persistence;
 mod scenarios;
 mod schedule;
 mod seeds;
+mod servers;
 mod storage;
 mod streaming;
 mod tests;

@@ -226,6 +226,12 @@ impl Shard {
         self.service.as_ref().is_none_or(|hosted| hosted.is_stopping && hosted.service.is_stopped())
     }
 
+    /// See [`Service::take_stores`].
+    #[cfg(test)]
+    pub(crate) fn take_stores(&mut self) -> Vec<(LogId, crate::storage::store::Store)> {
+        self.service.as_mut().map(|hosted| hosted.service.take_stores()).unwrap_or_default()
+    }
+
     pub(crate) fn service_snapshot<I: Io>(&mut self, io: &mut I, want: &Opaque) -> Option<ServiceSnapshot> {
         let hosted = self.service.as_mut()?;
         hosted.read_clocks(io);

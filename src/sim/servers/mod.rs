@@ -1,0 +1,140 @@
+//! Whole servers, and an operator who does to their cluster what operators do.
+//!
+//! Three to seven servers run their real shards, JetStream, meta group and stores (`server`) on simulated disks. Routes and
+//! replication links are connections that delay and end apart (`network`). Only the handshakes are imitated
+//! (`topology`). Clients speak the protocol through any server all the time (`load`), and each step of the `operator`
+//! meets the cluster as the earlier ones have left it.
+//!
+//! What is checked (`checks`):
+//!
+//! - a stream acknowledges whenever a majority of its servers runs, and after each step all servers become healthy;
+//! - [`crate::verify`] finds nothing in the history of a stream, up to a step that may lose its messages (`streams`);
+//! - under each of its replicas as leader a stream has the same messages, with all that were acknowledged since then;
+//! - what was deleted stays deleted;
+//! - when streams are empty and their ids have expired, no replica holds either.
+//!
+//! A seed decides everything (see [`super::seeds`]). A failure prints the last log lines of all servers, and
+//! `LEAT_SIM_TRACE=1` all of them (`journal`). For many seeds: `tools/sim-long.py sim::servers`.
+
+mod checks;
+mod client;
+mod journal;
+mod load;
+mod network;
+mod operator;
+mod server;
+mod streams;
+mod topology;
+mod world;
+
+use self::operator::Routes;
+use self::world::World;
+use super::seeds::seeds;
+
+const MS: u64 = 1_000_000;
+const SECOND: u64 = 1_000 * MS;
+
+/// A step of the operator, with its name.
+type Step = (&'static str, fn(&mut World));
+
+macro_rules! steps {
+    ($($name:ident),* $(,)?) => { &[$((stringify!($name), operator::$name)),*] };
+}
+
+const FAULTS: &[Step] = steps![end_minority, isolate_minority, freeze, reset_connections, kill_all];
+const UPKEEP: &[Step] = steps![roll_out, replace_disk, create_or_delete, scale_stream, step_down, add_or_remove_server];
+const BESIDE_A_DEAD_SERVER: &[Step] =
+    steps![replace_disk_while_another_is_down, shrink_beside_a_dead_replica, remove_two_servers];
+const MISTAKES: &[Step] = steps![forget_cluster_block];
+
+/// Takes so many of the steps. Returns the time at the end, which is equal for equal runs.
+fn simulate(seed: u64, routes: Routes, steps: &[Step], count: usize) -> u64 {
+    let mut world = World::new(seed);
+    world.found(routes);
+    for _ in 0..count {
+        world.run_a_while(2 * SECOND);
+        let (name, step) = steps[world.rng().usize(..steps.len())];
+        world.note(format_args!("== {name}"));
+        world.with_failovers(|world| {
+            step(world);
+            world.heal();
+        });
+    }
+    world.check_streams();
+    let end = world.network.now();
+    world.check_nothing_is_left();
+    end
+}
+
+fn withstands(fixed_seeds: u64, routes: Routes, steps: &[&[Step]], count: usize) {
+    seeds(fixed_seeds).for_each(|seed| _ = simulate(seed, routes, &steps.concat(), count));
+}
+
+#[test]
+fn a_long_lived_cluster() {
+    withstands(3, Routes::ToAll, &[FAULTS, UPKEEP, BESIDE_A_DEAD_SERVER, MISTAKES], 10);
+}
+
+#[test]
+fn work_beside_a_dead_server() {
+    withstands(10, Routes::ToAll, &[BESIDE_A_DEAD_SERVER], 3);
+}
+
+#[test]
+fn mistakes_of_the_configuration() {
+    withstands(2, Routes::ToAll, &[MISTAKES], 1);
+}
+
+#[test]
+fn behind_a_seed() {
+    let new_disk: Step = ("return_first_with_new_disk", operator::return_first_with_new_disk);
+    withstands(2, Routes::ToSeed, &[UPKEEP, &[new_disk; 6]], 3);
+}
+
+#[test]
+fn a_seed_repeats_exactly() {
+    let run = |seed| simulate(seed, Routes::ToAll, &[FAULTS, UPKEEP].concat(), 4);
+    seeds(1).for_each(|seed| assert_eq!(run(seed), run(seed)));
+}
+
+#[test]
+#[ignore = "fails: a torn write puts all replicas of its log in doubt"]
+fn a_majority_returns_from_a_power_cut() {
+    withstands(200, Routes::ToAll, &[steps![cut_power_of_all]], 2);
+}
+
+#[test]
+#[ignore = "fails: a replica that is created late waits for all members"]
+fn a_stream_made_during_a_restart() {
+    withstands(5, Routes::ToAll, &[steps![create_during_a_restart]], 1);
+}
+
+#[test]
+#[ignore = "fails: a replica in memory waits for all members after a restart"]
+fn a_follower_in_memory_restarts() {
+    withstands(2, Routes::ToAll, &[steps![restart_follower_in_memory]], 1);
+}
+
+#[test]
+#[ignore = "fails: a server's name is its identity"]
+fn a_cloned_volume() {
+    withstands(2, Routes::ToAll, &[steps![clone_volume]], 1);
+}
+
+#[test]
+#[ignore = "fails: the consumers of a stream in memory are not on disk"]
+fn durable_consumers_outlast_their_messages() {
+    withstands(2, Routes::ToAll, &[steps![restart_all_of_memory_stream]], 1);
+}
+
+#[test]
+#[ignore = "fails: a server's labels stay ahead after its clock is corrected"]
+fn a_wrong_clock_has_no_effect() {
+    withstands(2, Routes::ToAll, &[steps![set_clock_ahead]], 1);
+}
+
+#[test]
+#[ignore = "fails: replicas do not compare their histories"]
+fn there_is_one_history() {
+    withstands(20, Routes::ToAll, &[steps![restore_all_volumes, force_recovery_and_return]], 2);
+}

@@ -1,0 +1,476 @@
+//! The steps of an operator. Each begins with a healthy cluster, and is followed by [`World::heal`].
+
+use serde_json::{Value, json};
+
+use super::client::{ADMIN, APP};
+use super::server::{Crash, Volume};
+use super::streams::{CONSUMER, Kind, Stream};
+use super::world::World;
+use super::{MS, SECOND};
+use crate::verify::{Answer, Filter, Request};
+
+const STREAMS_MAX: usize = 6;
+const MEMBERS_MAX: usize = 7;
+
+/// How servers find each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Routes {
+    ToAll,
+    /// Server 0 has no JetStream, and is the only one that the others dial.
+    ToSeed,
+}
+
+impl World {
+    /// A new cluster with a few streams.
+    pub(super) fn found(&mut self, routes: Routes) {
+        if routes == Routes::ToSeed {
+            let seed = self.add_server(Vec::new());
+            self.servers[seed].settings.has_jetstream = false;
+            self.start(seed);
+        }
+        let count = [3, 3, 3, 4, 5, 5][self.rng().usize(..6)];
+        let routes = if routes == Routes::ToSeed { vec![0] } else { Vec::from_iter(0..count) };
+        self.members = (0..count).map(|_| self.add_server(routes.clone())).collect();
+        self.heal();
+        self.await_meta_group();
+        self.create_stream(Kind::Log, 3);
+        (0..2).for_each(|_| self.create_any_stream());
+        self.heal();
+    }
+
+    /// Waits until the meta group has all members, and no others.
+    fn await_meta_group(&mut self) {
+        self.insist("the members of the meta group", |world| {
+            let count = world.members.len();
+            let sizes = Vec::from_iter(world.running().into_iter().map(|server| world.meta_voters(server)));
+            if sizes.iter().all(|size| *size == count) { Ok(()) } else { Err(format!("{sizes:?} instead of {count}")) }
+        });
+    }
+
+    fn create_any_stream(&mut self) {
+        let kind = [Kind::Log, Kind::Bucket, Kind::WorkQueue, Kind::Memory][self.rng().usize(..4)];
+        let replicas = self.any_replica_count();
+        self.create_stream(kind, replicas.min(self.running().len()));
+    }
+
+    fn any_replica_count(&mut self) -> usize {
+        [1, 2, 3, 3, 3, 5][self.rng().usize(..6)].min(self.members.len())
+    }
+
+    fn create_stream(&mut self, kind: Kind, replicas: usize) -> usize {
+        let mut stream = Stream::new(format!("S{}", self.streams.len()), kind, replicas);
+        self.note(format_args!("create {}: {kind:?}, {replicas} replicas", stream.name));
+        let call = format!("STREAM.CREATE.{}", stream.name);
+        let cluster = self.insist(&call, |world| world.ask(APP, &call, &stream.config()))["cluster"].take();
+        let names = Vec::from_iter(cluster["replicas"].as_array().into_iter().flatten().map(|it| &it["name"]));
+        let holds = |name: &str| cluster["leader"] == name || names.iter().any(|it| **it == name);
+        stream.servers = self.members.iter().copied().filter(|server| holds(&self.name_of(*server))).collect();
+        let (index, op) =
+            (self.streams.len(), stream.history.begin(0, self.network.stamp(), Request::Configure(0, Filter::All)));
+        self.streams.push(stream);
+        self.create_consumer(index);
+        self.streams[index].history.finish(op, self.network.stamp(), Answer::Done);
+        index
+    }
+
+    /// So many members, in any order.
+    fn some_members(&mut self, count: usize) -> Vec<usize> {
+        let mut members = self.members.clone();
+        self.rng().shuffle(&mut members);
+        members.truncate(count);
+        members
+    }
+
+    fn minority(&mut self) -> Vec<usize> {
+        let count = self.network.rng.usize(1..=(self.members.len() - 1) / 2);
+        self.some_members(count)
+    }
+
+    fn end_somehow(&mut self, server: usize) {
+        match self.rng().u8(..4) {
+            0 => self.crash(server, Crash::Kill),
+            1 => self.crash(server, Crash::PowerCut),
+            way => self.stop(server, way == 2),
+        }
+    }
+
+    /// Gives a server that is down an empty volume.
+    fn wipe(&mut self, server: usize) {
+        self.note(format_args!("wipe n{server}"));
+        self.servers[server].volume = Volume::default();
+        self.allow_loss(|stream| stream.servers == [server]);
+    }
+
+    fn delete_stream(&mut self, stream: usize) {
+        let call = format!("STREAM.DELETE.{}", self.streams[stream].name);
+        self.note(&call);
+        self.streams[stream].allow_loss(u64::MAX);
+        self.streams[stream].is_deleted = true;
+        // An earlier attempt may have been carried out.
+        let is_gone = |error: String| if error.contains("10059") { Ok(Value::Null) } else { Err(error) };
+        self.insist(&call, |world| world.ask(APP, &call, &Value::Null).or_else(is_gone));
+    }
+
+    fn scale(&mut self, stream: usize, replicas: usize) {
+        self.streams[stream].replicas = replicas;
+        let (call, config) = (format!("STREAM.UPDATE.{}", self.streams[stream].name), self.streams[stream].config());
+        self.note(format_args!("{call}: {replicas} replicas"));
+        self.insist(&call, |world| world.ask(APP, &call, &config));
+    }
+
+    /// Asks until the server is removed, or that is refused for a stream's sake.
+    fn remove(&mut self, server: usize) -> Result<(), String> {
+        self.note(format_args!("remove n{server}"));
+        let body = json!({ "peer": self.name_of(server) });
+        self.insist("a removal", |world| match world.ask(ADMIN, "SERVER.REMOVE", &body) {
+            Err(error) if error.contains("10075") => Ok(Err(error)),
+            Err(error) if !error.contains("10044") => Err(error),
+            _ => Ok(Ok(())),
+        })?;
+        self.members.retain(|member| *member != server);
+        Ok(())
+    }
+
+    /// Has all members dial each other from their next start on, unless they dial a seed.
+    fn update_routes(&mut self) {
+        if !self.servers[0].settings.has_jetstream {
+            return;
+        }
+        for server in self.members.clone() {
+            self.servers[server].settings.routes = Some(self.members.clone());
+        }
+    }
+}
+
+pub(super) fn end_minority(world: &mut World) {
+    for server in world.minority() {
+        world.end_somehow(server);
+        world.run_a_while(SECOND);
+    }
+    if world.rng().bool() {
+        world.await_service(&world.running());
+    }
+}
+
+pub(super) fn isolate_minority(world: &mut World) {
+    let minority = world.minority();
+    world.note(format_args!("isolate {minority:?}"));
+    world.network.isolate(&minority);
+    world.run_a_while(8 * SECOND);
+    if world.rng().bool() {
+        world.await_service(&Vec::from_iter(world.running().into_iter().filter(|it| !minority.contains(it))));
+    }
+}
+
+pub(super) fn freeze(world: &mut World) {
+    let (server, time) = (world.any(world.running()), world.rng().u64(..6 * SECOND));
+    world.note(format_args!("freeze n{server} for {} ms", time / MS));
+    world.servers[server].process.as_mut().expect("it runs").frozen_until = world.network.now() + time;
+    world.run_for(time);
+}
+
+pub(super) fn reset_connections(world: &mut World) {
+    for _ in 0..world.rng().usize(1..8) {
+        world.reset_a_connection();
+        world.run_a_while(SECOND);
+    }
+}
+
+/// Each server in turn, perhaps with another number of cores.
+pub(super) fn roll_out(world: &mut World) {
+    for server in world.some_members(MEMBERS_MAX) {
+        let is_lame_duck = world.rng().bool();
+        world.stop(server, is_lame_duck);
+        if world.rng().u8(..4) == 0 {
+            world.servers[server].settings.shards = world.rng().usize(1..=3);
+        }
+        world.run_a_while(SECOND);
+        world.start(server);
+        world.await_health();
+    }
+}
+
+/// All end at once, and a majority returns first.
+fn restart_all(world: &mut World, crash: Crash) {
+    world.members.clone().into_iter().for_each(|server| world.crash(server, crash));
+    for server in world.some_members(world.members.len() / 2 + 1) {
+        world.start(server);
+        world.run_a_while(2 * SECOND);
+    }
+    // A replica in memory cannot tell whether those that are away have kept running.
+    let running = world.running();
+    let may_wait =
+        |stream: &Stream| stream.kind == Kind::Memory && stream.servers.iter().any(|it| !running.contains(it));
+    for stream in world.live_streams() {
+        if !may_wait(&world.streams[stream]) {
+            world.await_service_of(stream, &running);
+        }
+    }
+}
+
+pub(super) fn kill_all(world: &mut World) {
+    restart_all(world, Crash::Kill);
+}
+
+pub(super) fn cut_power_of_all(world: &mut World) {
+    restart_all(world, Crash::PowerCut);
+}
+
+pub(super) fn replace_disk(world: &mut World) {
+    let server = world.any(world.running());
+    world.end_somehow(server);
+    world.wipe(server);
+}
+
+pub(super) fn create_or_delete(world: &mut World) {
+    if world.rng().bool() {
+        end_minority(world);
+        // A stream may be placed on a server whose end is not known yet, and then wait for it.
+        world.run_for(6 * SECOND);
+    }
+    let running = world.running();
+    let streams = world.live_streams();
+    if streams.len() < STREAMS_MAX && (streams.len() < 3 || world.rng().bool()) {
+        return world.create_any_stream();
+    }
+    // Stream 0 stays, so that there is always a log with three replicas.
+    let is_served = |stream: &usize| *stream > 0 && world.streams[*stream].has_majority_on(|it| running.contains(&it));
+    let stream = world.network.rng.choice(Vec::from_iter(streams.into_iter().filter(is_served)));
+    stream.into_iter().for_each(|stream| world.delete_stream(stream));
+}
+
+/// Another number of replicas, and perhaps a crash while they are made.
+pub(super) fn scale_stream(world: &mut World) {
+    let (stream, replicas) = (world.any(world.live_streams()[1..].to_vec()), world.any_replica_count());
+    world.scale(stream, replicas);
+    if world.streams[stream].kind != Kind::Memory && world.rng().bool() {
+        world.run_a_while(200 * MS);
+        let server = world.any(world.running());
+        world.end_somehow(server);
+    }
+}
+
+/// The replica that is down is the one to go.
+pub(super) fn shrink_beside_a_dead_replica(world: &mut World) {
+    let server = world.any(world.streams[0].servers.clone());
+    world.end_somehow(server);
+    world.run_a_while(6 * SECOND);
+    world.run_for(5 * SECOND);
+    world.scale(0, 2);
+    world.find_servers(0);
+    world.await_service(&world.running());
+    world.heal();
+    world.scale(0, 3);
+}
+
+pub(super) fn step_down(world: &mut World) {
+    for _ in 0..world.rng().usize(1..4) {
+        let stream = world.any(world.live_streams());
+        let server = world.any(world.streams[stream].servers.clone());
+        world.make_leader(stream, server);
+        world.insist("a step-down", |world| world.ask(ADMIN, "META.LEADER.STEPDOWN", &Value::Null));
+    }
+}
+
+pub(super) fn add_or_remove_server(world: &mut World) {
+    if world.members.len() == 3 || world.members.len() < MEMBERS_MAX && world.rng().bool() {
+        let routes = world.servers[world.members[0]].settings.routes.clone().expect("members have routes");
+        let server = world.add_server(routes);
+        world.members.push(server);
+        world.start(server);
+    } else {
+        let server = world.any(world.running());
+        let is_needed = |stream: &Stream| stream.servers.contains(&server) && stream.replicas < 3 && !stream.is_deleted;
+        if !world.streams.iter().any(is_needed) && world.rng().bool() {
+            world.end_somehow(server);
+            world.run_a_while(6 * SECOND);
+        }
+        // No stream is left with more replicas than there are servers.
+        for stream in world.live_streams() {
+            if world.streams[stream].replicas == world.members.len() {
+                world.scale(stream, 3);
+            }
+        }
+        world.try_for(10 * SECOND, |world| world.remove(server)).expect("other servers take its streams");
+        world.live_streams().into_iter().for_each(|stream| world.find_servers(stream));
+        world.await_meta_group();
+        world.crash(server, Crash::Kill);
+    }
+    world.update_routes();
+    world.await_meta_group();
+}
+
+/// Two of five servers are stopped, and then removed: if that is taken, all streams go on without them.
+pub(super) fn remove_two_servers(world: &mut World) {
+    if world.members.len() < 5 || world.live_streams().iter().any(|it| world.streams[*it].replicas > 3) {
+        return;
+    }
+    let two = world.some_members(2);
+    two.iter().for_each(|server| world.end_somehow(*server));
+    world.run_for(6 * SECOND);
+    let alone_there = |stream: &Stream| stream.servers.iter().all(|server| two.contains(server));
+    let stranded = Vec::from_iter(world.live_streams().into_iter().filter(|it| alone_there(&world.streams[*it])));
+    stranded.into_iter().for_each(|stream| world.delete_stream(stream));
+    for server in two {
+        if let Err(refusal) = world.remove(server) {
+            let running = world.running();
+            let is_stuck = |it: &&Stream| !it.is_deleted && !it.has_majority_on(|server| running.contains(&server));
+            assert!(world.streams.iter().filter(is_stuck).any(|it| refusal.contains(&it.name)), "{refusal}");
+        }
+    }
+    world.update_routes();
+}
+
+/// A stream is made while one of its servers is away, and another one fails before that is back.
+pub(super) fn create_during_a_restart(world: &mut World) {
+    if world.members.len() > 3 || world.live_streams().len() == STREAMS_MAX {
+        return;
+    }
+    let servers = world.some_members(2);
+    world.stop(servers[0], false);
+    let stream = world.create_stream(Kind::Log, 3);
+    world.await_service(&world.running());
+    world.crash(servers[1], Crash::Kill);
+    world.start(servers[0]);
+    world.await_service_of(stream, &world.running());
+}
+
+/// One server of five or more is down, and another gets a new disk.
+pub(super) fn replace_disk_while_another_is_down(world: &mut World) {
+    if world.members.len() < 5 {
+        return;
+    }
+    let servers = world.some_members(2);
+    servers.iter().for_each(|server| world.crash(*server, Crash::Kill));
+    world.wipe(servers[0]);
+    world.start(servers[0]);
+    for stream in world.live_streams() {
+        if !world.streams[stream].servers.contains(&servers[1]) {
+            world.find_servers(stream);
+        }
+    }
+}
+
+/// The leader of a stream in memory keeps running, so it has all that a follower has forgotten.
+pub(super) fn restart_follower_in_memory(world: &mut World) {
+    let is_fit = |stream: &usize| (world.streams[*stream].kind, world.streams[*stream].replicas) == (Kind::Memory, 3);
+    let stream = world.live_streams().into_iter().find(is_fit).unwrap_or_else(|| world.create_stream(Kind::Memory, 3));
+    world.find_servers(stream);
+    let &[down, restarted, _leader] = &world.streams[stream].servers[..] else { unreachable!("it has three replicas") };
+    world.crash(down, Crash::Kill);
+    world.await_service(&world.running());
+    world.stop(restarted, false);
+    world.start(restarted);
+    world.await_service_of(stream, &world.running());
+}
+
+/// A stream in memory comes back empty, and with its durable consumer.
+pub(super) fn restart_all_of_memory_stream(world: &mut World) {
+    let replicas = world.any_replica_count();
+    let stream = world.create_stream(Kind::Memory, replicas);
+    world.members.clone().into_iter().for_each(|server| world.stop(server, false));
+    world.members.clone().into_iter().for_each(|server| world.start(server));
+    let call = format!("CONSUMER.INFO.{}.{CONSUMER}", world.streams[stream].name);
+    world.insist(&call, |world| world.ask(APP, &call, &Value::Null));
+    world.delete_stream(stream);
+}
+
+/// The calendar of a follower is an hour ahead for a second. Later messages have their true age when it leads.
+pub(super) fn set_clock_ahead(world: &mut World) {
+    let stream = world.create_stream(Kind::Log, 3);
+    world.find_servers(stream);
+    let (name, follower, mut config) =
+        (world.streams[stream].name.clone(), world.streams[stream].servers[0], world.streams[stream].config());
+    (config["max_age"], config["duplicate_window"]) = ((20 * SECOND).into(), SECOND.into());
+    world.streams[stream].allow_loss(u64::MAX);
+    world.insist("a lower age", |world| world.ask(APP, &format!("STREAM.UPDATE.{name}"), &config));
+    world.servers[follower].clock_error = 3600 * SECOND as i64;
+    world.run_for(SECOND);
+    world.servers[follower].clock_error = 0;
+    world.run_for(20 * SECOND);
+    world.await_service_of(stream, &world.running());
+    world.make_leader(stream, follower);
+    let info = world.insist("an info", |world| world.ask(APP, &format!("STREAM.INFO.{name}"), &Value::Null));
+    assert_ne!(info["state"]["messages"], 0, "a message has expired at once");
+    world.delete_stream(stream);
+}
+
+/// All volumes are set back to snapshots that were taken a moment apart, and the newest starts last.
+pub(super) fn restore_all_volumes(world: &mut World) {
+    let mut snapshots = Vec::new();
+    for server in world.some_members(MEMBERS_MAX) {
+        snapshots.push((server, world.servers[server].volume.snapshot()));
+        world.run_a_while(3 * SECOND);
+    }
+    for (server, snapshot) in &snapshots {
+        world.crash(*server, Crash::Kill);
+        world.servers[*server].volume = snapshot.clone();
+    }
+    world.allow_loss(|_| true);
+    snapshots[..=snapshots.len() / 2].iter().for_each(|(server, _)| world.start(*server));
+    world.run_for(8 * SECOND);
+}
+
+/// A majority is declared lost, and then starts again with its old volumes.
+pub(super) fn force_recovery_and_return(world: &mut World) {
+    let lost = world.some_members(world.members.len() / 2 + 1);
+    lost.iter().for_each(|server| world.crash(*server, Crash::Kill));
+    world.allow_loss(|stream| stream.servers.iter().any(|server| lost.contains(server)));
+    let body = json!({ "lost": Vec::from_iter(lost.iter().map(|server| world.name_of(*server))), "force": true });
+    world.run_for(6 * SECOND);
+    world.insist("a recovery", |world| world.ask(ADMIN, "META.RECOVER", &body));
+    world.run_for(8 * SECOND);
+    let remaining = world.running();
+    world.network.isolate(&remaining);
+    lost.iter().for_each(|server| world.start(*server));
+    world.is_paused = true;
+    world.run_for(8 * SECOND);
+    world.network.isolate(&[]);
+    world.is_paused = false;
+    world.run_for(8 * SECOND);
+    for server in lost {
+        world.stop(server, false);
+        world.wipe(server);
+    }
+}
+
+/// A further server starts on the copy of a member's volume. It joins properly, or stays out.
+pub(super) fn clone_volume(world: &mut World) {
+    let original = world.any(world.running());
+    let clone = world.add_server(world.members.clone());
+    world.servers[clone].volume = world.servers[original].volume.snapshot();
+    world.start(clone);
+    world.run_for(10 * SECOND);
+    if world.health(clone).is_ok() {
+        world.members.push(clone);
+    }
+    world.await_meta_group();
+    world.create_stream(Kind::Log, 1);
+    world.insist("a list", |world| world.ask_at(clone, APP, "STREAM.NAMES", &Value::Null));
+    let reason = world.health(clone).err().filter(|reason| !reason.contains(&world.name_of(original)));
+    assert_eq!(reason, None, "it does not say whose volume it has");
+}
+
+/// A member is started without its `cluster` block. It serves nothing, and says why.
+pub(super) fn forget_cluster_block(world: &mut World) {
+    let server = world.any(world.running());
+    world.stop(server, false);
+    let routes = world.servers[server].settings.routes.take();
+    world.start(server);
+    world.run_for(2 * SECOND);
+    let reason = world.health(server).expect_err("it cannot reach its cluster");
+    assert!(reason.contains("no cluster block") && world.journal.has("no cluster block"), "{reason}");
+    world.stop(server, false);
+    world.servers[server].settings.routes = routes;
+}
+
+/// All members are down, and the first to return has a new disk. It must not take itself for the only one.
+pub(super) fn return_first_with_new_disk(world: &mut World) {
+    let servers = world.some_members(MEMBERS_MAX);
+    servers.iter().for_each(|server| world.stop(*server, false));
+    world.wipe(servers[0]);
+    world.start(servers[0]);
+    world.run_for(3 * SECOND);
+    let created = world.ask(APP, "STREAM.CREATE.S0", &json!({ "name": "S0" }));
+    assert!(created.is_err(), "a second S0 is made");
+}
