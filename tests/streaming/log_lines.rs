@@ -41,7 +41,9 @@ fn the_start_shows_the_limits() {
         "[INF] STREAM: Streaming Server is ready",
     ];
     server.await_stderr("STREAM: Streaming Server is ready");
-    let lines = lines(&server);
+    let mut lines = lines(&server);
+    // The request by which the harness sees that the service answers may come before the last line.
+    lines.retain(|line| !line.contains("Invalid conn request: ClientID=, Inbox="));
     let at = lines.iter().position(|line| *line == block[0]).expect("the store is named");
     assert_eq!(lines[at..][..block.len()], block);
 }
