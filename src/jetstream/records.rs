@@ -58,6 +58,9 @@ pub(crate) struct ConsumerRecord<'a> {
     pub(crate) name: &'a str,
     pub(crate) created: Time,
     pub(crate) config: &'a ConsumerConfig,
+    /// Of one that has come from another server: its inactive threshold begins no earlier, unless a client comes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_until: Option<Time>,
 }
 
 /// The same, read.
@@ -92,7 +95,21 @@ impl KnownStream {
     }
 }
 
-impl ConsumerRecord<'_> {
+impl<'a> ConsumerRecord<'a> {
+    pub(crate) fn new(name: &'a str, created: Time, config: &'a ConsumerConfig) -> Self {
+        Self { name, created, config, kept_until: None }
+    }
+
+    /// Reads only [`Self::kept_until`], which few records have.
+    pub(crate) fn kept_until(meta: &[u8]) -> Option<Time> {
+        #[derive(Deserialize)]
+        struct Kept {
+            kept_until: Time,
+        }
+        memchr::memmem::rfind(meta, b"\"kept_until\"")?;
+        serde_json::from_slice::<Kept>(meta).ok().map(|kept| kept.kept_until)
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("plain strings and numbers always serialise")
     }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::client::Client;
 use super::error::{Cause, Error, Result, retry, unless};
 use crate::jetstream::api::archive::Place;
+use crate::jetstream::api::config::origins::StreamSource;
 use crate::jetstream::api::errors::{CONSUMER_NOT_FOUND, STREAM_NOT_FOUND, UNAVAILABLE};
 use crate::jetstream::api::time::WireTime;
 
@@ -23,6 +24,19 @@ pub(super) struct StreamInfo {
     pub(super) config: Value,
     pub(super) created: WireTime,
     pub(super) state: StreamState,
+    pub(super) mirror: Option<OriginInfo>,
+    pub(super) sources: Option<Vec<OriginInfo>>,
+}
+
+/// How a stream gets on with one that it copies.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct OriginInfo {
+    #[serde(flatten)]
+    pub(super) origin: StreamSource,
+    pub(super) lag: u64,
+    /// Nanoseconds since a message or a heartbeat came; negative for never.
+    pub(super) active: i64,
+    pub(super) error: Option<Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -48,7 +62,6 @@ pub(super) struct ConsumerInfo {
     pub(super) ack_floor: Place,
     pub(super) num_ack_pending: u64,
     pub(super) num_pending: u64,
-    pub(super) paused: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -140,7 +153,18 @@ impl Client {
 
     /// The first message with this number or a later one.
     pub(super) async fn message_from(&self, stream: &str, seq: u64, limit: Duration) -> Result<Option<StoredMessage>> {
-        let (call, body) = (format!("STREAM.MSG.GET.{stream}"), json!({ "seq": seq, "next_by_subj": ">" }));
+        self.match_from(stream, ">", seq, limit).await
+    }
+
+    /// The same among those that match a filter.
+    pub(super) async fn match_from(
+        &self,
+        stream: &str,
+        filter: &str,
+        seq: u64,
+        limit: Duration,
+    ) -> Result<Option<StoredMessage>> {
+        let (call, body) = (format!("STREAM.MSG.GET.{stream}"), json!({ "seq": seq, "next_by_subj": filter }));
         Ok(unless(NO_MESSAGE, self.call_once::<Got>(&call, &body, limit).await)?.map(|got| got.message))
     }
 
@@ -148,9 +172,15 @@ impl Client {
         self.pages(&format!("CONSUMER.LIST.{stream}"), json!({})).await
     }
 
+    /// The stream need not exist either.
+    pub(super) async fn has_consumer(&self, stream: &str, consumer: &str) -> Result<bool> {
+        let info = self.call::<IgnoredAny>(&format!("CONSUMER.INFO.{stream}.{consumer}"), &Value::Null).await;
+        Ok(unless(STREAM_NOT_FOUND.err_code, unless(CONSUMER_NOT_FOUND.err_code, info))?.flatten().is_some())
+    }
+
     /// Pauses a consumer, or lets it go on. It may be gone.
-    pub(super) async fn pause(&self, stream: &str, consumer: &str, until: Option<&str>) -> Result<()> {
-        let body = until.map_or(json!({}), |until| json!({ "pause_until": until }));
+    pub(super) async fn pause(&self, stream: &str, consumer: &str, until: WireTime) -> Result<()> {
+        let body = if until.is_none() { json!({}) } else { json!({ "pause_until": until }) };
         let paused = self.call::<IgnoredAny>(&format!("CONSUMER.PAUSE.{stream}.{consumer}"), &body).await;
         unless(CONSUMER_NOT_FOUND.err_code, paused).map(drop)
     }

@@ -51,6 +51,9 @@ pub(crate) struct Arguments {
     /// switch: how long paused consumers get to acknowledge their messages
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration::parse)]
     pub(super) ack_timeout: Duration,
+    /// switch: how long a consumer with an inactive threshold waits in Leat for its first client
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = duration::parse)]
+    pub(super) keep_consumers: Duration,
     /// switch: end after the last stream, and forward nothing
     #[arg(long)]
     pub(super) no_forward: bool,

@@ -9,6 +9,8 @@
 //! | `plan.rs` | what would be done, and what is not kept |
 //! | `copy.rs`, `reader.rs`, `upload.rs` | copying and comparing one stream |
 //! | `switch.rs`, `consumers.rs` | handing it over |
+//! | `starts.rs`, `sources.rs` | positions that the origin does not tell: of consumers, and of sources |
+//! | `holders.rs` | what an interest stream keeps for copies that are switched later |
 //! | `settings.rs` | its configurations on the way |
 //! | `forward.rs` | publishers that are still at the origin |
 //! | `probe.rs` | other migrations, and links between the sides |
@@ -21,11 +23,14 @@ mod consumers;
 mod copy;
 mod error;
 mod forward;
+mod holders;
 mod login;
 mod plan;
 mod probe;
 mod reader;
 mod settings;
+mod sources;
+mod starts;
 mod switch;
 mod upload;
 
@@ -165,6 +170,7 @@ impl<'a> Migration<'a> {
                 forwarder.forward(&plan.name, forwarder.hold(&plan.config).await);
             }
             upload::end(&self.target, &Transfer::new(self, plan).feed).await?;
+            holders::release(&self.target, &plan.config).await.map_err(|error| error.about(&plan.name))?;
         }
         for plan in plans.iter().filter(|plan| plan.stage == Stage::Fenced) {
             let mut transfer = Transfer::new(self, plan);
@@ -234,7 +240,10 @@ impl<'a> Migration<'a> {
 
     async fn cancel(&self, plans: &[StreamPlan]) -> Result<()> {
         let is_served_by_leat = |plan: &&StreamPlan| matches!(plan.stage, Stage::Switched | Stage::Conflict);
-        for StreamPlan { name, .. } in plans.iter().filter(|plan| !is_served_by_leat(plan)) {
+        for StreamPlan { name, stage, .. } in plans.iter().filter(|plan| !is_served_by_leat(plan)) {
+            if *stage != Stage::New {
+                consumers::withdraw(&self.target, name).await.map_err(|error| error.about(name))?;
+            }
             if switch::release(&self.origin, name).await.map_err(|error| error.about(name))? {
                 say(format_args!("{name}: given back to the origin"));
             }

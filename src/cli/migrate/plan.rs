@@ -9,7 +9,8 @@ use indicatif::HumanBytes;
 use super::api::{ConsumerInfo, StreamInfo};
 use super::consumers::PAUSING;
 use super::error::Result;
-use super::settings::{needs_fence, unknown_fields};
+use super::settings::{local_origins, needs_fence, unknown_fields};
+use super::starts::skippable;
 use super::{Migration, probe};
 use crate::base::subject::overlaps;
 use crate::cli::store_tool::describe::count;
@@ -39,6 +40,8 @@ pub(super) struct StreamPlan {
     /// As Leat will have it.
     pub(super) config: StreamConfig,
     pub(super) stage: Stage,
+    /// The mirrors and sources of it that this run switches after it.
+    pub(super) later_copies: Vec<String>,
     consumers: usize,
     not_kept: Vec<String>,
     /// Why it cannot be moved.
@@ -60,8 +63,9 @@ impl Migration<'_> {
                 batch.iter().map(async |name| self.plan_stream(name).await.map_err(|error| error.about(name)));
             plans.extend(try_join_all(planned).await?);
         }
+        let mut plans = in_order(plans);
         note_copies(&mut plans);
-        Ok(in_order(plans))
+        Ok(plans)
     }
 
     async fn plan_stream(&self, name: &str) -> Result<StreamPlan> {
@@ -79,8 +83,17 @@ impl Migration<'_> {
             }
             Some(_) => Stage::Conflict,
         };
-        let (not_kept, obstacles) = (Vec::new(), Vec::new());
-        let mut plan = StreamPlan { name: name.to_owned(), origin, config, stage, consumers: 0, not_kept, obstacles };
+        let (later_copies, not_kept, obstacles) = Default::default();
+        let mut plan = StreamPlan {
+            name: name.to_owned(),
+            origin,
+            config,
+            stage,
+            later_copies,
+            consumers: 0,
+            not_kept,
+            obstacles,
+        };
         if stage != Stage::Switched {
             self.find_obstacles(&mut plan).await?;
             plan.note_settings(self.target.info().max_payload < self.origin.info().max_payload)?;
@@ -133,10 +146,6 @@ impl StreamPlan {
             (config.allow_msg_schedules, "the rhythm of repeating schedules: each may fire once more at the switch"),
             (config.republish.is_some(), "republishing to subscribers at the origin: Leat republishes to its own"),
             (
-                !config.sources.is_empty(),
-                "the position of a source that has no message left in it: that source begins again",
-            ),
-            (
                 config.origins().any(|origin| origin.external.is_some()),
                 "its way to external streams: Leat needs a link or import of its own",
             ),
@@ -170,8 +179,10 @@ impl StreamPlan {
                     consumer.num_ack_pending
                 ));
             }
-            if config.deliver_policy == DeliverPolicy::LastPerSubject && consumer.num_pending > 0 {
-                self.not_kept.push(format!("consumer {name}: skipping all but the last message of each subject"));
+            let may_lack_room = consumer.num_pending + consumer.num_ack_pending > skippable(&config);
+            if config.deliver_policy == DeliverPolicy::LastPerSubject && may_lack_room {
+                let note = "skipping older messages of a subject, unless it is past those of its start by the switch";
+                self.not_kept.push(format!("consumer {name}: {note}"));
             }
             config.num_replicas = config.num_replicas.min(self.config.num_replicas);
             if let Err(error) = config.checked(&self.config, None, &ceilings, false) {
@@ -187,24 +198,28 @@ impl StreamPlan {
             self.not_kept.push(note.to_owned());
         }
     }
-
-    /// The streams of the same server that it copies.
-    fn local_origins(&self) -> impl Iterator<Item = &str> {
-        self.config.origins().filter(|origin| origin.external.is_none()).map(|origin| &*origin.name)
-    }
 }
 
-/// Notes what copies miss while they are on another side than the streams that they copy.
+/// Notes what copies miss while they are on another side than the streams that they copy, and which come after each.
 fn note_copies(plans: &mut [StreamPlan]) {
     let retentions: HashMap<_, _> = plans.iter().map(|plan| (plan.name.clone(), plan.config.retention)).collect();
     for plan in plans.iter_mut().filter(|plan| plan.stage != Stage::Switched) {
         let note = |name: &str| match retentions.get(name) {
             None => Some(format!("new messages of {name}, unless that stream is switched first")),
-            Some(RetentionPolicy::Limits) => None,
-            Some(_) => Some(format!("messages that leave {name} between its switch and that of this stream")),
+            Some(RetentionPolicy::Limits | RetentionPolicy::Interest) => None,
+            Some(RetentionPolicy::WorkQueue) => {
+                Some(format!("messages that workers take from {name} between its switch and that of this stream"))
+            }
         };
-        let notes: Vec<_> = plan.local_origins().filter_map(note).collect();
+        let notes: Vec<_> = local_origins(&plan.config).filter_map(note).collect();
         plan.not_kept.extend(notes);
+    }
+    let mut copies: HashMap<String, Vec<String>> = HashMap::new();
+    for plan in plans.iter_mut().rev().filter(|plan| plan.stage != Stage::Switched) {
+        plan.later_copies = copies.remove(&plan.name).unwrap_or_default();
+        for name in local_origins(&plan.config).collect::<HashSet<_>>() {
+            copies.entry(name.to_owned()).or_default().push(plan.name.clone());
+        }
     }
 }
 
@@ -214,7 +229,7 @@ fn in_order(mut waiting: Vec<StreamPlan>) -> Vec<StreamPlan> {
     while !waiting.is_empty() {
         let names: HashSet<_> = waiting.iter().map(|plan| plan.name.clone()).collect();
         let before = ordered.len();
-        ordered.extend(waiting.extract_if(.., |plan| !plan.local_origins().any(|name| names.contains(name))));
+        ordered.extend(waiting.extract_if(.., |plan| !local_origins(&plan.config).any(|name| names.contains(name))));
         if ordered.len() == before {
             // They copy each other.
             ordered.push(waiting.remove(0));

@@ -81,6 +81,11 @@ pub(super) fn needs_fence(config: &StreamConfig) -> bool {
     !config.subjects.is_empty() && !config.sealed
 }
 
+/// The streams of the same server that a stream copies.
+pub(super) fn local_origins(config: &StreamConfig) -> impl Iterator<Item = &str> {
+    config.origins().filter(|origin| origin.external.is_none()).map(|origin| &*origin.name)
+}
+
 /// The configuration of the copy before the switch.
 ///
 /// A copy has messages for a while that its origin has removed, so a limit would reach others than there. It has none, and is

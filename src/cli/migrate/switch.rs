@@ -3,8 +3,9 @@
 //! | Step | Origin | Leat |
 //! |---|---|---|
 //! | drain | consumers are paused, and acknowledge what they have | catches up |
+//! | | sources show how far they are | |
 //! | fence | the stream gets a subject that nobody uses; its publishes are held | |
-//! | finish | stores what was on its way | gets the rest and the consumers |
+//! | finish | stores what was on its way | gets the rest, the consumers and the positions of sources |
 //! | promote | | gets the stream's own configuration, and the publishes that were held |
 //!
 //! At no time do both sides take publishes. Whatever fails before the promotion gives the stream back to the origin.
@@ -21,11 +22,12 @@ use super::error::{Cause, Error, Result, retry};
 use super::forward::Forwarder;
 use super::plan::Stage;
 use super::settings::needs_fence;
+use super::starts::Starts;
 use super::upload::{self, Archive};
-use super::{Arguments, consumers, say};
+use super::{Arguments, consumers, holders, say, sources};
 use crate::cli::store_tool::describe::count;
-use crate::jetstream::api::archive::CONSUMERS;
 use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::feed::POSITIONS;
 
 /// The fence is set when catching up takes no longer than this, or has stopped getting faster.
 const CAUGHT_UP: Duration = Duration::from_millis(100);
@@ -33,6 +35,8 @@ const CAUGHT_UP: Duration = Duration::from_millis(100);
 const ROUNDS_MAX: usize = 3;
 /// The wait for publishes on their way, where the origin does not tell how far they go.
 const SETTLING: Duration = Duration::from_millis(100);
+/// How long a switch that has failed tries to delete the consumers of its copy.
+const WITHDRAWAL: Duration = Duration::from_secs(5);
 /// No stream has this last number, so a publish with this header is never stored.
 const BARRIER: &str = "NATS/1.0\r\nNats-Expected-Last-Sequence: 9223372036854775807\r\n\r\n";
 
@@ -66,6 +70,7 @@ impl Transfer<'_> {
             let (waiting, floor) = (count(consumer.num_ack_pending, "message"), consumer.ack_floor.stream_seq);
             say(format_args!("{name}: {} had not acknowledged {waiting}, and goes on after {floor}", consumer.name));
         }
+        holders::release(self.target, &config).await?;
         let end = origin.stream(name).await?.state.last_seq;
         if end > last_seq && !writes_by_itself(&config) {
             return Err(
@@ -84,14 +89,24 @@ impl Transfer<'_> {
     ) -> Result<(Round, Vec<ConsumerInfo>, Instant)> {
         let (origin, name) = (self.origin, &self.plan.name);
         // Those of an earlier attempt may be gone from the origin.
-        for consumer in self.target.consumers(name).await?.iter().filter(|consumer| consumer.is_moved()) {
-            self.target.delete_consumer(name, &consumer.name).await?;
-        }
-        if self.plan.stage != Stage::Fenced {
+        consumers::withdraw(self.target, name).await?;
+        // This may read much, so it comes before anybody has to wait.
+        let mut starts = Starts::new(origin, name);
+        starts.learn(&consumers::moved(origin, name).await?).await?;
+        let is_fenced = self.plan.stage == Stage::Fenced;
+        if !is_fenced {
             self.close_in(arguments.max_pause).await?;
-            consumers::drain(origin, name, arguments.ack_timeout).await?;
+        }
+        consumers::drain(origin, name, if is_fenced { Duration::ZERO } else { arguments.ack_timeout }).await?;
+        let positions = sources::positions(origin, name).await?;
+        if !is_fenced {
             self.close_in(arguments.max_pause).await?;
         }
+        let mut archive = Archive::new();
+        if !positions.is_empty() {
+            archive.add_document(POSITIONS, &positions);
+        }
+        holders::add(&mut archive, self.plan, arguments.keep_consumers);
         let stream = origin.stream(name).await?;
         let (config, begun) = (stream.promoted(self.plan.config.num_replicas)?, Instant::now());
         if needs_fence(&config) {
@@ -101,8 +116,8 @@ impl Transfer<'_> {
                 *held = Some(forwarder.hold(&config).await);
             }
         }
-        let finished =
-            timeout(arguments.max_pause.saturating_sub(begun.elapsed()), self.finish(&stream, &config)).await;
+        let finish = self.finish(&stream, &config, starts, archive, arguments.keep_consumers);
+        let finished = timeout(arguments.max_pause.saturating_sub(begun.elapsed()), finish).await;
         let (round, consumers) = finished.map_err(|_| "its switch takes longer than --max-pause")??;
         Ok((round, consumers, begun))
     }
@@ -122,11 +137,19 @@ impl Transfer<'_> {
         }
     }
 
-    /// Makes the copy of a fenced stream complete.
-    async fn finish(&mut self, stream: &StreamInfo, config: &StreamConfig) -> Result<(Round, Vec<ConsumerInfo>)> {
+    /// Makes the copy of a fenced stream complete. `archive` is sent with the consumers, which are returned as Leat has them.
+    async fn finish(
+        &mut self,
+        stream: &StreamInfo,
+        config: &StreamConfig,
+        mut starts: Starts<'_>,
+        mut archive: Archive,
+        keep: Duration,
+    ) -> Result<(Round, Vec<ConsumerInfo>)> {
         let last_seq = if needs_fence(config) { barrier(self.origin, stream).await? } else { 0 };
         // Before the messages: a job that is acknowledged in between must not stay in the copy behind its consumer.
-        let consumers = consumers::moved(self.origin, &self.plan.name).await?;
+        let mut consumers = consumers::at_rest(self.origin, &self.plan.name).await?;
+        starts.learn(&consumers).await?;
         let mut rounds = 0;
         let round = loop {
             let round = self.catch_up().await?;
@@ -143,9 +166,10 @@ impl Transfer<'_> {
                 return Err(differs(format_args!("it has {found} messages, and its origin {expected}")));
             }
         };
-        let mut archive = Archive::new();
-        for consumer in &consumers {
-            archive.add_document(&[CONSUMERS, consumer.name.as_bytes()].concat(), &consumer.archived()?);
+        for consumer in &mut consumers {
+            let archived = consumer.archived(&starts, config.retention, keep)?;
+            consumer.ack_floor = archived.state.ack_floor;
+            archive.add_consumer(&consumer.name, &archived);
             if archive.is_full() {
                 archive.send(self.target, &self.feed).await?;
             }
@@ -177,6 +201,8 @@ impl Transfer<'_> {
             }
         }
         let _ = origin.flush().await;
+        // Leat may be what has failed. The next switch or cancel deletes them then.
+        let _ = timeout(WITHDRAWAL, consumers::withdraw(self.target, name)).await;
         format!("{error}. It stays with the origin").into()
     }
 }

@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 use super::api::StoredMessage;
 use super::client::Client;
 use super::error::{Cause, Error, Result, retry};
-use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, REMOVAL, STATE};
+use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, ArchivedConsumer, CONSUMERS, REMOVAL, STATE};
+use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::STREAM_NAME_IN_USE;
 use crate::jetstream::api::time::WireTime;
@@ -56,6 +57,10 @@ impl Archive {
 
     pub(super) fn add_removal(&mut self, seq: u64) {
         self.add(&ArchiveEntry { name: REMOVAL, payload: &seq.to_le_bytes(), ..ArchiveEntry::default() });
+    }
+
+    pub(super) fn add_consumer(&mut self, name: &str, consumer: &ArchivedConsumer<ConsumerConfig>) {
+        self.add_document(&[CONSUMERS, name.as_bytes()].concat(), consumer);
     }
 
     pub(super) fn add_document(&mut self, name: &[u8], document: &impl Serialize) {

@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::config::stream::is_zero;
 use super::filestore::backup::{BEGINNINGS, Backup};
 use super::time::WireTime;
 use crate::base::clock::Time;
@@ -73,6 +74,9 @@ pub(crate) struct ArchivedConsumer<C> {
     /// The archives of nats-server lack it.
     #[serde(default)]
     pub(crate) created: WireTime,
+    /// In a migration: for how long its inactive threshold waits for a first client.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) keep_ns: i64,
 }
 
 /// How far a consumer is.

@@ -33,15 +33,15 @@ fn cut_before(server: SocketAddr, text: &'static str) -> (String, JoinHandle<()>
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Before {
+pub(super) enum Before {
     Origin(&'static str),
     Target(&'static str),
 }
 
 const BARRIER: Before = Before::Origin("Nats-Expected-Last-Sequence");
-const PROMOTION: Before = Before::Target("STREAM.UPDATE");
+pub(super) const PROMOTION: Before = Before::Target("STREAM.UPDATE");
 
-fn kill_switch(sides: &Sides, before: Before) {
+pub(super) fn kill_switch(sides: &Sides, before: Before) {
     let (mut from, mut to) = (sides.origin.url(), sides.target.url());
     let cut;
     match before {

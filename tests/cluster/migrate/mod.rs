@@ -6,6 +6,7 @@ mod clients;
 mod contents;
 mod interruptions;
 mod logins;
+mod positions;
 mod refusals;
 
 use std::fs::{self, File};

@@ -219,7 +219,7 @@ impl Backup {
                 let (_, config) = self.consumer.take().filter(|(known, _)| *known == name).ok_or(DAMAGED)?;
                 let Meta { created, .. } = serde_json::from_str(config.get()).map_err(|_| DAMAGED)?;
                 let state = consumer::read(file, self.last_given().0).map_err(|_| DAMAGED)?;
-                let json = serde_json::to_vec(&ArchivedConsumer { config, state, created });
+                let json = serde_json::to_vec(&ArchivedConsumer { config, state, created, keep_ns: 0 });
                 let json = json.expect("plain strings and numbers always serialise");
                 let name = [CONSUMERS, name.as_bytes()].concat();
                 ArchiveEntry { name: &name, payload: &json, ..ArchiveEntry::default() }.write(entries);

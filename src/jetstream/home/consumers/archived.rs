@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
-use super::{ceilings, recorded_bytes, stated_max_consumers};
+use super::{ConsumerEntry, ceilings, recorded_bytes, stated_max_consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
@@ -22,6 +22,8 @@ use crate::storage::store::ConsumerKey;
 
 /// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
 const CONFIG_BYTES_MAX: usize = 2 << 20;
+/// Longest wait for a first client: a year.
+const KEEP_NS_MAX: i64 = 365 * 24 * 3600 * 1_000_000_000;
 
 /// A consumer of an archive, checked and ready for the store.
 struct Restored {
@@ -76,6 +78,14 @@ impl ConsumerState {
     }
 }
 
+impl ConsumerEntry {
+    /// Its record with a change that shows no client, and so does not end the wait for one.
+    pub(super) fn record(&self, context: &Context<'_>, key: ConsumerKey, config: &ConsumerConfig) -> Vec<u8> {
+        ConsumerRecord { name: &self.name, created: self.created, config, kept_until: kept_until(context, key) }
+            .encode()
+    }
+}
+
 impl Home {
     /// The names of a stream's consumers, and what their entries hold. Direct ones are not among them.
     /// `progress` lacks the consumers that were made since it was taken.
@@ -89,7 +99,8 @@ impl Home {
             let entry = self.consumers.get(&key).filter(|entry| !entry.config.direct)?;
             let progress = progress.remove(&key.number).or_else(|| Some(context.store.consumer(key)?.how_far()))?;
             let state = ConsumerState::of(&progress, &entry.config, context.now.time());
-            let archived = ArchivedConsumer { config: &*entry.config, state, created: WireTime(Some(entry.created)) };
+            let created = WireTime(Some(entry.created));
+            let archived = ArchivedConsumer { config: &*entry.config, state, created, keep_ns: 0 };
             let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
             Some((entry.name.to_string(), json))
         };
@@ -188,9 +199,22 @@ impl Home {
         let checked = config.checked(&entry.config, None, &ceilings(context.server, account, &entry.config), false);
         let config = checked.map_err(|error| failed(error.description.into_owned()))?;
         let created = archived.created.0.unwrap_or(context.now.time());
-        let record = ConsumerRecord { name: &name, created, config: &config }.encode();
+        let is_kept = archived.keep_ns > 0 && config.inactive_threshold > 0;
+        let kept_until = is_kept.then(|| context.now.time().saturating_add(archived.keep_ns.min(KEEP_NS_MAX)));
+        let record = ConsumerRecord { name: &name, created, config: &config, kept_until }.encode();
         Ok(Restored { name, progress: archived.state.progress(&config.engine()), config, record })
     }
+}
+
+/// Holds off the inactive threshold of a consumer whose clients may still be at another server. The first one ends that.
+pub(super) fn await_first_client(context: &mut Context<'_>, key: ConsumerKey) {
+    if let Some(until) = kept_until(context, key) {
+        context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.appointment(until)));
+    }
+}
+
+fn kept_until(context: &Context<'_>, key: ConsumerKey) -> Option<Time> {
+    context.store.consumer_meta(key).and_then(ConsumerRecord::kept_until).filter(|until| *until > context.now.time())
 }
 
 fn resume(context: &mut Context<'_>, of: Incarnation, consumers: Vec<Restored>) -> Result<Pending, String> {

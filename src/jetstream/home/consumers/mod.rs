@@ -13,6 +13,7 @@ pub(super) mod resets;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use self::archived::await_first_client;
 use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
@@ -325,7 +326,7 @@ impl Home {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
-        let record = ConsumerRecord { name: &name, created: context.now.time(), config: &config }.encode();
+        let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
         if bytes > 0 && !context.store.has_room_for_consumer(of, bytes, 0) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
@@ -347,7 +348,7 @@ impl Home {
         origin: Origin,
     ) -> Result<(ConsumerKey, Pending), ApiError> {
         let (created, first_seq) = (context.now.time(), origin.from);
-        let record = ConsumerRecord { name, created, config: &config }.encode();
+        let record = ConsumerRecord::new(name, created, &config).encode();
         let operation = Operation::CreateConsumer { of, config: config.engine(), origin, meta: &record };
         let (key, pending) = match context.store.apply(context.now, operation) {
             Ok(Applied { after, result: Outcome::ConsumerCreated(key) }) => (key, after),
@@ -380,10 +381,11 @@ impl Home {
             if is_bound || entry.config.num_replicas > stream.num_replicas {
                 let config =
                     ConsumerConfig { num_replicas: stream.num_replicas, ..ConsumerConfig::clone(&entry.config) };
-                let meta = &ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+                let meta = &entry.record(context, key, &config);
                 let engine = context.store.consumer(key).expect("the store has each consumer").config().clone();
                 context.store.force(context.now, Operation::UpdateConsumer { key, config: engine, meta });
                 entry.config = Arc::new(config);
+                await_first_client(context, key);
             }
         }
     }
@@ -411,6 +413,7 @@ impl Home {
         self.consumers.insert(key, entry);
         self.bind(context, key);
         self.await_end_of_pause(context, key);
+        await_first_client(context, key);
     }
 
     fn update_consumer(
@@ -441,7 +444,7 @@ impl Home {
         if moves && entry.push.as_deref().is_some_and(is_in_use) {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
-        let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+        let record = ConsumerRecord::new(&entry.name, entry.created, &config).encode();
         let allowance = &mut self.leader.updates_without_room;
         let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
         if !is_exempt && !admit_update(context, allowance, key, &config, record.len()) {

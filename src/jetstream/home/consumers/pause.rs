@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{ConsumerEntry, admit_update};
+use super::{ConsumerEntry, admit_update, await_first_client};
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
@@ -13,7 +13,6 @@ use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Timer, Timers};
-use crate::jetstream::records::ConsumerRecord;
 use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
@@ -63,7 +62,7 @@ impl Home {
         let entry = self.consumers.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
-        let record = ConsumerRecord { name: &entry.name, created: entry.created, config: &config }.encode();
+        let record = entry.record(context, key, &config);
         // The time adds its few bytes only once, so it does not count as growth.
         let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
         if !admit_update(context, &mut self.leader.updates_without_room, key, &config, bytes) {
@@ -74,6 +73,7 @@ impl Home {
         let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
         let changes = entry.config.pause_until != pause_until;
         entry.config = Arc::new(config);
+        await_first_client(context, key);
         if changes {
             self.tell_pause(context, key);
         }

@@ -12,14 +12,20 @@
 //! | [`STATE`], a [`Bounds`] | uses up the numbers to the last one, and removes the messages before the first |
 //! | [`REMOVAL`] | removes a message |
 //! | [`CONSUMERS`] | creates or replaces a consumer |
+//! | [`POSITIONS`] | says where sources go on, whose last copies may have left the stream |
+
+use std::collections::BTreeMap;
 
 use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use super::copier::Position;
+use super::keys_of;
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveReader, CONSUMERS, REMOVAL, STATE};
+use crate::jetstream::api::config::origins::is_identity;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
 use crate::jetstream::api::errors;
@@ -39,6 +45,8 @@ use crate::storage::stream::{Inbound, Numbering, Purge, RefusalReason, Rollup, S
 /// The key in a stream's metadata. Its value tells this stream's feed from those of servers that are linked to this one.
 pub(crate) const MARKER: &str = "leat.migrate.copy";
 pub(super) const PREFIX: &str = "$JS.SNAPSHOT.MIGRATE.";
+/// The entry with [`Positions`].
+pub(crate) const POSITIONS: &[u8] = b"positions.json";
 
 const TOKEN_BYTES_MAX: usize = 64;
 /// Entries that one request stores, and their bytes: more would hold up the shard.
@@ -73,6 +81,9 @@ pub(crate) struct Bounds {
     pub(crate) last_seq: u64,
     pub(crate) last_time: Time,
 }
+
+/// By the index names of the sources.
+pub(crate) type Positions = BTreeMap<String, Position>;
 
 /// The subscription for archives, and the one that is coming.
 #[derive(Debug)]
@@ -222,6 +233,11 @@ impl Home {
             } else if entry.name == STATE {
                 let bounds = serde_json::from_slice(entry.payload).map_err(|_| "its state is damaged")?;
                 self.take_bounds(context, of, &bounds)?
+            } else if entry.name == POSITIONS {
+                let positions = serde_json::from_slice(entry.payload).map_err(|_| "its positions are damaged")?;
+                self.take_positions(context, of, positions)?;
+                // The update that ends the feed commits them, and until then they have no effect.
+                Pending::NONE
             } else if let (REMOVAL, Ok(seq)) = (entry.name, entry.payload.try_into()) {
                 self.remove_messages(context, of, Operation::Remove { of, seq: u64::from_le_bytes(seq) })?
             } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
@@ -291,6 +307,24 @@ impl Home {
             of,
             Operation::Purge { of, purge: Purge { below: Some(below), ..Purge::default() } },
         )
+    }
+
+    fn take_positions(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        mut by_name: Positions,
+    ) -> Result<(), Halt> {
+        let is_valid =
+            |at: &Position| at.last.max(at.floor.unwrap_or(0)) <= SEQ_MAX && is_identity(at.identity.as_bytes());
+        if !by_name.values().all(is_valid) {
+            return Err("the position of a source is out of range".into());
+        }
+        let config = &self.streams[&of].config;
+        let sources = keys_of(config).into_iter().zip(&config.sources);
+        let by_key = sources.filter_map(|(key, source)| Some((key, by_name.remove(&source.index_name())?))).collect();
+        self.adopt_positions(context, of, &by_key);
+        Ok(())
     }
 
     fn remove_messages(
