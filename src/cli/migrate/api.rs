@@ -34,6 +34,8 @@ pub(super) struct OriginInfo {
     #[serde(flatten)]
     pub(super) origin: StreamSource,
     pub(super) lag: u64,
+    /// The last message that was taken from a source. Older servers do not tell it.
+    pub(super) seq: Option<u64>,
     /// Nanoseconds since a message or a heartbeat came; negative for never.
     pub(super) active: i64,
     pub(super) error: Option<Value>,

@@ -109,6 +109,10 @@ pub(super) async fn resume(origin: &Client, stream: &str) -> Result<usize> {
 
 /// Deletes the consumers that a switch has left in an unfinished copy. They would deliver beside those of the origin.
 pub(super) async fn withdraw(target: &Client, stream: &str) -> Result<()> {
+    // A switch also fails because somebody has made the copy an ordinary stream, whose consumers are then its own.
+    if target.stream(stream).await?.copied_token().is_none() {
+        return Ok(());
+    }
     for consumer in target.consumers(stream).await?.iter().filter(|it| it.is_moved() || it.is_holder()) {
         target.delete_consumer(stream, &consumer.name).await?;
     }

@@ -1,11 +1,12 @@
 //! Where the sources of a stream go on in Leat.
 //!
-//! Each copy names the number that it had in its source. But the last copies may be gone, as jobs that are done, and the API
-//! does not tell the position. So the stream is watched, with its consumers paused, until each source shows one of these:
+//! Each copy names the number that it had in its source. But the last copies may be gone, as jobs that are done, and not
+//! every server tells the position. So the stream is watched, with its consumers paused, until each source shows one of these:
 //!
 //! | Sign | Position |
 //! |---|---|
 //! | a copy behind which no message has left the stream | the number in its header |
+//! | a number in the stream's info, and silence | that number |
 //! | a heartbeat without lag | the end that the source had before; for an external one, the time of the stream's last message |
 //!
 //! Copies that come later stay in the stream, and Leat searches those before it goes on.
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::api::{StoredMessage, StreamInfo, StreamState};
+use super::api::{OriginInfo, StoredMessage, StreamInfo, StreamState};
 use super::client::Client;
 use super::error::Result;
 use super::reader::Reader;
@@ -54,10 +55,13 @@ pub(super) async fn positions(origin: &Client, name: &str) -> Result<Positions> 
         seen_seq = end_seq;
         let may_wait = may_be_full(&config, &stream.state, origin.info().max_payload);
         open.retain(|(source, end)| {
-            let position = match found.remove(&source.index_name()) {
-                Some(copy) => Position { floor: end.floor, ..copy },
-                None if !may_wait && is_idle(&stream, source, watched) => end.clone(),
-                None => return true,
+            let position = match (found.remove(&source.index_name()), silent_info(&stream, source)) {
+                (Some(copy), _) => Position { floor: end.floor, ..copy },
+                (_, Some((&OriginInfo { seq: Some(last @ 1..), .. }, _))) => Position { last, time: 0, ..end.clone() },
+                (_, Some((OriginInfo { lag: 0, error: None, .. }, silence))) if silence < watched && !may_wait => {
+                    end.clone()
+                }
+                _ => return true,
             };
             positions.insert(source.index_name(), position);
             false
@@ -130,13 +134,11 @@ fn copied_from(message: &StoredMessage) -> Option<(String, Position)> {
     Some((format!("{source} {filters} {destinations}"), position))
 }
 
-/// Whether a source was heard within the time that it has been `watched`, and has had nothing to deliver since.
-fn is_idle(stream: &StreamInfo, source: &StreamSource, watched: Duration) -> bool {
-    stream.sources.iter().flatten().any(|info| {
-        let silent = u64::try_from(info.active).map_or(Duration::MAX, Duration::from_nanos);
-        let is_same = info.origin.index_name() == source.index_name();
-        is_same && info.lag == 0 && info.error.is_none() && (SILENCE..watched).contains(&silent)
-    })
+/// What the info of a stream says of a source that is silent, so that no copy is on its way, and for how long it has been.
+fn silent_info<'a>(stream: &'a StreamInfo, source: &StreamSource) -> Option<(&'a OriginInfo, Duration)> {
+    let info = stream.sources.iter().flatten().find(|info| info.origin.index_name() == source.index_name())?;
+    let silence = u64::try_from(info.active).map_or(Duration::MAX, Duration::from_nanos);
+    (silence >= SILENCE).then_some((info, silence))
 }
 
 /// Whether copies may be refused for lack of room. nats-server shows no lag for the last two of those.

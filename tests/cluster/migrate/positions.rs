@@ -10,6 +10,7 @@ use super::{
 use crate::cluster::nodes::{Kind, Node, reference_version};
 use crate::harness::skip;
 use crate::support::cluster::{Caller, Cluster, ELECTION, Settings};
+use crate::support::config::Config;
 use crate::support::wait_until;
 
 const SECOND: u64 = 1_000_000_000;
@@ -218,6 +219,102 @@ fn sources_whose_last_copies_are_gone_repeat_nothing() {
         ["STUCK", "EMPTY", "BUSY", "AGED"].map(|name| info(&mut new, name)["state"]["last_seq"].take()),
         [4, 6, 4, 6]
     );
+}
+
+#[test]
+fn a_queue_goes_on_with_an_external_source_and_with_another_queue() {
+    if reference_version() < (2, 14) {
+        skip("needs nats-server 2.14");
+    }
+    let config = Config::new(
+        r#"accounts {
+          FAR { jetstream: enabled, users: [{ user: far, password: far }]
+            exports: [{ service: "$JS.API.>" }, { service: "FAR.>" }, { stream: "copies.>" }] }
+          APP { jetstream: enabled, users: [{ user: app, password: app }]
+            imports: [{ service: { account: FAR, subject: "$JS.API.>" }, to: "far.API.>" },
+              { service: { account: FAR, subject: "FAR.>" } }, { stream: { account: FAR, subject: "copies.>" } }] }
+        }
+        no_auth_user: app"#,
+    );
+    let sides =
+        Sides::start_with(|origin| origin.args(&["-c", config.path()]), |target| target.args(&["-c", config.path()]));
+    let [mut old, mut new] = sides.callers();
+    old.insist("far.API.STREAM.CREATE.FAR", &[], r#"{"name": "FAR", "subjects": ["FAR.>"]}"#);
+    fill(&mut old, "FAR.a", 1..=2);
+    create(&mut old, "QUEUE", &json!({"retention": "workqueue"}));
+    let sources = json!([{"name": "FAR", "external": {"api": "far.API", "deliver": "copies"}}, {"name": "QUEUE"}]);
+    create(&mut old, "JOBS", &json!({"retention": "workqueue", "sources": sources}));
+    create_consumer(&mut old, "JOBS", "c", &json!({}));
+    await_state(&mut old, "JOBS", "last_seq", 2);
+    fill(&mut old, "QUEUE.a", 1..=2);
+    consume_upto(&mut old, "JOBS", "c", 4);
+    await_state(&mut old, "JOBS", "messages", 0);
+    let [from, to] = [&sides.origin, &sides.target].map(|side| format!("far:far@{}", side.addr()));
+    Run::spawn(&from, &to, &SWITCH).ends_with(0);
+    sides.switch();
+
+    for subject in ["FAR.a", "QUEUE.a"] {
+        fill(&mut new, subject, [3]);
+        texts_upto(&mut new, "JOBS", &format!("{subject}3"));
+    }
+    assert_eq!(texts_upto(&mut new, "JOBS", "QUEUE.a3"), ["FAR.a3", "QUEUE.a3"]);
+    await_state(&mut new, "QUEUE", "messages", 0);
+}
+
+/// Its last copy is gone, and the next one may be waiting for room, which only the `seq` of newer servers shows.
+#[test]
+fn a_full_queue_is_switched_only_if_it_shows_the_position_of_its_source() {
+    let sides = Sides::start();
+    let [mut old, mut new] = sides.callers();
+    create(&mut old, "A", &json!({}));
+    create(
+        &mut old,
+        "JOBS",
+        &json!({"retention": "workqueue", "sources": [{"name": "A"}], "max_msgs": 2, "discard": "new"}),
+    );
+    create_consumer(&mut old, "JOBS", "c", &json!({"ack_wait": 3600 * SECOND}));
+    fill(&mut old, "A.job", 1..=2);
+    let (_, first) = fetch(&mut old, "JOBS", "c");
+    assert_eq!(consume(&mut old, "JOBS", "c"), 2);
+    await_state(&mut old, "JOBS", "messages", 1);
+    fill(&mut old, "JOBS.own", [1]);
+    if info(&mut old, "JOBS")["sources"][0]["seq"].is_null() {
+        let output = sides.spawn(&SWITCH).ends_with(1);
+        assert!(
+            output.contains("how far it has copied A, and would repeat jobs: let its workers make room"),
+            "{output}"
+        );
+        old.reply_to(&first, &[], "+ACK", ELECTION).expect("a confirmation");
+        assert_eq!(consume(&mut old, "JOBS", "c"), 3);
+        await_state(&mut old, "JOBS", "messages", 0);
+        sides.switch();
+        fill(&mut new, "A.job", [3]);
+    } else {
+        fill(&mut old, "A.job", [3]);
+        sides.switch();
+        assert_eq!(consume_upto(&mut new, "JOBS", "c", 3), [1, 3]);
+    }
+    assert_eq!(texts_upto(&mut new, "JOBS", "A.job3"), ["A.job3"]);
+}
+
+#[test]
+fn a_switch_that_fails_leaves_the_consumers_of_a_stream_that_is_no_copy_any_more() {
+    if reference_version() < (2, 11) {
+        skip("needs nats-server 2.11");
+    }
+    let sides = Sides::start();
+    let [mut old, mut new] = sides.callers();
+    create(&mut old, "S", &json!({}));
+    create_consumer(&mut old, "S", "c", &json!({}));
+    fill(&mut old, "S.a", [1]);
+    let (_, ack) = fetch(&mut old, "S", "c");
+    let run = sides.spawn(&["switch", "--ack-timeout=60s", PATIENT]);
+    wait_until("the switch waits", ELECTION, || consumer_info(&mut old, "S", "c")["paused"] == true);
+    new.expect("STREAM.UPDATE.S", &json!({"name": "S", "subjects": ["S.>"]}));
+    create_consumer(&mut new, "S", "own", &json!({}));
+    old.reply_to(&ack, &[], "+ACK", ELECTION).expect("a confirmation");
+    assert!(run.ends_with(1).contains("somebody else has changed the copy"));
+    assert!(has_consumer(&mut new, "S", "own"));
 }
 
 #[test]
