@@ -74,11 +74,20 @@ async fn read_replica(stream: &Stream, server: &str) -> Outcome<()> {
     Ok(())
 }
 
+/// Tries each server. They are taken in turn, so a single attempt in each pass could always meet one that was removed.
+async fn connect(stream: &Stream) -> Option<Connection> {
+    for _ in stream.target.urls() {
+        if let Ok(Ok(connection)) = timeout(ANSWER_TIMEOUT, Connection::open(&stream.target.next_client()?.1)).await {
+            return Some(connection);
+        }
+    }
+    None
+}
+
 /// The answers to gets of these messages in their order, up to the first one that does not come.
 async fn get_all(stream: &Stream, messages: &[(OpId, u64)]) -> Vec<Value> {
     let mut answers = Vec::new();
-    let Some((_, url)) = stream.target.next_client() else { return answers };
-    let Ok(Ok(mut connection)) = timeout(ANSWER_TIMEOUT, Connection::open(&url)).await else { return answers };
+    let Some(mut connection) = connect(stream).await else { return answers };
     let subject = format!("$JS.API.STREAM.MSG.GET.{}", stream.name);
     let send = |(_, seq): &(OpId, u64)| {
         let inbox = connection.reply_inbox();
