@@ -5,6 +5,9 @@ Each fault meets a new cluster of real processes, with `leat-bench verify` as it
 are in namespaces that end with this program; the machine's own network, mounts and clock are not touched. It needs
 root, and names what else is missing. perf/faults.md describes the kinds and the table.
 
+With --in-a-row, one cluster of Leat on 127.0.0.1 meets all faults instead, and these are the steps of an operator.
+That needs no root, and ends at the first round in which anything goes wrong.
+
 Exit code: 0 if Leat has passed; 1 if it has lost a message, broken a promise or not recovered within 10 s; otherwise
 2 if a kind has no fault that counts.
 """
@@ -21,20 +24,22 @@ from faults.cluster import Product
 from faults.disks import Disks, NbdDisk, loses_what_is_not_flushed, need_nbd
 from faults.kinds import KINDS
 from faults.machine import ROOT, Missing, need, program
-from faults.sandbox import isolated, side_by_side
+from faults.row import deal_in_a_row
+from faults.sandbox import handle_signals, interrupt, isolated, side_by_side
 from faults.stage import SHORTEST_FAULT_SECONDS
+from faults.steps import STEPS
 from faults.table import table
-from faults.trial import Outcome, Settings, run_trial
+from faults.trial import LEAT_ARGS, Outcome, Settings, run_trial
 
 SERVERS = ("leat", "nats", "nats-sync")
-# As in `leat-bench verify`: seconds of load are then enough for cleaning, checkpoints and reads from disk.
-LEAT_ARGS = "--segment_size 1MiB --cache_size 1MiB"
 
 
 def parse() -> tuple[argparse.Namespace, dict[str, Product], Settings]:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add, built = parser.add_argument, ROOT / "target/release"
-    add("kinds", nargs="*", metavar="kind", help=f"which ones (all): {', '.join(KINDS)}")
+    add("kinds", nargs="*", metavar="kind", help=f"which ones (all): {', '.join(KINDS)}; in a row: {', '.join(STEPS)}")
+    add("--in-a-row", type=int, metavar="N", help="deal so many faults to one cluster")
+    add("--megabytes", type=int, default=50, metavar="N", help="that this cluster holds, with each replica (50)")
     add("--servers", nargs="+", choices=SERVERS, default=SERVERS, help="nats-sync has `sync_interval: always` (all)")
     add("--faults", type=int, default=1, metavar="N", help="of each kind, for each of the servers (1)")
     add("--jobs", type=int, default=1, metavar="N", help="clusters that run at the same time (1)")
@@ -49,9 +54,13 @@ def parse() -> tuple[argparse.Namespace, dict[str, Product], Settings]:
     add("--bench", default=built / "leat-bench", metavar="FILE", help="(target/release/leat-bench)")
     add("--nats-server", default="nats-server", metavar="FILE", help="(nats-server)")
     options = parser.parse_args()
-    if unknown := set(options.kinds) - set(KINDS):
-        parser.error(f"{', '.join(sorted(unknown))}: not one of {', '.join(KINDS)}")
+    known = list(KINDS if options.in_a_row is None else STEPS)
+    if unknown := set(options.kinds) - set(known):
+        parser.error(f"{', '.join(sorted(unknown))}: not one of {', '.join(known)}")
     lowest = {"faults": 1, "jobs": 1, "minutes": 0, "longest_fault": SHORTEST_FAULT_SECONDS, "patience": 1}
+    if options.in_a_row is not None:
+        lowest |= {"in_a_row": 1, "megabytes": 0}
+        options.servers = ["leat"]
     for name, least in lowest.items():
         if not least <= getattr(options, name) <= 1_000_000:
             parser.error(f"--{name.replace('_', '-')} has to be from {least} to 1000000")
@@ -136,6 +145,10 @@ def deal_all(options: argparse.Namespace, products: dict[str, Product], settings
 
 def main() -> None:
     options, products, settings = parse()
+    if options.in_a_row is not None:
+        handle_signals(interrupt)
+        limits = options.in_a_row, options.minutes, options.megabytes
+        sys.exit(deal_in_a_row(settings, products["leat"], options.kinds, options.seed, *limits))
     try:
         sys.exit(isolated(lambda: deal_all(options, products, settings)))
     except Missing as missing:

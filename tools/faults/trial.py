@@ -7,10 +7,11 @@ import shutil
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from .cluster import CLIENT_PORT, Cluster, Json, Product
+from .cluster import Cluster, Json, Product
 from .kinds import KINDS
 from .machine import Missing, Overdue
 from .stage import Stage
@@ -18,7 +19,9 @@ from .stage import Stage
 RECOVERY_GOAL_SECONDS = 10
 # What `verify` runs as its fault: it says that the load is on, and waits until this program has healed the cluster.
 HANDSHAKE = "echo; read healed"
-STATE_PAGES = ("jsz?streams=true", "raftz", "raftz?acc=APP", "routez")
+# As in `leat-bench verify`: seconds of load are then enough for cleaning, checkpoints and reads from disk.
+LEAT_ARGS = "--segment_size 1MiB --cache_size 1MiB"
+STATE_PAGES = ("healthz?details=true", "jsz?streams=true", "raftz", "raftz?acc=APP", "routez")
 
 
 @dataclass(frozen=True)
@@ -66,7 +69,7 @@ def run_trial(settings: Settings, product: Product, kind: str, seed: int, label:
         cluster = Cluster(stack, product, settings.patience)
         try:
             cluster.start(settings.replicas + KINDS[kind].spare_servers, KINDS[kind].needs_drives)
-            verify(settings, cluster, kind, seed, outcome)
+            verify(settings, cluster, seed, outcome, lambda: deal(settings, cluster, kind, seed, outcome))
         except Missing as missing:
             outcome.misses.append(f"{missing} is missing")
         except (RuntimeError, OSError) as error:
@@ -78,8 +81,21 @@ def run_trial(settings: Settings, product: Product, kind: str, seed: int, label:
     return outcome
 
 
-def verify(settings: Settings, cluster: Cluster, kind: str, seed: int, outcome: Outcome) -> None:
-    urls = [f"nats://{server.address}:{CLIENT_PORT}" for server in cluster.servers]
+def deal(settings: Settings, cluster: Cluster, kind: str, seed: int, outcome: Outcome) -> None:
+    if KINDS[kind].needs_drives:
+        # Streams in use are old enough to be on disk. A power cut is to meet recent messages, not a new cluster.
+        for server in cluster.servers:
+            server.flush_disk()
+        time.sleep(1)
+    stage = Stage(cluster, f"{kind} {seed}", settings.longest_fault)
+    outcome.deeds, outcome.misses = stage.deeds, stage.misses
+    with KINDS[kind].fault(stage):
+        stage.hold()
+
+
+def verify(settings: Settings, cluster: Cluster, seed: int, outcome: Outcome, faults: Callable[[], None]) -> None:
+    """One round of `leat-bench verify`, in which `faults` is called."""
+    urls = [f"nats://{server.address}:{server.client_port}" for server in cluster.servers]
     options = f"--replicas {settings.replicas} --seed {seed} --patience {settings.patience * 1000:.0f}ms --duration 1s"
     command = [settings.bench, "verify", *urls, *options.split(), "--json", "--quiet", "--fault", HANDSHAKE]
     command += ["--strict"] * cluster.product.is_leat
@@ -96,16 +112,8 @@ def verify(settings: Settings, cluster: Cluster, kind: str, seed: int, outcome: 
             load.communicate(timeout=5)
         raise RuntimeError(f"the load has not begun: {first_line(errors)}")
 
-    if KINDS[kind].needs_drives:
-        # Streams in use are old enough to be on disk. A power cut is to meet recent messages, not a new cluster.
-        for server in cluster.servers:
-            server.flush_disk()
-        time.sleep(1)
-    stage = Stage(cluster, f"{kind} {seed}", settings.longest_fault)
-    outcome.deeds, outcome.misses = stage.deeds, stage.misses
     try:
-        with KINDS[kind].fault(stage):
-            stage.hold()
+        faults()
     except Overdue as overdue:
         outcome.failures.append(str(overdue))
 
@@ -140,7 +148,7 @@ def keep_evidence(cluster: Cluster, outcome: Outcome, folder: Path) -> None:
     if not cluster.product.is_leat or not outcome.is_bad():
         return
     for server in cluster.servers:
-        pages = {page: server.monitor(page) for page in STATE_PAGES}
+        pages = {page: server.monitor(page, may_fail=True) for page in STATE_PAGES}
         (folder / f"{server.name}.json").write_text(json.dumps(pages, indent=1))
     for server in cluster.servers:
         server.signal(signal.SIGKILL)
