@@ -100,7 +100,7 @@ impl<'a> ConsumerRecord<'a> {
         Self { name, created, config, kept_until: None }
     }
 
-    /// Reads only [`Self::kept_until`], which few records have.
+    /// Reads only the member `kept_until`, which few records have.
     pub(crate) fn kept_until(meta: &[u8]) -> Option<Time> {
         #[derive(Deserialize)]
         struct Kept {
