@@ -346,9 +346,6 @@ impl<'a> LogReader<'a> {
             }
         }
         buffer.truncate(filled);
-        if let Some(cipher) = self.directory.cipher() {
-            cipher.decrypt(slot, offset, buffer);
-        }
         Ok(())
     }
 }
@@ -359,6 +356,14 @@ impl Files for LogReader<'_> {
     }
 
     fn read(&mut self, slot: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault> {
+        let mut buffer = self.read_stored(slot, offset, bytes)?;
+        if let Some(cipher) = self.directory.cipher() {
+            cipher.decrypt(slot, offset.into(), &mut buffer);
+        }
+        Ok(buffer)
+    }
+
+    fn read_stored(&mut self, slot: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault> {
         let mut buffer = AlignedBuf::zeroed(bytes);
         self.read_at(slot, u64::from(offset), &mut buffer).map_err(|error| DiskFault::of(&error))?;
         Ok(buffer)

@@ -1,8 +1,9 @@
 //! A disk that forgets what was not flushed.
 //!
 //! Requests are carried out one at a time, in random order. A file is what was flushed plus, over it, sectors that were
-//! written since. A crash decides for each of those sectors alone whether it reached the disk, did not, or is garbage;
-//! so it does for what was on its way. The note is exchanged as a whole or not at all. Beside that there are failing
+//! written since. A power cut decides for each of those sectors alone whether it reached the disk or not; so it does for
+//! what was on its way. That is what disks promise, and all that a store needs to go on at once. A crash leaves some of
+//! those sectors as garbage too, as a cheap disk may: that must cost nothing but time. The note is exchanged as a whole or not at all. Beside that there are failing
 //! writes and flushes, and a disk that is full.
 //!
 //! And there are faults of which nobody is told: a write that lands elsewhere or nowhere while its place keeps what was
@@ -396,8 +397,24 @@ impl Disk {
         self.pending.clear();
     }
 
-    /// The machine stops: what was not flushed survives, is gone, or is garbage, sector by sector.
+    /// Changes the flushed bytes of the file that holds `wanted`. `change` is told where that is.
+    pub(in crate::sim) fn alter(&mut self, wanted: &[u8], change: impl FnOnce(&mut [u8], usize)) {
+        let find = |file: &File| memchr::memmem::find(&file.flushed, wanted);
+        let (at, file) = self.files.values_mut().find_map(|file| Some((find(file)?, file))).expect("it is on the disk");
+        change(&mut file.flushed, at);
+    }
+
+    /// The machine stops: what was not flushed survives or is gone, sector by sector.
+    pub(in crate::sim) fn cut_power(&mut self) {
+        self.stop(0);
+    }
+
+    /// The same, or it is garbage.
     pub(in crate::sim) fn crash(&mut self) {
+        self.stop(30);
+    }
+
+    fn stop(&mut self, garbage_percent_max: u32) {
         for request in std::mem::take(&mut self.pending) {
             match request {
                 Request::Commit { slot, offset, data, .. } => {
@@ -433,7 +450,7 @@ impl Disk {
         self.spoil_indexes();
         let rng = &mut self.rng;
         // How likely each outcome is differs from crash to crash.
-        let (survives, rots) = (rng.u32(..=100), rng.u32(..=30));
+        let (survives, rots) = (rng.u32(..=100), rng.u32(..=garbage_percent_max));
         for file in self.files.values_mut() {
             for (sector, mut bytes) in std::mem::take(&mut file.written) {
                 let fate = rng.u32(..100);

@@ -478,6 +478,26 @@ fn a_sound_majority_starts_alone() {
 }
 
 #[test]
+fn a_majority_starts_alone_behind_a_torn_write() {
+    for bytes in [600, 5000, 20_000, 100_000] {
+        let mut cluster = Cluster::plain();
+        cluster.store(4, 100);
+        cluster.run(500);
+        cluster.servers.iter_mut().for_each(|server| server.is_disk_stalled = true);
+        cluster.publish(0, bytes);
+        cluster.until(10, "writes", |cluster| cluster.servers.iter().all(|server| server.store.log().is_writing()));
+        for server in 0..3 {
+            cluster.servers[server].disk.cut_power();
+            cluster.kill(server);
+        }
+        (0..2).for_each(|server| cluster.restart(server));
+        let leader = cluster.await_leader(3300);
+        cluster.store(1, 100);
+        assert!(cluster.last_seq(leader) >= 5);
+    }
+}
+
+#[test]
 fn replicas_in_memory_go_on_empty_only_when_all_have_restarted() {
     let mut cluster = Cluster::with_group(Limits::default(), Durability::Memory);
     cluster.store(4, 100);

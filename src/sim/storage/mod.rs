@@ -8,7 +8,7 @@
 //! follows. Some lives end with an election instead, which drops what is not committed from the running streams and holds
 //! the rest against a second copy. `losses` has single cases of torn batches, shortened files and lost configurations,
 //! `sorting` of cleaning for order and compression, `space` of full disks, `snapshots` of streams that change while
-//! their snapshot is taken, and `indexes` of the indexes of segments.
+//! their snapshot is taken, `indexes` of the indexes of segments, and `tails` of last commits that are torn or damaged.
 //!
 //! What they check after each crash:
 //!
@@ -36,4 +36,5 @@ mod sorting;
 mod space;
 mod store;
 mod stream;
+mod tails;
 mod world;

@@ -115,7 +115,7 @@
 //!   more.
 //! * **Empty batches**, with or without a run of kind `Mark`, only carry `flushed_upto` on.
 //!
-//! What is damage and what a torn tail is said in [`recovery::scan`].
+//! What is damage and what a torn tail is said in [`recovery::scan`], and what a tail means for replicas in `recovery/torn.rs`.
 
 pub(crate) mod aligned;
 pub(crate) mod checkpoint;

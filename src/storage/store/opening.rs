@@ -143,11 +143,9 @@ impl Store {
         if !is_damaged {
             opened.log.tidy_up_soon();
         }
-        // A flipped bit in the last batch looks like a torn one.
-        let has_loss = is_damaged || report.repairs.iter().any(|repair| matches!(repair, Repair::TornTail { .. }));
-        for slot in opened.streams.values_mut() {
+        for (of, slot) in &mut opened.streams {
             slot.admit_consumers(is_damaged);
-            slot.replica_opened(has_loss);
+            slot.replica_opened(is_damaged || recovered.suspects.contains(*of));
             slot.replica.iter().for_each(|_| opened.scrub.start(now.tick()));
             opened.replicas.unapplied_bytes += slot.unapplied_bytes();
             slot.replica.iter().flat_map(|replica| replica.unapplied_runs()).for_each(|run| opened.replicas.pin(run));

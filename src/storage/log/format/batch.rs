@@ -182,9 +182,35 @@ pub fn parse_index<'a>(bytes: &'a [u8], expect: &Expect) -> Result<Batch<'a>, Fl
     Ok(batch)
 }
 
-/// Whether the bytes claim to be a batch of that place, checksum or not.
+/// Whether the bytes claim to be a batch of that place, checksum or not. Where it is known which batch is next, damage to
+/// any 16 bytes of the header leaves enough to tell.
 pub(crate) fn claims_place(bytes: &[u8], expect: &Expect) -> bool {
-    bytes.len() >= BATCH_HEAD_BYTES && bytes.starts_with(&MAGIC) && check_place(bytes, expect).is_ok()
+    let is_next = |next: Next| {
+        let position = Position::new(SegmentNo(u32_at(bytes, 16)), u32_at(bytes, 20));
+        (position, u64_at(bytes, 24)) == (expect.position, next.batch.0)
+            || (u32_at(bytes, 64), u64_at(bytes, 72)) == (next.chain, expect.store_tag)
+    };
+    bytes.len() >= BATCH_HEAD_BYTES
+        && (bytes.starts_with(&MAGIC) && check_place(bytes, expect).is_ok() || expect.next.is_some_and(is_next))
+}
+
+/// What a header says that no checksum has confirmed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Claimed {
+    /// The byte of its segment.
+    pub(crate) offset: u32,
+    pub(crate) bytes: u32,
+    pub(crate) epoch: u32,
+    /// Only if the first entry agrees, whose content begins there.
+    pub(crate) index_end: Option<usize>,
+}
+
+/// What the first sector of a batch claims.
+pub(crate) fn claimed(sector: &[u8]) -> Option<Claimed> {
+    let entry = sector.get(BATCH_HEAD_BYTES..BATCH_HEAD_BYTES + ENTRY_BYTES)?;
+    let index_end = BATCH_HEAD_BYTES + u32_at(sector, 12) as usize * ENTRY_BYTES;
+    let index_end = Some(index_end).filter(|end| *end == u32_at(entry, 8) as usize);
+    Some(Claimed { offset: u32_at(sector, 20), bytes: u32_at(sector, 32), epoch: u32_at(sector, 80), index_end })
 }
 
 /// Whether a block begins like a batch of that store.

@@ -54,9 +54,14 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             // Only the last batch counts for `sealed`, and the last one that names a checkpoint for `checkpoint`.
             let (mut any, mut sealed, mut checkpoint) = (false, false, None);
             let mut footer = Footer::default();
+            // The latest epoch, and its first batch if that follows another epoch in this segment.
+            let (mut epoch, mut opened_at) = (found.head.first.epoch, None);
             let (end, proven) = scan(self.files, found.slot, &plan, |step| match step {
                 Step::Batch(batch) => {
                     any = true;
+                    if batch.head().epoch > epoch {
+                        (epoch, opened_at) = (batch.head().epoch, Some(batch.head().batch));
+                    }
                     checkpoint = batch.head().checkpoint.or(checkpoint);
                     sealed = batch.runs().any(|run| run.entry.kind == Kind::Seal);
                     for run in batch.runs() {
@@ -74,6 +79,11 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
             // batches behind the head were never acknowledged, and are dropped with it.
             let is_noted = segment <= self.noted();
             any &= found.flaw.is_none() || is_noted || proven >= found.head.first.batch;
+            if !any && found.flaw.is_some() {
+                self.examine_torn_head(&found);
+            } else if matches!(end.tail, Tail::Torn(_)) {
+                self.examine_torn_batch(&found, &end, opened_at.is_some_and(|first| proven < first));
+            }
             if any {
                 let last = BatchNo(end.next.batch.0 - 1);
                 // A file has its full size before its first commit, so no crash leaves it short.
@@ -173,7 +183,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
     }
 
     /// A scan of a whole file that takes nothing from other segments.
-    fn plan_alone(&self, found: &SegmentFile) -> Plan {
+    pub(super) fn plan_alone(&self, found: &SegmentFile) -> Plan {
         Plan {
             log: self.log,
             store_tag: self.store.tag(),

@@ -22,6 +22,7 @@ pub(crate) mod scan;
 #[cfg(test)]
 pub(crate) mod scan_tests;
 pub mod survey;
+mod torn;
 
 use std::collections::BTreeMap;
 
@@ -29,6 +30,7 @@ use bytes::Bytes;
 
 pub(crate) use self::repair::Fileless;
 pub use self::repair::{Refusal, Repair};
+pub(crate) use self::torn::Suspects;
 
 use self::find_end::LastSegment;
 use self::scan::{Depth, Plan, Proven, Scan, ScanEnd, Step};
@@ -61,6 +63,15 @@ pub trait Files {
     /// # Errors
     /// When they cannot be read.
     fn read(&mut self, slot: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault>;
+
+    /// As [`Files::read`], but not decrypted. Files without a cipher need not implement it, nor do those from which no
+    /// replica is served.
+    ///
+    /// # Errors
+    /// When they cannot be read.
+    fn read_stored(&mut self, slot: Slot, offset: u32, bytes: usize) -> Result<AlignedBuf, DiskFault> {
+        self.read(slot, offset, bytes)
+    }
 
     /// The content of the note of the newest segment, or its first [`NOTE_BYTES_MAX`](super::NOTE_BYTES_MAX) bytes.
     /// `None` if there is no such file.
@@ -125,6 +136,8 @@ pub(crate) struct Recovered {
     pub(crate) log: Log,
     /// What had to be repaired.
     pub(crate) repairs: Vec<Repair>,
+    /// Whose records may have been lost with its end, although no repair is damage.
+    pub(crate) suspects: Suspects,
     /// Files with nothing in them, but for that of a missing newest segment.
     pub(crate) empty: Vec<Slot>,
     /// Batches that were walked.
@@ -163,6 +176,7 @@ struct Opening<'a, F, V> {
     /// Files that are left alone.
     aside: Vec<Slot>,
     repairs: Vec<Repair>,
+    suspects: Suspects,
     batches: u64,
     written_at: Option<Time>,
 }
@@ -186,7 +200,8 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         opening.fill(&mut table, None);
         let found = RecoveredLog { noted: opening.noted(), ..RecoveredLog::empty(table) };
         let log = Log::begin(id, store, options, found);
-        return Ok(Recovered { log, repairs: opening.repairs, empty, batches: 0, written_at: None });
+        let Opening { repairs, suspects, .. } = opening;
+        return Ok(Recovered { log, repairs, suspects, empty, batches: 0, written_at: None });
     };
     let (content, checkpoints, mut next_incarnation) = opening.restore(&end);
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
@@ -226,7 +241,8 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         noted: opening.noted(),
     };
     let log = Log::begin(id, store, options, found);
-    Ok(Recovered { log, repairs: opening.repairs, empty, batches: opening.batches, written_at: opening.written_at })
+    let Opening { repairs, suspects, batches, written_at, .. } = opening;
+    Ok(Recovered { log, repairs, suspects, empty, batches, written_at })
 }
 
 impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
@@ -241,6 +257,7 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
             spare: Vec::new(),
             aside: Vec::new(),
             repairs: Vec::new(),
+            suspects: Suspects::default(),
             batches: 0,
             written_at: None,
         }

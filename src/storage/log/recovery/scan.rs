@@ -123,7 +123,7 @@ pub enum Tail {
     /// Other bytes: of an earlier use of the file, or cut off by an earlier recovery, or parts of a batch whose first
     /// block did not reach the disk.
     Leftover(Flaw),
-    /// The beginning of a batch that did not reach the disk wholly.
+    /// The beginning of a batch that did not reach the disk wholly, or was damaged before another one could prove it.
     Torn(Flaw),
     /// A batch that this version cannot read, wholly there: not to be cut off, but refused by name.
     Unknown(Flaw),
@@ -352,7 +352,7 @@ impl Scan {
                 self.search = Some(FlawSearch { flaw, at: self.at });
             }
             Located::Flawed(flaw) => {
-                let ours = claims_place(self.window_from(self.at), &self.expect(self.at, None));
+                let ours = claims_place(self.window_from(self.at), &self.expect(self.at, Some(self.next)));
                 let tail = match flaw.defect {
                     Defect::Unreadable => Tail::Unreadable,
                     Defect::Blank => Tail::Blank,

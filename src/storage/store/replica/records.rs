@@ -362,7 +362,7 @@ impl StreamSlot {
         }
     }
 
-    /// The log has been read. `has_loss` says whether anything was wrong with it.
+    /// The log has been read. `has_loss` says whether records of this replica may be missing that were flushed.
     pub(in crate::storage::store) fn replica_opened(&mut self, has_loss: bool) {
         let Some(replica) = &mut self.replica else { return };
         let placed = replica.unapplied.iter().take_while(|unapplied| unapplied.runs.is_some()).count();
