@@ -169,6 +169,8 @@ errors! {
     DURABLE_NAME_NOT_SET = 10018, 400, "consumer expected to be durable but a durable name was not set";
     EPHEMERAL_WITH_NAME = 10020, 400, "consumer expected to be ephemeral but a durable name was set in request";
     INSUFFICIENT_RESOURCES = 10023, 503, "insufficient resources";
+    NO_MEMORY_FOR_INDEXES = 10023, 503, "insufficient resources: memory_limit leaves no room for further message ids, subjects or TTLs";
+    IDS_TOO_FAR_APART = 10023, 503, "insufficient resources: the message ids of a duplicate window may span 2147483647 sequence numbers";
     MAX_CONSUMERS = 10026, 400, "maximum consumers limit reached";
     MAX_STREAMS = 10027, 400, "maximum number of streams reached";
     NO_MEMORY = 10028, 500, "insufficient memory resources available";

@@ -37,8 +37,8 @@ struct Collected {
 }
 
 impl Visitor for Collected {
-    fn snapshot(&mut self, of: Incarnation, snapshot: &[u8]) -> Result<(), &'static str> {
-        self.snapshots.insert(of.get(), snapshot.to_vec());
+    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str> {
+        self.snapshots.insert(of.get(), snapshot);
         Ok(())
     }
 

@@ -57,6 +57,37 @@ fn a_stream_changes_during_its_snapshot() {
     }
 }
 
+/// The ids take several pieces of the snapshot, and more come while it is written.
+#[test]
+fn many_ids_are_encoded_over_many_turns_and_outlast_a_crash() {
+    let mut world = World::new(3, Faults::default(), Shape::Bare);
+    let config = Config { max_messages: Some(10), duplicate_window: 1 << 50, ..Config::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config, b"meta").0;
+    let publish = |world: &mut World, id: u64| {
+        let message = Inbound { subject: b"s", id: Some(id.into()), ..Inbound::default() };
+        loop {
+            match world.store.publish(&Clock::at(world.now), of, &message) {
+                Ok(admitted) => return (admitted.seq, admitted.duplicate),
+                Err(_) => world.step(),
+            }
+        }
+    };
+    let mut last = 70_000;
+    (1..=last).for_each(|id| _ = publish(&mut world, id));
+    world.settle();
+    reach_snapshot(&mut world, of);
+    while world.store.snapshot_under_way() == Some(of) {
+        last += 1;
+        publish(&mut world, last);
+        world.step();
+    }
+    assert!(last > 70_004, "{last}");
+    world.settle();
+    world.disk.crash();
+    assert_eq!(world.open().senseless, 0);
+    (1..=last).for_each(|id| assert_eq!(publish(&mut world, id), (id, true)));
+}
+
 /// The snapshot has several chunks, and the opening that follows has nothing else to begin with.
 #[test]
 fn a_checkpoint_holds_although_its_stream_is_purged_updated_or_deleted() {

@@ -1,6 +1,6 @@
 //! Checkpoints, and a clean stop, which ends with one.
 //!
-//! A snapshot holds its stream as that was when its first chunk was appended. The subjects are encoded over many turns
+//! A snapshot holds its stream as that was when its first chunk was appended. Ids and subjects are encoded over many turns
 //! ([`Options::snapshot_step_bytes`](super::Options::snapshot_step_bytes)), no faster than the disk takes them; all else
 //! in the first one.
 
@@ -10,7 +10,7 @@ use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Cutter, Incarnation, Kind, Log, Pending, Urgency};
-use crate::storage::stream::Stream;
+use crate::storage::stream::{Remainder, Stream};
 
 /// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
 /// waits behind them.
@@ -144,9 +144,9 @@ impl Store {
             let Some(current) = &mut snapshots.current else {
                 let Some(of) = snapshots.left.pop_front() else { return true };
                 // It may have ended meanwhile.
-                let snapshot = self.frame_snapshot(of);
-                if let Some(slot) = self.streams.get_mut(&of).filter(|slot| !slot.stream.config().is_memory()) {
-                    slot.stream.begin_snapshot();
+                let (snapshot, remainder) = self.frame_snapshot(of).unzip();
+                if let Some((slot, remainder)) = self.streams.get_mut(&of).zip(remainder.flatten()) {
+                    slot.stream.begin_snapshot(remainder);
                     self.log.snapshot_holds_unapplied(slot.unapplied_bytes());
                 }
                 self.checkpoint.as_mut().expect("a checkpoint is under way").current = snapshot;
@@ -236,7 +236,7 @@ impl Store {
         debug_assert_eq!(unapplied, self.streams.values().map(|slot| slot.unapplied_bytes()).sum::<u64>());
         let all = self.checkpointed().collect::<Vec<_>>();
         let snapshots = all.into_iter().filter_map(|of| self.frame_snapshot(of));
-        let bytes = snapshots.map(|snapshot| snapshot.cutter.bytes_left() as u64).sum::<u64>();
+        let bytes = snapshots.map(|(snapshot, _)| snapshot.cutter.bytes_left() as u64).sum::<u64>();
         self.log.set_checkpoint_size(bytes - unapplied);
         bytes
     }
@@ -254,13 +254,13 @@ impl Store {
         fits(self)
     }
 
-    /// The snapshot of a set, or that of a stream without its subjects: configuration, the stream's own, and each
+    /// The snapshot of a set, or that of a stream without its ids and subjects: configuration, the stream's own, and each
     /// consumer's. `None` if there is no such thing.
-    fn frame_snapshot(&mut self, of: Incarnation) -> Option<Snapshot> {
+    fn frame_snapshot(&mut self, of: Incarnation) -> Option<(Snapshot, Option<Remainder>)> {
         if self.key_values.contains(of) {
             let mut whole = vec![OF_SET];
             self.key_values.snapshot(of, &mut whole);
-            return Some(Snapshot { of, cutter: Cutter::new(whole, 0), behind: None, deleted: None });
+            return Some((Snapshot { of, cutter: Cutter::new(whole, 0), behind: None, deleted: None }, None));
         }
         let StreamSlot { stream, meta, consumers, next_consumer, replica, .. } = self.streams.get_mut(&of)?.as_mut();
         let (mut before, mut part, mut behind) = (vec![OF_STREAM], Vec::new(), Vec::new());
@@ -269,10 +269,10 @@ impl Store {
             None => put_part(&mut before, &encode_meta(stream.config(), meta)),
         }
         if stream.config().is_memory() {
-            return Some(Snapshot { of, cutter: Cutter::new(before, 0), behind: None, deleted: None });
+            return Some((Snapshot { of, cutter: Cutter::new(before, 0), behind: None, deleted: None }, None));
         }
-        let subjects = stream.frame_snapshot(&mut part, &mut behind);
-        varint::put(&mut before, (part.len() + subjects + behind.len()) as u64);
+        let remainder = stream.frame_snapshot(&mut part, &mut behind);
+        varint::put(&mut before, (part.len() + remainder.bytes + behind.len()) as u64);
         before.extend_from_slice(&part);
         if replica.is_none() {
             varint::put(&mut behind, (*next_consumer).into());
@@ -287,7 +287,8 @@ impl Store {
             entry.consumer.snapshot(&mut part);
             put_part(&mut behind, &part);
         }
-        Some(Snapshot { of, cutter: Cutter::new(before, subjects + behind.len()), behind: Some(behind), deleted: None })
+        let cutter = Cutter::new(before, remainder.bytes + behind.len());
+        Some((Snapshot { of, cutter, behind: Some(behind), deleted: None }, Some(remainder)))
     }
 
     /// Begins a clean stop: appends what consumers have to say and a last checkpoint, so that opening takes no time.

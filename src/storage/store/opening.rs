@@ -12,7 +12,7 @@ use super::delivery::candidates::Candidates;
 use super::key_values::KeyValues;
 use super::replica;
 use super::{Access, ConsumerKey, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint;
 use crate::storage::log::recovery::{Effect, Files, Recovered, Refusal, Repair, Visitor, recover};
@@ -65,7 +65,7 @@ impl Store {
         store: StoreId,
         options: Options,
     ) -> Result<Opened, Refusal> {
-        let (opening, recovered) = Opening::replay_log(files, id, store, options)?;
+        let (opening, recovered) = Opening::replay_log(files, now, id, store, options)?;
         Ok(Self::from_replay(access, opening, recovered, now, store, options))
     }
 
@@ -80,7 +80,7 @@ impl Store {
         store: StoreId,
         options: Options,
     ) -> Opened {
-        let (mut opening, recovered) = Opening::replay_log(files, self.log.id(), store, options).expect("opens");
+        let (mut opening, recovered) = Opening::replay_log(files, now, self.log.id(), store, options).expect("opens");
         for (of, second) in &mut opening.streams {
             let Some(own) = self.streams.remove(of) else { continue };
             assert_eq!(own.stream.facts(), second.stream.facts(), "{of:?} and a copy that has got only its entries");
@@ -247,6 +247,7 @@ impl StreamSlot {
 /// Collects the state of a store while its log is read.
 #[derive(Default)]
 struct Opening {
+    now: Time,
     streams: BTreeMap<Incarnation, Box<StreamSlot>>,
     /// Streams that began as orphans in this replay: how their records count sizes is not known.
     orphans: BTreeSet<Incarnation>,
@@ -262,11 +263,12 @@ struct Opening {
 impl Opening {
     fn replay_log(
         files: &mut impl Files,
+        now: &Clock,
         id: LogId,
         store: StoreId,
         options: Options,
     ) -> Result<(Self, Recovered), Refusal> {
-        let mut opening = Self::default();
+        let mut opening = Self { now: now.time(), ..Self::default() };
         let recovered = recover(files, id, store, options.log, &mut opening)?;
         opening.replicas.end_entry(&mut opening.streams);
         opening.streams.values_mut().for_each(|slot| slot.stream.replayed(&mut Unobserved));
@@ -287,22 +289,35 @@ impl Opening {
         }
     }
 
-    fn restore(&mut self, of: Incarnation, snapshot: &[u8]) -> Option<()> {
+    /// Ids may fill most of the memory, so the snapshot shrinks while they are taken from it.
+    fn restore(&mut self, of: Incarnation, mut snapshot: Vec<u8>) -> Option<()> {
+        let place = |ids: &&[u8]| ids.as_ptr().addr() - snapshot.as_ptr().addr();
+        let pieces = Vec::from_iter(self.restore_but_ids(of, &snapshot)?.iter().map(|ids| (place(ids), ids.len())));
+        for (start, bytes) in pieces.into_iter().rev() {
+            snapshot.truncate(start + bytes);
+            snapshot.shrink_to_fit();
+            self.streams.get_mut(&of)?.stream.add_ids(&snapshot[start..]).ok()?;
+        }
+        Some(())
+    }
+
+    /// Returns the pieces of the snapshot that are ids.
+    fn restore_but_ids<'a>(&mut self, of: Incarnation, snapshot: &'a [u8]) -> Option<Vec<&'a [u8]>> {
         let (&what, mut rest) = snapshot.split_first()?;
         match what {
-            OF_SET => return self.key_values.restore(of, rest),
+            OF_SET => return self.key_values.restore(of, rest).map(|()| Vec::new()),
             OF_REPLICA | OF_REPLICA_IN_MEMORY => {
-                let slot = replica::restore(of, what, rest)?;
+                let (slot, ids) = replica::restore(of, what, rest)?;
                 self.unapplied_bytes += slot.unapplied_bytes();
                 self.streams.insert(of, slot);
-                return Some(());
+                return Some(ids);
             }
             OF_STREAM => {}
             _ => return None,
         }
         let rest = &mut rest;
         let (_, meta) = decode_meta(take_part(rest)?)?;
-        let stream = Stream::restore(take_part(rest)?, of).ok()?;
+        let (stream, ids) = Stream::restore(take_part(rest)?, of).ok()?;
         let mut slot = StreamSlot::new(stream, meta);
         slot.next_consumer = u32::try_from(varint::take(rest)?).ok()?;
         while !rest.is_empty() {
@@ -312,7 +327,7 @@ impl Opening {
             slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
         }
         self.streams.insert(of, slot);
-        Some(())
+        Some(ids)
     }
 
     /// `None` for a record that makes no sense. What was appended when the disk failed is appended again, and may lie
@@ -363,12 +378,12 @@ impl Opening {
 }
 
 impl Visitor for Opening {
-    fn snapshot(&mut self, of: Incarnation, snapshot: &[u8]) -> Result<(), &'static str> {
+    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str> {
         self.restore(of, snapshot).ok_or("a snapshot makes no sense")
     }
 
     fn reset(&mut self) {
-        *self = Self::default();
+        *self = Self { now: self.now, ..Self::default() };
     }
 
     fn messages<'a>(
@@ -388,6 +403,7 @@ impl Visitor for Opening {
             // What else than its removals has taken the front of a replica is damage, which must be met again.
             let first_live = if slot.replica.is_some() { 0 } else { run.first_live };
             slot.stream.replay(&PlacedRun { first_live, ..*run }, sound, &mut Unobserved);
+            slot.stream.forget_replayed_ids(self.now);
         }
         self.senseless += u64::from(flawed);
     }
@@ -404,6 +420,9 @@ impl Visitor for Opening {
         self.replicas.end_entry(&mut self.streams);
         if run.kind == Kind::RaftMark {
             self.senseless += u64::from(self.replicas.record(&mut self.streams, run.stream, effect, record).is_none());
+            if let Some(slot) = self.streams.get_mut(&run.stream) {
+                slot.stream.forget_replayed_ids(self.now);
+            }
             return;
         }
         // The snapshot of a stream lacks what was not committed, and recognises the rest.

@@ -85,7 +85,7 @@ impl Stream {
         self.last_id = id;
         let Some(id) = id.filter(|_| self.config.duplicate_window > 0) else { return };
         let dedup = self.dedup.get_or_insert_with(|| Box::new(Dedup::new()));
-        dedup.insert(id, seq, time, self.config.duplicate_window, self.config.duplicate_ids_max);
+        dedup.insert(id, seq, time, self.config.duplicate_window);
     }
 
     /// Gives numbers to no message.

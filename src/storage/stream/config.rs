@@ -13,9 +13,6 @@ use crate::base::compact::Interner;
 use crate::storage::log::Message;
 use crate::storage::log::format::varint::encoded_bytes;
 
-/// Most ids that a stream remembers, unless its configuration says otherwise: 4 Mi, about 96 MiB.
-pub const DUPLICATE_IDS_MAX: u32 = 4 << 20;
-
 /// A stream's configuration as its record in the log holds it. `None` is "no limit" everywhere.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -53,8 +50,8 @@ pub struct Config {
     pub first_seq: u64,
     /// How long ids are remembered, in nanoseconds; zero for not at all.
     pub duplicate_window: i64,
-    /// Most ids remembered; beyond it the oldest are forgotten early.
-    pub duplicate_ids_max: u32,
+    /// For earlier versions.
+    pub duplicate_ids_max: AllIds,
     /// Whether messages may have a time of their own.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allow_expiry: bool,
@@ -86,13 +83,31 @@ impl Default for Config {
             retention: Retention::Limits,
             first_seq: 0,
             duplicate_window: 0,
-            duplicate_ids_max: DUPLICATE_IDS_MAX,
+            duplicate_ids_max: AllIds,
             allow_expiry: false,
             sealed: false,
             marker: None,
             accounting: Accounting { fixed: 30, headers_extra: 4, counted: Counted::Parts },
             is_fallback: false,
         }
+    }
+}
+
+/// Earlier versions forget the oldest ids of a stream beyond a count in its configuration. This one ignores the count that it
+/// reads, and writes one with which those forget none either.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "u32", into = "u32")]
+pub struct AllIds;
+
+impl From<u32> for AllIds {
+    fn from(_: u32) -> Self {
+        Self
+    }
+}
+
+impl From<AllIds> for u32 {
+    fn from(_: AllIds) -> Self {
+        Self::MAX
     }
 }
 

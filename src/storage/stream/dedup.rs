@@ -8,25 +8,33 @@
 //! decided by such a number alone: *buckets* of ids note when they came, and when the last of the oldest bucket has
 //! left the window, the bound moves up. Forgotten ids are dropped when their array is next full. An id is so remembered
 //! for the window and up to 1/32 longer, and the clock is never looked at for a single id.
+//!
+//! Their count has no limit here, so that all replicas remember the same: a leader refuses publishes when its memory is
+//! short. There may be many millions, so snapshots and transfers [walk](Walk) through them one array at a time.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
+use std::ops::RangeInclusive;
 
 use foldhash::fast::RandomState;
+use hashbrown::HashSet;
 
 use super::Flaw;
+use super::config::SEQ_MAX;
 use crate::base::clock::{Clock, Tick, Time};
-use crate::storage::log::format::varint::{Reader, put, put_signed};
+use crate::storage::log::format::varint::{Reader, encoded_bytes, put, put_signed};
 
-/// An id and the number of its message take so many bytes in a snapshot, about.
-const ENCODED_BYTES: usize = size_of::<u128>() + 5;
 /// Parts of a window that are forgotten one by one.
 const BUCKETS: i64 = 32;
 /// Ids beyond which there are [`PARTS`] arrays instead of one.
 const SPREAD_AT: usize = 4096;
 const PARTS: usize = 256;
-/// Buckets that begin further behind a sequence number are forgotten when it needs a new base.
-const DISTANCE_MAX: u64 = u32::MAX as u64 / 2;
+/// Ids that are further behind a new one may be forgotten for it. So that is refused while any of them is in the window.
+pub(super) const DISTANCE_MAX: u64 = u32::MAX as u64 / 2;
+/// What a snapshot has in place of ids that it has announced, and that were forgotten before it came to them.
+const FILLER: u128 = u128::from_le_bytes(*b"no id, only room");
+/// So many ids of a snapshot are restored before their bytes are given back.
+const PIECE_IDS: usize = 1 << 16;
 
 #[derive(Clone, Copy)]
 struct IdEntry {
@@ -45,6 +53,7 @@ struct Bucket {
     first_seq: u64,
     start: Time,
     last: Time,
+    /// No fewer than it has.
     count: u64,
 }
 
@@ -65,14 +74,32 @@ pub(super) struct Dedup {
     len: u64,
     /// The most that `parts` have held.
     peak: u64,
+    /// The greatest sequence number that has had an id.
+    newest: u64,
     keys: [u64; 2],
+}
+
+/// A way through the ids of some messages, while ids come and go. It meets each that stays.
+#[derive(Debug)]
+pub(super) struct Walk {
+    seqs: RangeInclusive<u64>,
+    /// The next array.
+    part: usize,
+}
+
+/// The ids that a snapshot has announced, and not encoded yet.
+pub(super) struct Capture {
+    walk: Walk,
+    left: u64,
+    /// Ids that a transfer has added since. They would take the places of others, and replay brings them.
+    pub(super) later: HashSet<u128, RandomState>,
 }
 
 impl Dedup {
     pub(super) fn new() -> Self {
         let random = RandomState::default();
         let keys = [random.hash_one(1_u8), random.hash_one(2_u8)];
-        Self { parts: Vec::new(), buckets: VecDeque::new(), base: 0, len: 0, peak: 0, keys }
+        Self { parts: Vec::new(), buckets: VecDeque::new(), base: 0, len: 0, peak: 0, newest: 0, keys }
     }
 
     /// Whether nothing is remembered.
@@ -93,8 +120,13 @@ impl Dedup {
     /// The same, unless [`Dedup::expire`] would forget it now.
     pub(super) fn find_within(&self, id: u128, now: &Clock, window: i64) -> Option<u64> {
         let seq = self.find(id)?;
+        (seq >= self.oldest_within(now, window)?).then_some(seq)
+    }
+
+    /// The ids of messages before this one have left the window.
+    pub(super) fn oldest_within(&self, now: &Clock, window: i64) -> Option<u64> {
         let oldest = self.buckets.iter().find(|bucket| now.tick_of(bucket.last) + window > now.tick())?;
-        (seq >= oldest.first_seq).then_some(seq)
+        Some(oldest.first_seq)
     }
 
     /// Whether one more id takes the place of one that has left the window, or is one of the first few.
@@ -103,12 +135,11 @@ impl Dedup {
         self.len - gone.map(|bucket| bucket.count).sum::<u64>() < self.peak.max(SPREAD_AT as u64)
     }
 
-    /// Remembers the id of a message, which is newer than all others. `max` is how many may be remembered.
-    pub(super) fn insert(&mut self, id: u128, seq: u64, time: Time, window: i64, max: u32) {
+    /// Remembers the id of a message, which is newer than all others.
+    pub(super) fn insert(&mut self, id: u128, seq: u64, time: Time, window: i64) {
         match self.buckets.back_mut() {
             Some(last)
                 if time < last.start.saturating_add(window / BUCKETS)
-                    && last.count * 16 < u64::from(max) + 16
                     && seq.saturating_sub(last.first_seq) <= DISTANCE_MAX =>
             {
                 last.last = last.last.max(time);
@@ -117,15 +148,19 @@ impl Dedup {
             _ => self.buckets.push_back(Bucket { first_seq: seq, start: time, last: time, count: 1 }),
         }
         self.len += 1;
-        while self.len > u64::from(max).max(1) && self.buckets.len() > 1 {
-            self.forget_bucket();
-        }
         self.store(id, seq);
     }
 
     /// Forgets what has left the window.
     pub(super) fn expire(&mut self, now: &Clock, window: i64) {
         while self.buckets.front().is_some_and(|bucket| now.tick_of(bucket.last) + window <= now.tick()) {
+            self.forget_bucket();
+        }
+    }
+
+    /// Forgets what came no later than that.
+    pub(super) fn forget_upto(&mut self, time: Time) {
+        while self.buckets.front().is_some_and(|bucket| bucket.last <= time) {
             self.forget_bucket();
         }
     }
@@ -145,17 +180,18 @@ impl Dedup {
         }
     }
 
+    /// The id has its bucket.
     fn store(&mut self, id: u128, seq: u64) {
-        self.peak = self.peak.max(self.len);
+        (self.peak, self.newest) = (self.peak.max(self.len), self.newest.max(seq));
         if self.parts.is_empty() {
             self.parts = vec![IdArray::default()];
-            self.base = seq - 1;
+            self.base = self.oldest().min(seq) - 1;
         }
         if seq <= self.base || seq - self.base > u64::from(u32::MAX) {
             self.rebase(seq);
         }
         if self.len > SPREAD_AT as u64 && self.parts.len() == 1 {
-            self.rebuild(PARTS, self.base);
+            self.spread();
         }
         let oldest = self.oldest_offset();
         let hash = hash(id, self.keys);
@@ -164,86 +200,135 @@ impl Dedup {
         self.parts[part].insert(IdEntry { id: split(id), offset }, hash, self.keys, oldest);
     }
 
-    /// Makes room for a number that is too far from the others: the oldest are forgotten if they must.
+    /// Makes room for a number that is too far from the others. The buckets of replicas may differ, so the one that reaches
+    /// across [`DISTANCE_MAX`] is cut there.
     fn rebase(&mut self, seq: u64) {
-        while self.buckets.front().is_some_and(|bucket| seq.saturating_sub(bucket.first_seq) > DISTANCE_MAX) {
+        let floor = seq.saturating_sub(DISTANCE_MAX);
+        while self.buckets.get(1).is_some_and(|next| next.first_seq <= floor) {
             self.forget_bucket();
         }
-        let base = self.buckets.front().map_or(seq, |bucket| bucket.first_seq.min(seq)) - 1;
-        if self.parts.is_empty() {
-            self.parts = vec![IdArray::default()];
-            self.base = base;
-        } else {
-            self.rebuild(self.parts.len(), base);
+        self.buckets[0].first_seq = self.oldest().max(floor);
+        let (base, oldest) = (self.oldest().min(seq) - 1, self.oldest_offset());
+        for part in &mut self.parts {
+            part.grow(self.keys, oldest, 0);
+            for entry in part.entries.iter_mut().filter(|entry| entry.offset != 0) {
+                entry.offset = (self.base + u64::from(entry.offset) - base) as u32;
+            }
+        }
+        self.base = base;
+    }
+
+    fn spread(&mut self) {
+        let (old, oldest) = (std::mem::take(&mut self.parts), self.oldest_offset());
+        self.parts.resize_with(PARTS, IdArray::default);
+        for entry in old.iter().flat_map(|part| part.since(oldest)) {
+            let hash = hash_of(entry, self.keys);
+            self.parts[part_of(hash, PARTS)].insert(*entry, hash, self.keys, oldest);
         }
     }
 
-    fn rebuild(&mut self, count: usize, base: u64) {
-        let (old_base, oldest) = (self.base, self.oldest_offset());
-        let old = std::mem::take(&mut self.parts);
-        self.parts.resize_with(count, IdArray::default);
-        self.base = base;
-        // `oldest` stops at the greatest offset, which a forgotten id may have.
-        let is_live = |entry: &&IdEntry| entry.offset >= oldest && old_base + u64::from(entry.offset) > base;
-        for entry in old.iter().flat_map(|part| &part.entries).filter(is_live) {
-            let seq = old_base + u64::from(entry.offset);
-            let hash = hash(join(entry.id), self.keys);
-            let part = part_of(hash, count);
-            self.parts[part].insert(IdEntry { offset: (seq - base) as u32, ..*entry }, hash, self.keys, 1);
-        }
+    /// The ids of messages before this one are forgotten.
+    pub(super) fn oldest(&self) -> u64 {
+        self.buckets.front().map_or(u64::MAX, |bucket| bucket.first_seq)
     }
 
     /// Least offset of what is remembered; never that of a free place.
-    fn oldest_offset(&self) -> u32 {
-        let oldest = self.buckets.front().map_or(u64::MAX, |bucket| bucket.first_seq);
-        u32::try_from(oldest.saturating_sub(self.base).max(1)).unwrap_or(u32::MAX)
+    fn oldest_offset(&self) -> u64 {
+        self.oldest().saturating_sub(self.base).max(1)
     }
 
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        put(out, self.buckets.len() as u64);
-        for bucket in &self.buckets {
-            put(out, bucket.first_seq);
+    /// Bytes that the ids take in a snapshot, about.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        self.len as usize * (size_of::<u128>() + encoded_bytes(self.newest))
+    }
+
+    /// Appends the buckets of the messages after a number.
+    pub(super) fn encode_buckets(&self, after: u64, out: &mut Vec<u8>) {
+        let begun = self.buckets.partition_point(|bucket| bucket.first_seq <= after + 1);
+        let skipped = if after > 0 && self.newest <= after { self.buckets.len() } else { begun.saturating_sub(1) };
+        put(out, (self.buckets.len() - skipped) as u64);
+        for bucket in self.buckets.range(skipped..) {
+            put(out, bucket.first_seq.max(after + 1));
             put_signed(out, bucket.start);
             put(out, (bucket.last - bucket.start) as u64);
             put(out, bucket.count);
         }
-        let oldest = self.oldest_offset();
-        let live = || self.parts.iter().flat_map(|part| &part.entries).filter(|entry| entry.offset >= oldest);
-        let count = live().count();
-        put(out, count as u64);
-        out.reserve(count * ENCODED_BYTES);
-        for entry in live() {
-            out.extend_from_slice(&join(entry.id).to_le_bytes());
-            put(out, self.base + u64::from(entry.offset));
-        }
     }
 
-    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
+    /// The reverse. They count their ids when those are [added](Dedup::add).
+    pub(super) fn decode_buckets(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
         let mut dedup = Self::new();
         for _ in 0..reader.count()? {
             let (first_seq, start) = (reader.number()?, reader.signed()?);
             let last = start.checked_add_unsigned(reader.number()?).ok_or(Flaw("time of ids"))?;
-            let count = reader.number()?;
+            let _count = reader.number()?;
             if first_seq == 0 || dedup.buckets.back().is_some_and(|before| before.first_seq >= first_seq) {
                 return Err(Flaw("order of ids"));
             }
-            dedup.len = dedup.len.checked_add(count).ok_or(Flaw("number of ids"))?;
-            dedup.buckets.push_back(Bucket { first_seq, start, last, count });
-        }
-        let oldest = dedup.buckets.front().map_or(0, |bucket| bucket.first_seq);
-        for _ in 0..reader.count()? {
-            let id = u128::from_le_bytes(reader.array()?);
-            let seq = reader.number()?;
-            if oldest == 0 || seq < oldest || seq - oldest >= u64::from(u32::MAX) {
-                return Err(Flaw("id outside its window"));
-            }
-            if dedup.parts.is_empty() {
-                dedup.base = oldest - 1;
-                dedup.parts = vec![IdArray::default()];
-            }
-            dedup.store(id, seq);
+            dedup.buckets.push_back(Bucket { first_seq, start, last, count: 0 });
         }
         Ok(dedup)
+    }
+
+    /// Takes over the buckets of later messages than it has ids of.
+    pub(super) fn append_buckets(&mut self, later: Self) {
+        let last = self.buckets.back().map_or(0, |bucket| bucket.first_seq);
+        self.buckets.extend(later.buckets.into_iter().filter(|bucket| bucket.first_seq > last));
+    }
+
+    /// Remembers an id out of order, unless its bucket has gone.
+    pub(super) fn add(&mut self, id: u128, seq: u64) {
+        let begun = self.buckets.partition_point(|bucket| bucket.first_seq <= seq);
+        if begun > 0 && id != FILLER {
+            self.buckets[begun - 1].count += 1;
+            self.len += 1;
+            self.store(id, seq);
+        }
+    }
+
+    /// Appends the buckets, the count of ids, and the ids.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_buckets(0, out);
+        let oldest = self.oldest_offset();
+        let live = || self.parts.iter().flat_map(|part| part.since(oldest));
+        put(out, live().count() as u64);
+        out.reserve(self.encoded_bytes());
+        live().for_each(|entry| encode_id(join(entry.id), self.base + u64::from(entry.offset), 0, out));
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, Flaw> {
+        let mut dedup = Self::decode_buckets(reader)?;
+        for _ in 0..reader.count()? {
+            let (id, seq) = decode_id(reader)?;
+            dedup.add(id, seq);
+        }
+        Ok(dedup)
+    }
+
+    /// As [`Dedup::encode`], but the ids are left to the capture.
+    pub(super) fn begin_encoding(&self, out: &mut Vec<u8>) -> Capture {
+        self.encode_buckets(0, out);
+        put(out, self.len);
+        Capture { walk: Walk::new(self.oldest()..=self.newest), left: self.len, later: HashSet::default() }
+    }
+
+    /// A walk through the ids of the messages after a number.
+    pub(super) fn walk_after(&self, after: u64) -> Walk {
+        Walk::new(after + 1..=self.newest)
+    }
+
+    /// Tells `each` the ids of the next array. Returns the bytes that it has looked at, or `None` at the end.
+    pub(super) fn step(&self, walk: &mut Walk, mut each: impl FnMut(u128, u64)) -> Option<usize> {
+        let part = self.parts.get(walk.part).filter(|_| !walk.seqs.is_empty())?;
+        // One array may become many before the next step.
+        walk.part += PARTS / self.parts.len();
+        for entry in part.since(self.oldest_offset()) {
+            let seq = self.base + u64::from(entry.offset);
+            if walk.seqs.contains(&seq) {
+                each(join(entry.id), seq);
+            }
+        }
+        Some(size_of_val(&part.entries[..]))
     }
 
     #[cfg(test)]
@@ -255,7 +340,73 @@ impl Dedup {
     }
 }
 
+impl Walk {
+    fn new(seqs: RangeInclusive<u64>) -> Self {
+        Self { seqs, part: 0 }
+    }
+}
+
+impl Capture {
+    /// Bytes of the ids that are left. All numbers take as many as the greatest, so that this is known in advance.
+    pub(super) fn bytes(&self) -> usize {
+        self.left as usize * (size_of::<u128>() + self.seq_bytes())
+    }
+
+    fn seq_bytes(&self) -> usize {
+        encoded_bytes(*self.walk.seqs.end().max(self.walk.seqs.start()))
+    }
+
+    /// Appends more of the ids, until `budget` is used up. Returns whether that was the rest.
+    pub(super) fn encode(&mut self, dedup: Option<&Dedup>, out: &mut Vec<u8>, budget: &mut usize) -> bool {
+        let (oldest, seq_bytes) = (*self.walk.seqs.start(), self.seq_bytes());
+        while self.left > 0 && *budget > 0 {
+            let each = |id, seq| {
+                // There can be more only if a transfer has replaced them all, and replay does that again.
+                if self.left > 0 && !self.later.contains(&id) {
+                    self.left -= 1;
+                    encode_id(id, seq, seq_bytes, out);
+                }
+            };
+            let looked_at = dedup.and_then(|dedup| dedup.step(&mut self.walk, each));
+            if looked_at.is_none() {
+                (self.left, self.walk.part) = (self.left - 1, PARTS);
+                encode_id(FILLER, oldest, seq_bytes, out);
+            }
+            *budget = budget.saturating_sub(looked_at.unwrap_or(size_of::<IdEntry>()));
+        }
+        self.left == 0
+    }
+}
+
+/// Appends an id, and the number of its message as a varint of at least so many bytes.
+pub(super) fn encode_id(id: u128, seq: u64, seq_bytes: usize, out: &mut Vec<u8>) {
+    out.extend_from_slice(&id.to_le_bytes());
+    let last = seq_bytes.max(encoded_bytes(seq)) - 1;
+    out.extend((0..=last).map(|at| (seq >> (7 * at)) as u8 & 0x7f | u8::from(at < last) << 7));
+}
+
+pub(super) fn decode_id(reader: &mut Reader<'_>) -> Result<(u128, u64), Flaw> {
+    let (id, seq) = (u128::from_le_bytes(reader.array()?), reader.number()?);
+    if seq < SEQ_MAX { Ok((id, seq)) } else { Err(Flaw("number of an id")) }
+}
+
+/// Passes over the count and the ids of a snapshot. Returns the latter, in pieces.
+pub(super) fn skip_ids<'a>(reader: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, Flaw> {
+    let count = reader.count()?;
+    let piece = |done: usize| {
+        let rest = reader.rest();
+        (0..PIECE_IDS.min(count - done)).try_for_each(|_| decode_id(reader).map(drop))?;
+        Ok(&rest[..rest.len() - reader.rest().len()])
+    };
+    (0..count).step_by(PIECE_IDS).map(piece).collect()
+}
+
 impl IdArray {
+    /// The entries from an offset on that is not zero.
+    fn since(&self, oldest: u64) -> impl Iterator<Item = &IdEntry> {
+        self.entries.iter().filter(move |entry| u64::from(entry.offset) >= oldest)
+    }
+
     fn find(&self, id: u128, hash: u64, keys: [u64; 2]) -> Option<u32> {
         let id = split(id);
         for entry in self.entries.get(home(hash, self.homes)..)? {
@@ -273,7 +424,7 @@ impl IdArray {
     }
 
     /// Stores an entry, or makes a later message the one of its id. Entries below `oldest` may be dropped.
-    fn insert(&mut self, new: IdEntry, hash: u64, keys: [u64; 2], oldest: u32) {
+    fn insert(&mut self, new: IdEntry, hash: u64, keys: [u64; 2], oldest: u64) {
         if (self.used + 1) * 6 > self.homes * 5 {
             self.grow(keys, oldest, 0);
         }
@@ -310,8 +461,8 @@ impl IdArray {
     }
 
     /// Drops what is forgotten and makes room: at most two thirds of the homes are used afterwards.
-    fn grow(&mut self, keys: [u64; 2], oldest: u32, homes_min: usize) {
-        let live = || self.entries.iter().filter(|entry| entry.offset >= oldest.max(1));
+    fn grow(&mut self, keys: [u64; 2], oldest: u64, homes_min: usize) {
+        let live = || self.since(oldest);
         let used = live().count();
         let mut homes = ((used + 1) * 3 / 2 + 4).max(homes_min);
         loop {
@@ -367,14 +518,12 @@ mod tests {
 
     use super::*;
 
-    const MAX: u32 = 10_000_000;
-
     #[test]
     fn an_id_costs_at_most_32_bytes() {
         let mut random = fastrand::Rng::with_seed(1);
         let mut dedup = Dedup::new();
         for seq in 1..=1_000_000 {
-            dedup.insert(random.u128(..), seq, seq as i64, 2_000_000, MAX);
+            dedup.insert(random.u128(..), seq, seq as i64, 2_000_000);
             if seq % 100_000 == 0 {
                 let bytes = dedup.heap_bytes() as f64 / seq as f64;
                 assert!(bytes <= 32.0, "{bytes} bytes per id after {seq}");
@@ -383,7 +532,7 @@ mod tests {
         // A window that moves on costs what it holds.
         for seq in 1_000_001..=5_000_000 {
             dedup.expire(&Clock::at(seq as i64), 1_000_000);
-            dedup.insert(random.u128(..), seq, seq as i64, 1_000_000, MAX);
+            dedup.insert(random.u128(..), seq, seq as i64, 1_000_000);
         }
         let bytes = dedup.heap_bytes() as f64 / dedup.len as f64;
         assert!(dedup.len <= 1_040_000 && bytes <= 32.0, "{bytes} bytes per id of {}", dedup.len);
@@ -409,7 +558,7 @@ mod tests {
             assert!(found == known || found == slack, "{found:?}, expected {known:?} or {slack:?}");
             if found.is_none() {
                 seq += random.u64(1..1_000_000);
-                dedup.insert(id, seq, now, window, MAX);
+                dedup.insert(id, seq, now, window);
                 model.insert(id, (seq, now));
             }
             if step % 10_000 == 0 {
@@ -422,20 +571,57 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_forgets_the_oldest() {
-        let mut dedup = Dedup::new();
-        for seq in 1..=10_000 {
-            dedup.insert(u128::from(seq), seq, 0, i64::MAX, 1000);
-            assert!(dedup.len <= 1000);
+    fn only_ids_beyond_the_greatest_distance_give_way() {
+        let (mut dedup, far) = (Dedup::new(), 2 * DISTANCE_MAX + 100);
+        for seq in [1, 200, DISTANCE_MAX + 99, DISTANCE_MAX + 100, far] {
+            dedup.insert(seq.into(), seq, 0, 1_000_000);
         }
-        assert_eq!((dedup.find(1), dedup.find(10_000), dedup.find(9_100)), (None, Some(10_000), Some(9_100)));
+        let known = [200, DISTANCE_MAX + 99, DISTANCE_MAX + 100, far].map(|seq| dedup.find(seq.into()) == Some(seq));
+        assert_eq!(known, [false, false, true, true]);
+    }
+
+    /// Ids expire, come anew, and are added by a transfer between its steps.
+    #[test]
+    fn a_capture_has_its_announced_size_and_each_id_that_stays() {
+        for count in [100, 4000, 20_000] {
+            let mut dedup = Dedup::new();
+            (1..=count).filter(|seq| seq % 10 != 5).for_each(|seq| dedup.insert(seq.into(), seq, seq as i64, 320));
+            let mut bytes = Vec::new();
+            let mut capture = dedup.begin_encoding(&mut bytes);
+            let (end, mut next, mut steps) = (bytes.len() + capture.bytes(), count, 0);
+            dedup.forget_upto(if count == 4000 { 0 } else { 30 });
+            let mut transferred = (45..count).step_by(10);
+            loop {
+                for _ in 0..500.min(30_000 - next) {
+                    next += 1;
+                    dedup.insert(next.into(), next, next as i64, 320);
+                }
+                for seq in transferred.by_ref().take(100) {
+                    dedup.add(seq.into(), seq);
+                    capture.later.insert(seq.into());
+                }
+                steps += 1;
+                if capture.encode(Some(&dedup), &mut bytes, &mut 1000) {
+                    break;
+                }
+            }
+            assert!(
+                bytes.len() == end && (steps > 100 || count < 20_000),
+                "{} of {end} bytes in {steps} steps",
+                bytes.len()
+            );
+            let restored = Dedup::decode(&mut Reader::new(&bytes)).unwrap();
+            for seq in 41..=next {
+                assert_eq!(restored.find(seq.into()), Some(seq).filter(|seq| *seq <= count && seq % 10 != 5));
+            }
+        }
     }
 
     #[test]
     fn the_newest_id_is_found_behind_any_gap() {
         let mut dedup = Dedup::new();
         for seq in [2, 1 << 32, 1 << 62, (1 << 62) + (1 << 40)] {
-            dedup.insert(seq.into(), seq, 0, 1_000_000, 1000);
+            dedup.insert(seq.into(), seq, 0, 1_000_000);
             assert_eq!(dedup.find(seq.into()), Some(seq));
         }
     }

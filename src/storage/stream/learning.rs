@@ -110,6 +110,14 @@ impl Stream {
         }
     }
 
+    /// The same during replay, which may go through many windows. It goes by the messages too, since a later record may
+    /// lengthen the window.
+    pub(crate) fn forget_replayed_ids(&mut self, now: Time) {
+        if let Some((dedup, last)) = self.dedup.as_mut().zip(self.last_time) {
+            dedup.forget_upto(now.min(last).saturating_sub(self.config.duplicate_window));
+        }
+    }
+
     /// When the last id leaves the window.
     pub(crate) fn ids_end(&self, now: &Clock) -> Option<Tick> {
         self.dedup.as_ref()?.end(now, self.config.duplicate_window)

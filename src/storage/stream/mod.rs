@@ -25,7 +25,7 @@
 //!
 //! Cost: a message that is one of many on few subjects costs nothing but its share of an index entry (`index.rs`: 24
 //! bytes per 64 KiB of log); a subject 65 to 80 bytes and its text (`subjects.rs`); a removed message between others 2
-//! bytes at most (`seqs.rs`); a remembered id 22 to 24 bytes (`dedup.rs`); the oldest messages of a limited stream 32
+//! bytes at most (`seqs.rs`); a remembered id 24 to 31 bytes (`dedup.rs`); the oldest messages of a limited stream 32
 //! bytes each, for 1,024 of them and those that its greatest age has passed over (`head.rs`).
 
 mod apply;
@@ -50,14 +50,13 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-pub use config::{
-    Accounting, Config, ConfigError, Counted, DUPLICATE_IDS_MAX, Discard, Durability, Marker, Parts, Retention,
-};
+pub use config::{Accounting, AllIds, Config, ConfigError, Counted, Discard, Durability, Marker, Parts, Retention};
 pub(crate) use draft::SubjectSearch;
 pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
 pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
+pub(crate) use snapshot::Remainder;
 pub(crate) use transfer::{Ending, Gone};
 pub use types::{
     Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
@@ -115,6 +114,8 @@ pub struct Stream {
     subjects: Subjects,
     /// `None` as long as no message had an id.
     dedup: Option<Box<Dedup>>,
+    /// While a snapshot encodes those.
+    captured_ids: Option<Box<snapshot::CapturedIds>>,
     expiry: Expiry,
 
     index: Index,
@@ -197,6 +198,7 @@ impl Stream {
             head,
             subjects: Subjects::new(),
             dedup: None,
+            captured_ids: None,
             expiry: Expiry::default(),
             index: Index::default(),
             space: Space::default(),

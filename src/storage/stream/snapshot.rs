@@ -8,21 +8,35 @@
 //! [`Stream::frame_snapshot`]. It lies in runs that have their own checksums. The last parts are there only after damage:
 //! the numbers of damaged messages, and whether the bytes of lost ones still count. Without the latter they do.
 //!
-//! The subjects may be millions, so they are encoded in steps (`index/subjects/capture.rs`), and come in any order.
+//! Ids and subjects may be millions, so they are encoded in steps (`dedup.rs`, `index/subjects/capture.rs`), and come in
+//! any order.
 
+use super::dedup::{Capture, decode_id, skip_ids};
 use super::index::subjects::{Restoring, Subject};
 use super::*;
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 
 const VERSION: u64 = 1;
 
+/// The part of a snapshot that is encoded in steps.
+pub(crate) struct Remainder {
+    pub(crate) bytes: usize,
+    ids: Option<Box<CapturedIds>>,
+}
+
+pub(super) struct CapturedIds {
+    capture: Capture,
+    /// What lies between them and the subjects.
+    behind: Vec<u8>,
+}
+
 impl Stream {
-    /// Appends what a snapshot has before its subjects to `out`, and what it has behind them to `behind`. Returns the
-    /// bytes of the subjects, which [`Stream::begin_snapshot`] and [`Stream::continue_snapshot`] yield.
+    /// Appends what a snapshot has before its ids to `out`, and what it has behind its subjects to `behind`. Returns the
+    /// rest, which [`Stream::begin_snapshot`] and [`Stream::continue_snapshot`] yield.
     ///
     /// Replay must begin with the batch of the oldest entry that is not committed yet, or earlier: what the snapshot
     /// knows already is recognised.
-    pub(crate) fn frame_snapshot(&self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> usize {
+    pub(crate) fn frame_snapshot(&self, out: &mut Vec<u8>, behind: &mut Vec<u8>) -> Remainder {
         put(out, VERSION);
         put_bytes(out, &serde_json::to_vec(&*self.config).expect("a configuration is plain data"));
         for number in [self.first, self.last, self.messages, self.bytes, self.placed, self.lost] {
@@ -37,7 +51,9 @@ impl Stream {
         for seqs in [&self.deleted, &self.owed, &self.unmarked, &self.exempt] {
             seqs.encode(out);
         }
-        self.dedup.as_deref().unwrap_or(&Dedup::new()).encode(out);
+        let capture = self.dedup.as_deref().unwrap_or(&Dedup::new()).begin_encoding(out);
+        let mut ids = (capture.bytes() > 0).then(|| Box::new(CapturedIds { capture, behind: Vec::new() }));
+        let out = ids.as_mut().map_or(out, |ids| &mut ids.behind);
         self.expiry.encode(out);
         self.index.encode(out);
         self.space.encode(out);
@@ -57,21 +73,31 @@ impl Stream {
             self.damaged.encode(behind);
             put(behind, self.counts_lost_bytes.into());
         }
-        self.subjects.encoded_bytes()
+        let id_bytes = ids.as_ref().map_or(0, |ids| ids.capture.bytes() + ids.behind.len());
+        Remainder { bytes: id_bytes + self.subjects.encoded_bytes(), ids }
     }
 
-    /// Fixes the subjects as they are now for [`Stream::continue_snapshot`], whatever happens to the stream afterwards.
-    pub(crate) fn begin_snapshot(&mut self) {
+    /// Fixes what the frame has just left for [`Stream::continue_snapshot`], whatever happens to the stream afterwards.
+    pub(crate) fn begin_snapshot(&mut self, remainder: Remainder) {
+        self.captured_ids = remainder.ids;
         self.subjects.begin_capture();
     }
 
-    /// Appends more of the subjects to `out`, until `budget` is used up. Returns whether that was the rest.
+    /// Appends more of that to `out`, until `budget` is used up. Returns whether that was the rest.
     pub(crate) fn continue_snapshot(&mut self, out: &mut Vec<u8>, budget: &mut usize) -> bool {
+        if let Some(ids) = &mut self.captured_ids {
+            if !ids.capture.encode(self.dedup.as_deref(), out, budget) || *budget == 0 {
+                return false;
+            }
+            out.append(&mut ids.behind);
+            self.captured_ids = None;
+        }
         self.subjects.encode_captured(out, budget)
     }
 
-    /// The rest of the subjects is not wanted.
+    /// The rest is not wanted.
     pub(crate) fn abandon_snapshot(&mut self) {
+        self.captured_ids = None;
         self.subjects.abandon_capture();
     }
 
@@ -79,18 +105,43 @@ impl Stream {
     #[cfg(test)]
     pub(crate) fn snapshot(&mut self, out: &mut Vec<u8>) {
         let (mut behind, mut budget) = (Vec::new(), usize::MAX);
-        let end = self.frame_snapshot(out, &mut behind) + out.len();
-        self.begin_snapshot();
+        let remainder = self.frame_snapshot(out, &mut behind);
+        let end = out.len() + remainder.bytes;
+        self.begin_snapshot(remainder);
         assert!(self.continue_snapshot(out, &mut budget));
         assert_eq!(out.len(), end);
         out.append(&mut behind);
     }
 
-    /// The stream of a snapshot.
+    /// The stream of a snapshot, with its ids.
+    #[cfg(test)]
+    pub(crate) fn restore_whole(bytes: &[u8], incarnation: Incarnation) -> Result<Self, Flaw> {
+        let (mut stream, ids) = Self::restore(bytes, incarnation)?;
+        ids.into_iter().try_for_each(|ids| stream.add_ids(ids))?;
+        Ok(stream)
+    }
+
+    /// Takes ids of a snapshot or of a transfer, in any order.
     ///
     /// # Errors
     /// What is wrong with the bytes.
-    pub(crate) fn restore(bytes: &[u8], incarnation: Incarnation) -> Result<Self, Flaw> {
+    pub(crate) fn add_ids(&mut self, ids: &[u8]) -> Result<(), Flaw> {
+        let Some(dedup) = &mut self.dedup else { return Ok(()) };
+        let reader = &mut Reader::new(ids);
+        while !reader.rest().is_empty() {
+            let (id, seq) = decode_id(reader)?;
+            dedup.add(id, seq);
+            self.captured_ids.iter_mut().for_each(|ids| _ = ids.capture.later.insert(id));
+        }
+        Ok(())
+    }
+
+    /// The stream of a snapshot, and the pieces of `bytes` that [`Stream::add_ids`] is still to be given. Those may be
+    /// too large to be in memory beside all that is made of them.
+    ///
+    /// # Errors
+    /// What is wrong with the bytes.
+    pub(crate) fn restore(bytes: &[u8], incarnation: Incarnation) -> Result<(Self, Vec<&[u8]>), Flaw> {
         let reader = &mut Reader::new(bytes);
         if reader.number()? != VERSION {
             return Err(Flaw("version of the snapshot"));
@@ -121,7 +172,8 @@ impl Stream {
         stream.unmarked = Seqs::decode(reader)?;
         stream.owed.ranges().for_each(|range| stream.unmarked.remove_range(range));
         stream.exempt = Seqs::decode(reader)?;
-        stream.dedup = Some(Dedup::decode(reader)?).filter(|dedup| !dedup.is_empty()).map(Box::new);
+        stream.dedup = Some(Dedup::decode_buckets(reader)?).filter(|dedup| !dedup.is_empty()).map(Box::new);
+        let ids = skip_ids(reader)?;
         stream.expiry = Expiry::decode(reader)?;
         stream.index = Index::decode(reader)?;
         stream.space = Space::decode(reader)?;
@@ -145,7 +197,7 @@ impl Stream {
             return Err(Flaw("number of messages"));
         }
         stream.bits_from = stream.last + 1;
-        Ok(stream)
+        Ok((stream, ids))
     }
 
     fn decode_subjects(&mut self, reader: &mut Reader<'_>) -> Result<(), Flaw> {

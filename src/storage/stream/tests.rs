@@ -166,6 +166,59 @@ fn a_refused_publish_changes_nothing_and_says_what_it_depends_on() {
 }
 
 #[test]
+fn an_id_is_refused_rather_than_another_forgotten() {
+    for is_committed in [false, true] {
+        let config = Config { durability: Durability::Memory, duplicate_window: 1000, ..Config::default() };
+        let mut stream = Stream::new(config, Incarnation::new(1).unwrap());
+        let mut draft = Draft::new(&stream);
+        let mut publish = |time, id, numbering| {
+            if is_committed || time > 0 {
+                draft.commit(&mut stream, None, &mut Nobody);
+            }
+            let message = Inbound { subject: b"a", id, numbering, ..Inbound::default() };
+            let admitted = draft.on(&stream).admit(&Clock::at(time), &message, &mut Nobody);
+            admitted.map(|admitted| admitted.seq).map_err(|refused| refused.why)
+        };
+        let far = dedup::DISTANCE_MAX;
+        assert_eq!(publish(0, Some(1), Numbering::Next), Ok(1));
+        assert_eq!(publish(0, None, Numbering::Copied(Stamp { seq: far, time: 0 })), Ok(far));
+        assert_eq!(publish(0, Some(2), Numbering::Next), Ok(far + 1));
+        assert_eq!(publish(0, Some(3), Numbering::Next), Err(RefusalReason::IdsTooFarApart));
+        assert_eq!(publish(999, Some(1), Numbering::Next), Ok(1));
+        assert_eq!(publish(1000, Some(3), Numbering::Next), Ok(far + 2));
+    }
+}
+
+/// Records nothing, and wants to know nothing.
+struct Nobody;
+
+impl Recorder for Nobody {
+    fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {
+        Ok(())
+    }
+
+    fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
+        record_bytes.extend(entry.messages.iter().map(|_| 0));
+        Pending::NONE
+    }
+
+    fn marked(&mut self, _: Marked) {}
+}
+
+impl Observer for Nobody {
+    fn dead(&mut self, _: SegmentNo, _: u64) {}
+
+    fn removed(&mut self, _: RangeInclusive<u64>) {}
+}
+
+#[test]
+fn no_version_goes_by_a_count_of_ids() {
+    let config: Config = serde_json::from_str(r#"{"duplicate_ids_max":4194304}"#).unwrap();
+    assert_eq!(config, Config::default());
+    assert!(serde_json::to_string(&config).unwrap().contains(r#""duplicate_ids_max":4294967295,"#));
+}
+
+#[test]
 fn a_batch_is_admitted_whole_or_not_at_all() {
     let config = Config {
         discard: Discard::New,
@@ -310,15 +363,15 @@ fn a_snapshot_is_refused_when_it_is_cut_or_changed() {
     }
     world.flush_all();
     let bytes = world.snapshot();
-    assert!(Stream::restore(&bytes, world.stream.incarnation()).is_ok());
+    assert!(Stream::restore_whole(&bytes, world.stream.incarnation()).is_ok());
     for cut in 0..bytes.len() {
-        assert!(Stream::restore(&bytes[..cut], world.stream.incarnation()).is_err(), "cut at {cut}");
+        assert!(Stream::restore_whole(&bytes[..cut], world.stream.incarnation()).is_err(), "cut at {cut}");
     }
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 0x41;
         // It has a checksum of its own on disk: what matters here is that nothing breaks.
-        let _ = Stream::restore(&changed, world.stream.incarnation());
+        let _ = Stream::restore_whole(&changed, world.stream.incarnation());
     }
 }
 

@@ -164,6 +164,8 @@ pub enum RefusalReason {
         /// The stored original; `None` if it is in the batch itself.
         original: Option<u64>,
     },
+    /// An id within the window is of a message more than 2³¹ numbers back, and would be forgotten for this one.
+    IdsTooFarApart,
     /// The log takes no more at present.
     Full,
     /// No such message.

@@ -70,7 +70,7 @@ impl Home {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
         if !context.server.budget.has_room_to_grow() && grows_indexes(context, of, all) {
-            return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
+            return Err(Rejection::Quota(errors::NO_MEMORY_FOR_INDEXES));
         }
         if !matches!(origin, Origin::Gap)
             && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?

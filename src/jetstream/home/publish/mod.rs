@@ -412,6 +412,7 @@ pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
         RefusalReason::MaxMessages => ApiError::store("maximum messages exceeded"),
         RefusalReason::MaxBytes => ApiError::store("maximum bytes exceeded"),
         RefusalReason::MaxPerSubject => ApiError::store("maximum messages per subject exceeded"),
+        RefusalReason::IdsTooFarApart => errors::IDS_TOO_FAR_APART,
         RefusalReason::Full => errors::INSUFFICIENT_RESOURCES,
         RefusalReason::NotFound | RefusalReason::DuplicateInBatch { .. } | RefusalReason::Unsettled => {
             errors::STREAM_NOT_FOUND

@@ -130,7 +130,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                 return Err((position, PART_MISSING));
             }
             total += parts.data.len() as u64;
-            self.visitor.snapshot(*stream, &parts.data).map_err(|reason| (position, reason))?;
+            self.visitor.snapshot(*stream, parts.data).map_err(|reason| (position, reason))?;
         }
         Ok((content, total))
     }

@@ -102,7 +102,7 @@ pub(crate) trait Visitor {
     ///
     /// # Errors
     /// When it makes no sense; the checkpoint before it is tried then, after [`Visitor::reset`].
-    fn snapshot(&mut self, of: Incarnation, snapshot: &[u8]) -> Result<(), &'static str>;
+    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str>;
 
     /// Everything told so far is void.
     fn reset(&mut self);

@@ -74,7 +74,7 @@ pub struct Survey<'s, 'f, F> {
 struct Nobody;
 
 impl Visitor for Nobody {
-    fn snapshot(&mut self, _: Incarnation, _: &[u8]) -> Result<(), &'static str> {
+    fn snapshot(&mut self, _: Incarnation, _: Vec<u8>) -> Result<(), &'static str> {
         Ok(())
     }
 

@@ -110,10 +110,14 @@ impl Replica {
     }
 }
 
-/// The replica of a snapshot, whose first byte is `what`.
-pub(in crate::storage::store) fn restore(of: Incarnation, what: u8, rest: &[u8]) -> Option<Box<StreamSlot>> {
+/// The replica of a snapshot, whose first byte is `what`, and its ids as [`Stream::restore`] leaves them.
+pub(in crate::storage::store) fn restore(
+    of: Incarnation,
+    what: u8,
+    rest: &[u8],
+) -> Option<(Box<StreamSlot>, Vec<&[u8]>)> {
     if what == OF_REPLICA_IN_MEMORY {
-        return create(of, rest.strip_prefix(&[CREATION])?);
+        return Some((create(of, rest.strip_prefix(&[CREATION])?)?, Vec::new()));
     }
     let reader = &mut Reader::new(rest);
     let (state, applied, awaits_transfer) = (reader.bytes().ok()?, EntryId::decode(reader)?, reader.number().ok()?);
@@ -129,7 +133,7 @@ pub(in crate::storage::store) fn restore(of: Incarnation, what: u8, rest: &[u8])
         Some(Unapplied { entry: RaftEntry { id, data }, transaction: None, runs, replaces })
     });
     let unapplied = unapplied.collect::<Option<_>>()?;
-    let stream = Stream::restore(reader.bytes().ok()?, of).ok()?;
+    let (stream, ids) = Stream::restore(reader.bytes().ok()?, of).ok()?;
     let mut replica = Replica::new(stream.config(), &[], state);
     (replica.applied, replica.commit, replica.unapplied) = (applied, applied.index, unapplied);
     // What lies before the snapshot is not read.
@@ -137,7 +141,7 @@ pub(in crate::storage::store) fn restore(of: Incarnation, what: u8, rest: &[u8])
     let mut slot = StreamSlot::new(stream, &committed.meta);
     replica.committed = committed;
     slot.replica = Some(replica);
-    Some(slot)
+    Some((slot, ids))
 }
 
 fn create(of: Incarnation, record: &[u8]) -> Option<Box<StreamSlot>> {

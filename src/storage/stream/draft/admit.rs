@@ -3,6 +3,7 @@
 use super::queue::Subject;
 use super::*;
 use crate::storage::stream::change::Cause;
+use crate::storage::stream::dedup::DISTANCE_MAX;
 
 /// What the earlier messages of an atomic batch will have done when a later one is looked at.
 #[derive(Default)]
@@ -190,6 +191,9 @@ impl Decider<'_> {
             if let Some(seq) = self.original(now, id) {
                 return Ok(Passed::Duplicate { seq });
             }
+            if last >= DISTANCE_MAX && self.has_id_before(now, last + 1 - DISTANCE_MAX) {
+                return Err(RefusalReason::IdsTooFarApart);
+            }
         }
         let last_id = ahead.map_or(self.draft.last_id, |ahead| ahead.last_id);
         if checks.last_id.is_some() && checks.last_id != last_id {
@@ -231,6 +235,14 @@ impl Decider<'_> {
             Some((seq, time)) => (now.tick_of(*time) + window > now.tick()).then_some(*seq),
             None => self.stream.dedup.as_ref()?.find_within(id, now, window),
         }
+    }
+
+    /// Whether a message before this one may have an id within the window.
+    fn has_id_before(&self, now: &Clock, seq: u64) -> bool {
+        let window = self.draft.config.duplicate_window;
+        let oldest = self.stream.dedup.as_ref().and_then(|dedup| dedup.oldest_within(now, window));
+        oldest.is_some_and(|oldest| oldest < seq)
+            || self.stream.last < seq && self.draft.ids.values().any(|(queued, _)| *queued < seq)
     }
 
     /// The limits of a stream that discards new messages.

@@ -146,7 +146,7 @@ mod tests {
         fn restart(&mut self) {
             let mut bytes = Vec::new();
             self.stream.snapshot(&mut bytes);
-            self.stream = Stream::restore(&bytes, self.stream.incarnation).unwrap();
+            self.stream = Stream::restore_whole(&bytes, self.stream.incarnation).unwrap();
             self.draft = Draft::new(&self.stream);
         }
     }

@@ -174,7 +174,7 @@ impl World {
         let checkpoint = self.checkpoints.last().copied();
         let snapshot = checkpoint.and_then(|(no, _)| self.disk.iter().find(|written| written.no == no));
         let (mut stream, from) = match snapshot.and_then(|written| written.batch.snapshot.clone()) {
-            Some((bytes, floor)) => (Stream::restore(&bytes, self.stream.incarnation()).unwrap(), floor),
+            Some((bytes, floor)) => (Stream::restore_whole(&bytes, self.stream.incarnation()).unwrap(), floor),
             None => (Stream::new(self.first.clone(), self.stream.incarnation()), 0),
         };
         stream.grain = &GRAIN;
