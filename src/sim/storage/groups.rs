@@ -3,6 +3,7 @@
 //! A step is a millisecond, which a frame and a request for a file take. A server gets a turn only when it has asked for
 //! one or something has arrived, so a lost wake-up shows.
 
+mod ids;
 mod repair;
 
 use std::collections::BTreeMap;

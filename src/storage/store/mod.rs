@@ -320,6 +320,8 @@ pub struct Store {
     awaiting_memory: Option<BTreeSet<ConsumerKey>>,
     /// Whoever was told to ask again may get further now.
     has_found: bool,
+    /// A transfer goes on in the next turn, and no read is under way that would bring one.
+    searches_ids: bool,
     access: Access,
     /// See [`Store::latest_time`].
     latest_time: Option<Time>,
@@ -379,6 +381,7 @@ impl Store {
             withholds: false,
             awaiting_memory: None,
             has_found: false,
+            searches_ids: false,
             access: Access::ReadWrite,
             latest_time: None,
         }

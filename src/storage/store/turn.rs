@@ -109,6 +109,7 @@ impl Store {
         // Groups take no turns during a stop.
         let again = again || self.stopping == Stopping::No && self.has_proposals();
         let again = std::mem::take(&mut self.repairs.needs_turn) || again;
+        let again = std::mem::take(&mut self.searches_ids) || again;
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }

@@ -57,7 +57,7 @@ pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
 pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
 pub(crate) use snapshot::Remainder;
-pub(crate) use transfer::{Ending, Gone};
+pub(crate) use transfer::{Ending, EndingIds, Gone, IdWindow, IdsToSend};
 pub use types::{
     Admitted, BatchRefused, Block, Checks, Entry, Full, Inbound, Lookup, Marked, NEVER, Numbering, Observer, Purge,
     Purged, Recorder, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Settled, Stamp, State, SubjectSeq,

@@ -29,6 +29,8 @@ pub(in crate::storage::store) struct Committed {
     ///
     /// [`Store::settle_by_transfer`]: crate::storage::store::Store::settle_by_transfer
     pub(super) owes_more: bool,
+    /// A transfer has counted on ids that this replica may lack, so it asks the next one for all. Not recorded.
+    pub(super) lacks_ids: bool,
     /// The keys of values that have changed, if somebody wants to know.
     pub(super) changed: Option<BTreeSet<Vec<u8>>>,
 }
@@ -44,6 +46,7 @@ impl Committed {
             last_erasure: 0,
             may_owe_less: false,
             owes_more: false,
+            lacks_ids: false,
             changed: None,
         }
     }

@@ -8,7 +8,7 @@ use crate::base::clock::Clock;
 use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
 use crate::storage::store::opening::Unobserved;
 use crate::storage::store::{Set, Store, StreamSlot};
-use crate::storage::stream::{Config, Draft, Durability};
+use crate::storage::stream::{Config, Draft, Durability, EndingIds};
 
 const FIRST: EntryId = EntryId { term: 1, index: 1 };
 
@@ -48,7 +48,7 @@ impl Store {
         (committed.next_consumer, committed.values) = (slot.next_consumer, values.clone());
         committed.consumers.values_mut().for_each(|entry| entry.consumer.stop_for_replica());
         slot.replica = Some(replica);
-        let ending = slot.end_of_transfer();
+        let ending = slot.end_of_transfer(EndingIds::All);
         assert!(slot.end_transfer(FIRST, &ending, &mut Unobserved).is_ok(), "{of:?} has its own messages");
         slot.draft = Draft::without_limits(&slot.stream);
         (slot.audience, slot.gathering, slot.purged_below, slot.passed_below) = Default::default();

@@ -11,6 +11,7 @@
 //! | 5 transfer | index, the last message so far: from here on messages and removals come as for a stream without a group |
 //! | 6 transferred | id; configuration, the stream's ending, what is [committed](Committed) beside it, and its summary |
 //! | 7 conversion | Raft state with its length; the rest as in form 6, without the id |
+//! | 8 window, 9 ids | those items of a transfer (`transfer.rs`) |
 //!
 //! An entry counts only if it follows the one before, and a commit only for entries of its term. So behind
 //! damage a replica stays in an earlier state of its group, from which it catches up.
@@ -30,7 +31,7 @@ use crate::storage::rules::{Rule, broken};
 use crate::storage::store::checkpoint::{OF_REPLICA, OF_REPLICA_IN_MEMORY};
 use crate::storage::store::opening::Unobserved;
 use crate::storage::store::{StreamSlot, decode_meta};
-use crate::storage::stream::Stream;
+use crate::storage::stream::{IdWindow, Stream};
 
 const CREATION: u8 = 1;
 const STATE: u8 = 2;
@@ -39,6 +40,8 @@ const COMMIT: u8 = 4;
 const TRANSFER: u8 = 5;
 const TRANSFERRED: u8 = 6;
 const CONVERSION: u8 = 7;
+const WINDOW: u8 = 8;
+const IDS: u8 = 9;
 
 pub(super) fn creation(state: &[u8], base: &[u8]) -> Vec<u8> {
     let mut record = vec![CREATION];
@@ -70,6 +73,14 @@ pub(super) fn transfer(index: u64, start: u64) -> Vec<u8> {
     put(&mut record, index);
     put(&mut record, start);
     record
+}
+
+pub(super) fn window(item: &[u8]) -> Vec<u8> {
+    [&[WINDOW], item].concat()
+}
+
+pub(super) fn ids(item: &[u8]) -> Vec<u8> {
+    [&[IDS], item].concat()
 }
 
 pub(super) fn transferred(id: EntryId, ending: &[u8]) -> Vec<u8> {
@@ -187,6 +198,8 @@ pub(in crate::storage::store) struct Recovery {
     /// Replicas that lack records since their last transfer began. The rest of it would leave a hole that no later
     /// transfer fills, and messages that seem to be of a transfer may be of an entry that was never committed.
     distrusted: BTreeSet<Incarnation>,
+    /// Replicas that were incomplete when their last transfer began. If that counts on their ids, damage has taken an end.
+    resumed: BTreeSet<Incarnation>,
     pub(in crate::storage::store) stranded: Stranded,
 }
 
@@ -251,6 +264,12 @@ impl Recovery {
                 let (index, start) = (reader.number().ok()?, reader.number().ok()?);
                 let settles = replica.committed.owes_more && index == replica.applied.index;
                 if index > replica.applied.index || replica.is_incomplete() || settles {
+                    match replica.awaits_transfer {
+                        None => _ = self.resumed.remove(&of),
+                        Some(awaited) if awaited != index => _ = self.resumed.insert(of),
+                        // The record may be there twice.
+                        Some(_) => {}
+                    }
                     replica.awaits_transfer = replica.awaits_transfer.max(Some(index));
                     slot.stream.end_stretch();
                     if start <= slot.stream.last_seq() {
@@ -260,6 +279,12 @@ impl Recovery {
                     }
                 }
             }
+            WINDOW | IDS if !replica.is_incomplete() || self.distrusted.contains(&of) => {}
+            WINDOW => match IdWindow::decode(rest)? {
+                window if window.after > 0 && self.resumed.contains(&of) => _ = self.distrusted.insert(of),
+                window => _ = slot.stream.expect_ids(window),
+            },
+            IDS => slot.stream.add_ids(rest).ok()?,
             TRANSFERRED => {
                 let id = EntryId::decode(reader)?;
                 if replica.awaits_transfer == Some(id.index) && !self.distrusted.contains(&of) {

@@ -1,16 +1,22 @@
 //! Transfers: how a follower reaches the state of its leader without the entries in between.
 //!
-//! A committed number never changes its message, so the follower keeps what it has applied. The leader sends three kinds
-//! of *items*, each with its kind and four bytes of length:
+//! A committed number never changes its message, so the follower keeps what it has applied. The leader sends these
+//! *items*, each with its kind and four bytes of length:
 //!
 //! | item | content |
 //! |---|---|
 //! | 1 beginning | the applied entry, the number after which messages are sent, the last entry that has erased any, and which have gone |
 //! | 2 messages | as the data of an entry |
+//! | 4 window | the number after which ids are sent, the duplicate window, and when those ids came |
+//! | 5 ids | each with the number of its message |
 //! | 3 end | configuration, the stream's last number and remembered ids, consumers and values, and its summary |
 //!
 //! The follower removes and stores as a stream without a group does. In between it is in no state of its group, which it
 //! records first. One last record switches it over. A transfer that breaks off leaves less to do for the next one.
+//!
+//! Items 4 and 5 bring the ids that the follower lacks, so a transfer that follows another one is short however many ids the
+//! stream remembers. Where a server may not know these items, the end has all ids instead. Messages come without their ids, so a
+//! follower whose last transfer broke off refuses a window that leaves some out, and asks for all with its next start.
 //!
 //! The items are cut into *chunks*. Each begins with the count of the bytes before it.
 
@@ -24,27 +30,41 @@ use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
-use crate::storage::stream::{Draft, Ending, Gone, Inbound, Numbering, Observer, RefusalReason, Stamp};
+use crate::storage::stream::{
+    Draft, Ending, EndingIds, Gone, IdWindow, IdsToSend, Inbound, Numbering, Observer, RefusalReason, Stamp, Stream,
+};
 
 const BEGINNING: u8 = 1;
 const MESSAGES: u8 = 2;
 const END: u8 = 3;
+const WINDOW: u8 = 4;
+const IDS: u8 = 5;
 const ITEM_HEAD_BYTES: usize = 5;
-/// No item is larger: the end with as many ids as a stream may remember, and its consumers.
+/// No item is larger: an end with 50 million ids, and its consumers.
 const ITEM_BYTES_MAX: usize = 1 << 30;
 /// Most bytes of items in a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
+/// Bytes of memory that are searched for ids in one turn.
+const SEARCH_BYTES: usize = 8 << 20;
+/// The bit of a start that asks for all ids. No sequence number has it.
+const ALL_IDS: u64 = 1 << 63;
 
 /// A transfer on the leader's side. Cleaning spares the messages that it is going to send.
 #[derive(Debug)]
 pub struct Outgoing {
+    of: Incarnation,
     at: EntryId,
     /// Bytes that were sent, and those that are next.
     sent: u64,
     ready: BytesMut,
-    /// The messages that are left, and the last item. `None` when all is in `ready`.
-    rest: Option<(Hold, Vec<u8>)>,
+    /// What is not in `ready` yet, in its order.
+    hold: Option<Hold>,
+    window: Option<Vec<u8>>,
+    ids_to_send: Option<IdsToSend>,
+    end: Option<Vec<u8>>,
+    /// The item that is being filled.
     messages: BodyBuilder,
+    ids: Vec<u8>,
 }
 
 /// What a transfer has next.
@@ -52,7 +72,7 @@ pub struct Outgoing {
 pub enum Chunk {
     /// To be sent.
     Bytes(Bytes),
-    /// Something is being read or repaired: ask again in the next turn.
+    /// Something is being read, searched or repaired: ask again in the next turn.
     Later,
     /// All was given out.
     End,
@@ -80,6 +100,10 @@ pub struct Incoming {
     items: BytesMut,
     /// The entry that it leads to, and what flushes the record of its beginning.
     begun: Option<(EntryId, Pending)>,
+    /// The replica was complete when it began, and so had all ids up to this message.
+    has_ids_upto: Option<u64>,
+    /// Once the window has come: bytes of the replica's own ids whose place the new ones may take.
+    replaced_id_bytes: Option<usize>,
     /// The size of what its end takes the place of, once that was needed.
     former_bytes: Option<usize>,
 }
@@ -126,11 +150,11 @@ impl Replica {
 
 impl StreamSlot {
     /// The last item of a transfer from this replica.
-    pub(super) fn end_of_transfer(&mut self) -> Vec<u8> {
+    pub(super) fn end_of_transfer(&mut self, ids: EndingIds) -> Vec<u8> {
         let (stream, replica) = (&self.stream, self.replica.as_mut().expect("a group has its replica"));
         let mut end = Vec::new();
         put_bytes(&mut end, &encode_meta(stream.config(), &[]));
-        stream.encode_ending(&mut end);
+        stream.encode_ending(ids, &mut end);
         replica.committed.encode(stream, &mut end);
         Summary::of(stream).encode(&mut end);
         end
@@ -169,29 +193,40 @@ impl StreamSlot {
 }
 
 impl Store {
-    /// The number after which a follower needs the messages of a transfer.
+    /// The number after which a follower needs the messages of a transfer, perhaps with [`ALL_IDS`]. It has that only after a
+    /// leader has sent a window, and all later leaders know it then.
     #[must_use]
     pub fn transfer_start(&self, of: Incarnation) -> u64 {
-        self.stream(of).map_or(0, |stream| stream.last_seq())
+        let lacks_ids = self.replica(of).is_some_and(|replica| replica.committed.lacks_ids);
+        self.stream(of).map_or(0, |stream| stream.last_seq()) | if lacks_ids { ALL_IDS } else { 0 }
     }
 
     /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
-    pub fn begin_transfer(&mut self, of: Incarnation, start: u64) -> Outgoing {
+    /// `may_split_ids` says that all servers know the items for ids, and the records that are made of them.
+    pub fn begin_transfer(&mut self, of: Incarnation, start: u64, may_split_ids: bool) -> Outgoing {
+        let (start, ids_after) = (start & !ALL_IDS, if start & ALL_IDS == 0 { start } else { 0 });
         let hold = self.hold_after(of, start).expect("a group has its replica");
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
-        let (mut beginning, end) = (Vec::new(), slot.end_of_transfer());
+        let (window, ids_to_send) = may_split_ids.then(|| slot.stream.offer_ids(ids_after)).flatten().unzip();
+        let end = slot.end_of_transfer(if may_split_ids { EndingIds::None } else { EndingIds::All });
         let (stream, replica) = (&slot.stream, slot.replica.as_ref().expect("a group has its replica"));
+        let mut beginning = Vec::new();
         replica.applied.encode(&mut beginning);
         put(&mut beginning, start);
         put(&mut beginning, stream.last_seq());
         put(&mut beginning, replica.committed.last_erasure);
         stream.encode_gone(&mut beginning);
         let mut outgoing = Outgoing {
+            of,
             at: replica.applied,
             sent: 0,
             ready: BytesMut::new(),
-            rest: Some((hold, end)),
+            hold: Some(hold),
+            window,
+            ids_to_send,
+            end: Some(end),
             messages: BodyBuilder::default(),
+            ids: Vec::new(),
         };
         outgoing.push(BEGINNING, &beginning);
         outgoing
@@ -200,7 +235,7 @@ impl Store {
     /// The next chunk of a transfer: a little more than 256 KiB at most.
     pub fn next_chunk(&mut self, outgoing: &mut Outgoing) -> Chunk {
         while outgoing.ready.len() < CHUNK_BYTES
-            && let Some((hold, _)) = &mut outgoing.rest
+            && let Some(hold) = &mut outgoing.hold
         {
             let got = self.next_held(hold, |message| _ = outgoing.messages.message(message));
             let is_over = got == Ok(Got::Nothing);
@@ -214,12 +249,14 @@ impl Store {
                 let messages = outgoing.messages.finish();
                 outgoing.push(MESSAGES, &messages);
             }
-            if let Some((_, end)) = outgoing.rest.take_if(|_| is_over) {
-                outgoing.push(END, &end);
-            }
+            outgoing.hold.take_if(|_| is_over);
+        }
+        if outgoing.hold.is_none() && outgoing.ready.len() < CHUNK_BYTES {
+            self.push_ids_and_end(outgoing);
         }
         if outgoing.ready.is_empty() {
-            return Chunk::End;
+            self.searches_ids |= outgoing.end.is_some();
+            return if outgoing.end.is_some() { Chunk::Later } else { Chunk::End };
         }
         let (mut chunk, bytes) = (Vec::new(), outgoing.ready.len().min(CHUNK_BYTES));
         put(&mut chunk, outgoing.sent);
@@ -227,6 +264,32 @@ impl Store {
         outgoing.ready.advance(bytes);
         outgoing.sent += bytes as u64;
         Chunk::Bytes(chunk.into())
+    }
+
+    /// Goes on behind the messages, until an item of ids is full or a turn's share of them is searched.
+    fn push_ids_and_end(&self, outgoing: &mut Outgoing) {
+        if let Some(window) = outgoing.window.take() {
+            outgoing.push(WINDOW, &window);
+        }
+        let (stream, mut searched) = (self.stream(outgoing.of).expect("a group has its replica"), 0);
+        while outgoing.ids.len() < CHUNK_BYTES
+            && let Some(ids) = &mut outgoing.ids_to_send
+        {
+            if searched >= SEARCH_BYTES {
+                return;
+            }
+            match stream.encode_ids(ids, &mut outgoing.ids) {
+                Some(bytes) => searched += bytes,
+                None => outgoing.ids_to_send = None,
+            }
+        }
+        if !outgoing.ids.is_empty() {
+            let ids = std::mem::take(&mut outgoing.ids);
+            outgoing.push(IDS, &ids);
+        }
+        if let Some(end) = outgoing.end.take_if(|_| outgoing.ids_to_send.is_none()) {
+            outgoing.push(END, &end);
+        }
     }
 
     /// Takes the next chunk of a transfer.
@@ -261,10 +324,23 @@ impl Store {
             let Some(item) = rest.get(..length) else { break };
             let is_first = incoming.received == incoming.items.len() as u64;
             match (kind, incoming.begun) {
-                (BEGINNING, _) if is_first => self.take_beginning(now, of, item, &mut incoming.begun)?,
+                (BEGINNING, _) if is_first => {
+                    if incoming.begun.is_none() {
+                        let is_complete = !self.replica_mut(of).is_incomplete();
+                        incoming.has_ids_upto = is_complete.then(|| self.streams[&of].stream.last_seq());
+                    }
+                    self.take_beginning(now, of, item, &mut incoming.begun)?;
+                }
                 (MESSAGES, Some(_)) => self.take_messages(now, of, item)?,
+                (WINDOW, Some(_)) => {
+                    incoming.replaced_id_bytes = Some(self.take_window(now, of, item, incoming.has_ids_upto)?);
+                }
+                (IDS, Some(_)) => {
+                    self.take_ids(now, of, item, incoming.replaced_id_bytes.as_mut().ok_or(Unfinished::Invalid)?)?;
+                }
                 (END, Some((at, _))) => {
-                    return Ok(Some((at, self.take_end(now, of, at, item, &mut incoming.former_bytes)?)));
+                    let ids = if incoming.replaced_id_bytes.is_some() { EndingIds::None } else { EndingIds::All };
+                    return Ok(Some((at, self.take_end(now, of, at, (item, ids), &mut incoming.former_bytes)?)));
                 }
                 _ => return Err(Unfinished::Invalid),
             }
@@ -345,12 +421,49 @@ impl Store {
         Ok(())
     }
 
+    /// Returns the bytes of the ids that the replica has given up.
+    fn take_window(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        item: &[u8],
+        has_ids_upto: Option<u64>,
+    ) -> Result<usize, Unfinished> {
+        let window = IdWindow::decode(item).ok_or(Unfinished::Invalid)?;
+        let stream = &self.streams[&of].stream;
+        if window.after > 0 && (has_ids_upto != Some(window.after) || window.is_longer_than_that_of(stream)) {
+            self.replica_mut(of).committed.lacks_ids = true;
+            return Err(Unfinished::Invalid);
+        }
+        self.record_item(now, of, &records::window(item), 0)?;
+        Ok(self.streams.get_mut(&of).expect("a group has its replica").stream.expect_ids(window))
+    }
+
+    fn take_ids(&mut self, now: &Clock, of: Incarnation, item: &[u8], replaced: &mut usize) -> Result<(), Unfinished> {
+        require(Stream::are_ids(item), Unfinished::Invalid)?;
+        let (record, former) = (records::ids(item), item.len().min(*replaced));
+        self.record_item(now, of, &record, former)?;
+        *replaced -= former;
+        let stream = &mut self.streams.get_mut(&of).expect("a group has its replica").stream;
+        stream.add_ids(item).map_err(|_| Unfinished::Invalid)
+    }
+
+    /// Appends the record of an item that takes the place of `former` bytes in checkpoints.
+    fn record_item(&mut self, now: &Clock, of: Incarnation, record: &[u8], former: usize) -> Result<(), Unfinished> {
+        if !self.streams[&of].stream.config().is_memory() {
+            require(self.log.has_room() && self.log.has_room_for_state(record.len(), former), Unfinished::Later)?;
+            self.log.expect_growth(record.len() - former);
+            self.log.control(now, Some(of), Kind::RaftMark, record, Urgency::Now);
+        }
+        Ok(())
+    }
+
     fn take_end(
         &mut self,
         now: &Clock,
         of: Incarnation,
         at: EntryId,
-        item: &[u8],
+        (item, ids): (&[u8], EndingIds),
         former_bytes: &mut Option<usize>,
     ) -> Result<Pending, Unfinished> {
         let slot = &self.streams[&of];
@@ -361,7 +474,7 @@ impl Store {
         let is_memory = slot.stream.config().is_memory();
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         if !is_memory && !self.log.has_room_for_state(item.len(), 0) {
-            let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer().len());
+            let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer(ids).len());
             require(self.log.has_room_for_state(item.len(), former), Unfinished::Later)?;
         }
         let unapplied_bytes = slot.unapplied_bytes();
