@@ -62,6 +62,15 @@ impl AsMut<LinkOptions> for ClusterOptions {
 }
 
 impl ClusterOptions {
+    /// Whether a route can never lead to another server, as a name or a load balancer may later.
+    pub(crate) fn is_own_address(&self, url: &ServerUrl) -> bool {
+        let address = url.host.parse::<std::net::IpAddr>();
+        let is_here = url.host == "localhost"
+            || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())
+            || self.link.host.as_ref() == Some(&url.host);
+        is_here && self.link.port == Some(PortSpec::Fixed(url.port))
+    }
+
     /// All accounts with a connection of their own.
     pub(crate) fn dedicated(&self, access: &Access) -> BTreeSet<String> {
         let has_system = access.system_account().is_some() || !access.no_system_account;

@@ -115,7 +115,13 @@ impl Routes {
         let has_company = !members.is_empty() || self.node.overview().has_had_members;
         let is_standalone =
             in_force.settings.options.jetstream.as_ref().is_some_and(|it| it.is_standalone == Some(true));
-        in_force.cluster.routes.iter().all(|url| (has_company || is_standalone) && answered.contains(&url.address()))
+        // The only server of its region names itself, as nats-server wants a route. Its gateways lead to the others.
+        let is_whole = |url| {
+            has_company
+                || is_standalone
+                || in_force.settings.options.gateway.is_some() && in_force.cluster.is_own_address(url)
+        };
+        in_force.cluster.routes.iter().all(|url| is_whole(url) && answered.contains(&url.address()))
     }
 
     /// Ends the pauses of the addresses that have never answered: a server that has just dialled may be behind one, and
