@@ -32,7 +32,7 @@
 //!
 //! | Module | Is about | Parts |
 //! |---|---|---|
-//! | [`base`] | time, collections, rings, subjects | [`base::version`], [`base::sys`], [`base::text`], [`base::clock`], [`base::compact`], [`base::parts`], [`base::ring`], [`base::subject`], [`base::server_id`] |
+//! | [`base`] | time, collections, rings, subjects | [`base::version`], [`base::sys`], [`base::text`], [`base::clock`], [`base::cluster_version`],  [`base::compact`], [`base::parts`], [`base::ring`], [`base::subject`], [`base::server_id`] |
 //! | [`wire`] | the protocols of clients and servers, and what wraps them: bytes to values and back | [`wire::s2`], [`wire::websocket`], [`wire::jwt`], [`wire::tls`] |
 //! | [`config`] | options as plain values, their rules and defaults; the configuration file | |
 //! | [`host`] | what the machine must offer, and the remedy where it does not; log output | |
@@ -116,6 +116,7 @@
 //! | node | a server that replicates the channels of NATS Streaming with others |
 //! | sibling | another shard of this server |
 //! | in doubt | of a replica: it may have forgotten votes or entries |
+//! | superseded, set aside | of a replica: its group has another history; it is kept and not served |
 //! | card | the descriptor of a neighbour that all shards share |
 //! | abroad | remote interest |
 //! | passage | the origin of a message |

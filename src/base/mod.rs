@@ -6,6 +6,7 @@
 //! system calls ([`sys`]), [`text`] files as editors save them, and the [`version`] numbers.
 
 pub mod clock;
+pub(crate) mod cluster_version;
 pub(crate) mod compact;
 pub(crate) mod parts;
 pub mod ring;

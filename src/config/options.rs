@@ -205,6 +205,8 @@ pub struct Options {
     pub machine: Machine,
     /// Microseconds that the first record of a commit waits for company.
     pub commit_delay_us: u64,
+    /// The start deletes the copies of streams that were set aside.
+    pub drops_set_aside: bool,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -353,6 +355,7 @@ impl Default for Options {
             memory_limit: None,
             machine: Machine::default(),
             commit_delay_us: 0,
+            drops_set_aside: false,
         }
     }
 }

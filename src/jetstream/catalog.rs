@@ -35,6 +35,7 @@ use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
 use crate::shard::service::{Outbox, Source};
+use crate::storage::replication::Birth;
 use crate::storage::shared::{PlaceKey, Places};
 use crate::wire::headers::header_value;
 
@@ -117,8 +118,8 @@ pub(super) enum Command {
     /// In a cluster: this server is to have a replica like that. May come any number of times.
     Assign {
         assignment: Box<Assignment>,
-        /// The stream was placed while this process ran, so the server cannot have lost a replica of it.
-        is_fresh: bool,
+        /// Of its replica, if the server has none.
+        birth: Birth,
         /// Only for the stream's leader: who has created, updated or wants to restore the stream.
         asker: Option<Asker>,
     },
@@ -189,8 +190,8 @@ impl Command {
     pub(super) fn is_for_new_stream(&self) -> bool {
         match self {
             Self::Create { .. } | Self::Restore { .. } => true,
-            Self::Assign { assignment: it, is_fresh, .. } => {
-                *is_fresh && it.members_version == 0 && it.relocation.is_none()
+            Self::Assign { assignment: it, birth, .. } => {
+                *birth == Birth::Fresh && it.members_version == 0 && it.relocation.is_none()
             }
             _ => false,
         }

@@ -76,8 +76,8 @@ pub(crate) struct JetStreamSnapshot {
     /// Likewise, and only if the server is not standalone.
     pub(crate) cluster: Option<ClusterSnapshot>,
     pub(crate) found: Found,
-    /// Account and name of the streams in question whose replicas here are not current.
-    pub(crate) lagging: Vec<(String, String)>,
+    /// Account and name of the streams in question whose replicas here are not current, and whom each waits for.
+    pub(crate) lagging: Vec<((String, String), Option<String>)>,
     pub(crate) streams: Vec<StreamSnapshot>,
     pub(crate) consumers: Vec<ConsumerSnapshot>,
     /// Behind this place a log has more.

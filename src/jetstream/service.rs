@@ -220,12 +220,16 @@ impl JetStream {
     }
 
     fn membership_changed(&mut self, now: &Clock, logs: &mut [SharedLog], membership: Membership, out: &mut Outbox) {
-        if std::mem::replace(&mut self.server.membership, membership).mode != self.server.membership.mode {
+        let former = std::mem::replace(&mut self.server.membership, membership);
+        let Membership { mode, version, is_unconfirmed, .. } = self.server.membership;
+        logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version));
+
+        if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);
-            if self.server.membership.mode == Mode::Clustered {
-                cluster::offer(out, known_streams(&self.server.options, logs).iter().map(|known| &known.stream));
-            }
+        }
+        if mode == Mode::Clustered && former.mode != mode {
+            cluster::offer(out, known_streams(&self.server.options, logs).iter().map(|known| &known.stream));
         }
     }
 
@@ -752,7 +756,7 @@ impl JetStream {
     }
 
     /// What makes the server unhealthy until its configuration changes.
-    pub(crate) fn fault(&self) -> Option<&'static str> {
+    pub(crate) fn fault(&self) -> Option<&str> {
         self.cluster.as_ref()?.fault()
     }
 

@@ -12,10 +12,6 @@ use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
 use crate::storage::shared::{Namesake, SharedLog, pass_over_namesakes, set_strays_aside};
 use crate::storage::store::Store;
-use crate::storage::stream::Config;
-
-/// Before the meta of such a stream, if it is no replica.
-const SET_ASIDE: &[u8] = b"jetstream twin\0";
 
 /// Comes before anything else looks at the streams. The later of two counts, unless only the earlier has had messages.
 pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [SharedLog]) {
@@ -36,15 +32,14 @@ pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [Shared
     }
     twins.extend(set_strays_aside(now, logs, left));
     for (log, of) in twins {
-        let store = &mut logs[log].store;
-        let (stream, meta) = store.stream(of).zip(store.stream_meta(of)).expect("it was found in this store");
+        let SharedLog { store, groups, .. } = &mut logs[log];
+        let meta = store.stream_meta(of).expect("it was found in this store");
         if let Some(KnownStream { account, config, .. }) = KnownStream::decode(meta) {
             let (of, name) = (of.get(), config.name);
             tracing::warn!("JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside");
         }
         if store.replica(of).is_none() {
-            let (config, meta) = (Config { max_age: None, ..stream.config().clone() }, [SET_ASIDE, meta].concat());
-            store.update_stream(now, of, config, &meta).expect("a stream without a group can be updated");
+            groups.set_aside(now, store, of);
         }
     }
 }
@@ -60,6 +55,12 @@ pub(crate) fn pass_over_twins(options: &Options, logs: &mut [SharedLog]) {
     });
     let streams = streams.collect();
     pass_over_namesakes("JetStream", logs, streams);
+}
+
+/// What the log calls the stream with this meta; `None` if it is not of JetStream.
+pub(crate) fn name_in_meta(meta: &[u8]) -> Option<String> {
+    let name = KnownStream::decode(meta).map(|known| format!("stream '{} > {}'", known.account, known.config.name));
+    name.or_else(|| (meta == super::cluster::META).then(|| "cluster metadata".to_owned()))
 }
 
 /// The streams of JetStream in a store, but for those that are set aside.

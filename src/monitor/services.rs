@@ -39,6 +39,7 @@ pub(crate) struct LogReport {
     pub(super) written: Written,
     pub(super) repairs: RepairFigures,
     pub(super) elections: Elections,
+    pub(super) set_aside: u64,
     pub(super) file_bytes: u64,
     /// Publishers wait for cleaning.
     pub(super) awaits_cleaning: bool,
@@ -52,6 +53,7 @@ impl LogReport {
             written: store.log().written(),
             repairs: store.repair_figures(),
             elections: groups.elections(),
+            set_aside: groups.aside().len() as u64,
             file_bytes: store.log().total_bytes(),
             awaits_cleaning: store.log().awaits_cleaning(),
         }

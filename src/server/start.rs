@@ -309,7 +309,7 @@ fn start_services(options: &Options) -> Result<Vec<ServicePlan>, StartError> {
         return Ok(Vec::new());
     }
     let shards = u16::try_from(options.cores.len()).unwrap_or(u16::MAX);
-    let started = start::start(protocols, store_options(options), shards, &options.data_dirs);
+    let started = start::start(protocols, store_options(options), shards, &options.data_dirs, options.drops_set_aside);
     started.map_err(|error| StartError::Persistence(protocols.label(), error))
 }
 

@@ -110,6 +110,7 @@ use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
 use self::snapshot::{ConnSnapshot, Counters};
 use crate::auth::{AccessTable, Decision, Looks};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
@@ -254,8 +255,8 @@ pub struct ServerState {
     connections_by_shard: Box<[AtomicUsize]>,
     directory: Directory,
     arrivals: Arrivals,
-    /// The id of JetStream's meta group, which other servers are told.
-    pub(crate) meta_group: tokio::sync::watch::Sender<Option<u32>>,
+    /// The id of JetStream's meta group and its version, which other servers are told.
+    pub(crate) meta_group: tokio::sync::watch::Sender<Option<(u32, ClusterVersion)>>,
 }
 
 impl ServerState {

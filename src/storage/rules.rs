@@ -40,6 +40,21 @@ pub(crate) enum Rule {
     DamageReplicated,
     /// A group gives up its sound replicas without a look at the disk of the one that stays.
     ShrunkUnverified,
+    /// A replica follows a leader that lacks what it has committed.
+    HistoriesMerged,
+    /// A replica votes for a log that has gone on without what it has committed.
+    OtherHistoryElected,
+    /// Servers that were declared lost are heard like any other.
+    EpochIgnored,
+    /// A server goes on with a copy of the store of another one that runs.
+    CopyKept,
+    /// A stream with one replica is served before the cluster has confirmed it.
+    StoreBelievedAtOnce,
+
+    /// The meta leader leaves a voter with a new disk to wait for all others.
+    VoterInDoubtStays,
+    /// It removes a server that a stream without a majority cannot let go.
+    RemovalUnchecked,
 }
 
 crate::base::rules::breakable!(Rule);

@@ -61,7 +61,7 @@ mod service;
 pub(crate) mod snapshot;
 mod start;
 
-pub(crate) use cluster::check_store;
+pub(crate) use cluster::{check_store, name_in_meta};
 pub(crate) use home::{
     ImportedGroup, ImportedMember, Importer, Outlet, channel_of, created_at, stored_at, stored_subject,
 };

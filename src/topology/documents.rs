@@ -4,13 +4,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::settings::Settings;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::version::COMPATIBLE_WITH;
 use crate::config::access::permissions::{self, Direction, SubjectRule, SubjectRules};
 
 /// The protocol with accounts and, from this version of it on, message tracing.
 pub(super) const PROTOCOL: i32 = 3;
-/// See [`Replication::version`].
-const REPLICATION_VERSION: u32 = 1;
 /// Keeps INFO below the longest line that other servers read.
 const CHANNELS_BYTES_MAX: usize = 16 << 10;
 /// The `gateway_cmd` of an INFO that tells of another cluster.
@@ -101,8 +100,10 @@ pub(super) struct Info {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Replication {
-    /// Of links and their frames. Only servers of the same version replicate.
-    pub(super) version: u32,
+    /// Leat 0.1.0 closes the route unless this is the first version, so it always is.
+    version: ClusterVersion,
+    /// The earliest version that it replicates in, which is that of its cluster, and the latest.
+    versions: Option<[ClusterVersion; 2]>,
     pub(super) shards: u16,
     /// Its configuration has `server_name`, and the name of the cluster.
     pub(super) has_server_name: bool,
@@ -237,14 +238,30 @@ impl StreamingRole {
 
 impl Replication {
     /// `None` without JetStream.
-    pub(super) fn of(Settings { info, options, .. }: &Settings, meta_group: Option<u32>) -> Option<Self> {
+    pub(super) fn of(
+        Settings { info, options, .. }: &Settings,
+        meta_group: Option<(u32, ClusterVersion)>,
+    ) -> Option<Self> {
+        let (meta_group, earliest) = meta_group.unzip();
         info.jetstream.then(|| Self {
-            version: REPLICATION_VERSION,
+            version: ClusterVersion::FIRST,
+            versions: Some([earliest.unwrap_or_default(), ClusterVersion::LATEST]),
             shards: u16::try_from(options.cores.len()).unwrap_or(u16::MAX),
             has_server_name: info.server_name != info.server_id,
             has_cluster_name: options.cluster_name().is_some(),
             meta_group,
         })
+    }
+
+    /// Takes what changes while a server runs.
+    pub(super) fn update(&mut self, told: Self) {
+        (self.meta_group, self.versions) = (told.meta_group, told.versions);
+    }
+
+    pub(super) fn shares_version(self, other: Self) -> bool {
+        let [[earliest, latest], [other_earliest, other_latest]] =
+            [self, other].map(|it| it.versions.unwrap_or([it.version; 2]));
+        earliest.max(other_earliest) <= latest.min(other_latest)
     }
 }
 

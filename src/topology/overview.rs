@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::documents::Info;
 use super::listen::{Listener, Listeners, reachable};
 use super::settings::Settings;
+use crate::base::cluster_version::ClusterVersion;
 use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::service::Roster;
 
@@ -32,8 +33,8 @@ pub(crate) struct Overview {
     pub(super) last_jetstream_member: Option<Info>,
     /// A configured route has not answered yet.
     pub(super) awaits_routes: bool,
-    /// The id of the meta group of which this server has a replica.
-    pub(super) meta_group: Option<u32>,
+    /// The id of the meta group of which this server has a replica, and its version.
+    pub(super) meta_group: Option<(u32, ClusterVersion)>,
     /// The other clusters by name, configured or learnt of.
     pub(crate) gateways: BTreeMap<String, RemoteGateway>,
     /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The

@@ -1,7 +1,8 @@
 //! JetStream and NATS Streaming among several servers: who replicates with whom, and who is refused.
 //!
 //! The Leats that have JetStream of the same domain form one system, in a cluster and across gateways. Any other two
-//! servers with the same service would both answer a request, so they are not connected.
+//! servers with the same service would both answer a request, so they are not connected. Members of one meta group stay one
+//! system while a rolling update changes their domain.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,6 +22,9 @@ const JETSTREAM_REPLIES: [&str; 2] = ["$JS.ACK.>", "$JS.FC.>"];
 
 /// In the refusals of [`check`], by which the other server recognises them too.
 const BOTH_HAVE: &str = "both have";
+
+/// The only obstacle that leaves the connection to the clients of core NATS.
+const NO_COMMON_VERSION: &str = "they have no cluster version in common";
 
 /// Says at the start what this server serves to the clients of others.
 pub(super) fn announce(settings: &Settings) {
@@ -53,6 +57,11 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
     if !stores(joined) {
         return;
     }
+    if share_domain(own, joined) && obstacle(own, joined) == Some(NO_COMMON_VERSION) {
+        return tracing::error!(
+            "JetStream of this server and of {name:?} stay apart: {NO_COMMON_VERSION}; upgrade the older one"
+        );
+    }
     match joined.domain.as_str() {
         "" => tracing::info!("JetStream is served by {name:?}"),
         domain => tracing::info!("JetStream of domain {domain:?} is served by {name:?}"),
@@ -72,7 +81,8 @@ pub(super) fn announce_member<'a>(own: &Info, joined: &Info, mut others: impl It
 pub(super) fn check(own: &Info, theirs: &Info) -> Result<(), Failure> {
     let both = format!("Servers {:?} and {:?} {BOTH_HAVE}", own.server_name, theirs.server_name);
     let obstacle = obstacle(own, theirs).or_else(|| obstacle_of_links(own, &theirs.jetstream_servers));
-    let obstacle = obstacle.filter(|_| both_answer(own, theirs) && own.domain == theirs.domain);
+    let obstacle =
+        obstacle.filter(|it| *it != NO_COMMON_VERSION && both_answer(own, theirs) && share_domain(own, theirs));
     let text = if let Some(obstacle) = obstacle {
         format!(
             "{both} JetStream, and {obstacle}; to keep them apart, switch it off on one, or give each its own domain with \
@@ -107,16 +117,20 @@ pub(super) fn streaming_conflict(own: &Info, theirs: &Info) -> Option<String> {
 
 /// Whether these two form one JetStream.
 pub(super) fn replicate(one: &Info, other: &Info) -> bool {
-    one.domain == other.domain && obstacle(one, other).is_none()
+    share_domain(one, other) && obstacle(one, other).is_none()
+}
+
+/// Whether two servers have the same domain, or have had it.
+fn share_domain(one: &Info, other: &Info) -> bool {
+    one.domain == other.domain || meta_group(one).is_some_and(|id| meta_group(other) == Some(id))
 }
 
 /// Why two servers with JetStream of one domain cannot replicate, if they cannot.
 fn obstacle(one: &Info, other: &Info) -> Option<&'static str> {
     match one.replication.zip(other.replication) {
         None if one.jetstream || other.jetstream => Some("streams are not replicated between Leat and nats-server"),
-        Some((one, other))
-            if one.version == other.version && usize::from(one.shards.max(other.shards)) <= SHARDS_MAX =>
-        {
+        Some((one, other)) if !one.shares_version(other) => Some(NO_COMMON_VERSION),
+        Some((one, other)) if usize::from(one.shards.max(other.shards)) <= SHARDS_MAX => {
             if !one.has_server_name || !other.has_server_name {
                 Some("a jetstream cluster requires `server_name` to be set on each")
             } else if !one.has_cluster_name || !other.has_cluster_name {
@@ -139,14 +153,14 @@ fn are_one(here: &[Info], there: &[Info]) -> bool {
 pub(super) fn obstacle_of_links(own: &Info, there: &[Info]) -> Option<&'static str> {
     let obstacle = obstacle_of_clusters(&own.jetstream_servers, there)?;
     let [here, there] = [&own.jetstream_servers, there]
-        .map(|servers| Vec::from_iter(servers.iter().filter(|server| server.domain == own.domain).cloned()));
+        .map(|servers| Vec::from_iter(servers.iter().filter(|server| share_domain(server, own)).cloned()));
     (!are_one(&here, &there) || !share_meta_group(&here, &there)).then_some(obstacle)
 }
 
 /// Why two clusters that have JetStream of the same domain do not serve it as one, if they do not.
 pub(super) fn split(one: &[Info], other: &[Info]) -> Option<&'static str> {
-    let share_domain = one.iter().any(|server| other.iter().any(|twin| server.domain == twin.domain));
-    obstacle_of_clusters(one, other).filter(|_| share_domain)
+    let have_twins = one.iter().any(|server| other.iter().any(|twin| share_domain(server, twin)));
+    obstacle_of_clusters(one, other).filter(|_| have_twins)
 }
 
 /// Why the servers with JetStream of two clusters cannot form one system, if they cannot.
@@ -154,7 +168,7 @@ fn obstacle_of_clusters(here: &[Info], there: &[Info]) -> Option<&'static str> {
     let (first, all) = (here.first()?, here.iter().chain(there));
     let has_meta_group = |servers: &[Info]| servers.iter().any(|server| meta_group(server).is_some());
     // A gateway may end at any server of a cluster, which would answer a request that names no domain itself.
-    if all.clone().any(|server| server.domain != first.domain) {
+    if all.clone().any(|server| !share_domain(server, first)) {
         Some("a cluster with several domains shares none over gateways")
     } else if here.iter().any(|one| there.iter().any(|other| one.server_name == other.server_name)) {
         Some("their clusters have servers of the same name")

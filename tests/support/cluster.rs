@@ -4,6 +4,8 @@
 //! user `SYS` has the password `x`.
 
 use std::ops::Index;
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -49,6 +51,27 @@ struct Member {
     server: Option<Server>,
     /// Started, and neither killed nor paused since.
     is_up: bool,
+}
+
+/// The copy of a store.
+pub(crate) struct Snapshot(tempfile::TempDir);
+
+impl Snapshot {
+    pub(crate) fn of(store: &Path) -> Self {
+        let copy = tempfile::tempdir().expect("a temporary folder should be there");
+        copy_contents(store, copy.path());
+        Self(copy)
+    }
+
+    /// In place of what is there.
+    pub(crate) fn restore(&self, store: &Path) {
+        std::fs::remove_dir_all(store).expect("the store should be removable");
+        copy_contents(self.0.path(), store);
+    }
+}
+
+fn copy_contents(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-aT").args([from, to]).status().expect("cp should start").success());
 }
 
 /// `cluster[number]` is a server that has been started.
@@ -148,6 +171,18 @@ impl Cluster {
     pub(crate) fn wipe(&mut self, number: usize) {
         self.kill(number);
         std::fs::remove_dir_all(self[number].dir().join("store")).expect("the store should be removable");
+    }
+
+    /// Kills a server and copies its store.
+    pub(crate) fn snapshot(&mut self, number: usize) -> Snapshot {
+        self.kill(number);
+        Snapshot::of(&self[number].dir().join("store"))
+    }
+
+    /// Kills a server and gives it that store.
+    pub(crate) fn restore(&mut self, number: usize, snapshot: &Snapshot) {
+        self.kill(number);
+        snapshot.restore(&self[number].dir().join("store"));
     }
 
     /// Freezes a server with SIGSTOP: its connections stay open and say nothing.

@@ -48,6 +48,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged messages; check its disk"
+      - alert: LeatStreamsSetAside
+        expr: sum without (log) (leat_streams_set_aside) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps copies of another history; its /healthz names them"
       - alert: LeatFrequentElections
         # A restart of one server costs each of its streams one leader.
         expr: >

@@ -104,6 +104,16 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         u64_value
     )
     .flag(&[], "number"),
+    Key::boolean(
+        &["drop_set_aside"],
+        "false",
+        "At the start, delete the copies of streams that were set aside",
+        |options: &mut Options, on| {
+            options.drops_set_aside = on;
+        },
+    )
+    .compared(compare!(drops_set_aside))
+    .switch(&[]),
     number!(
         &["ring_slots"],
         "256",

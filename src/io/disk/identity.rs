@@ -24,6 +24,9 @@ const COMPRESSED: u32 = 5;
 const COMPRESSED_ENCRYPTED: u32 = 6;
 const REPLICATED: u32 = 7;
 const REPLICATED_ENCRYPTED: u32 = 8;
+/// The same once its cluster compares histories.
+const LINEAGES: u32 = 9;
+const LINEAGES_ENCRYPTED: u32 = 10;
 /// The earlier formats. Their records are a subset of today's: no NAK delays, candidates for removal, long ranges in sets
 /// of sequence numbers, marks of damage or transactions of several kinds, coarser TTLs, and the first version of removals.
 const EARLIER_PLAIN: u32 = 1;
@@ -79,7 +82,7 @@ impl fmt::Display for IdentityError {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
             Self::Later(path, format) => {
                 let path = path.display();
-                write!(f, "{path}: format {format} is later than {REPLICATED_ENCRYPTED}, which this version knows")
+                write!(f, "{path}: format {format} is later than {LINEAGES_ENCRYPTED}, which this version knows")
             }
         }
     }
@@ -94,6 +97,8 @@ impl Identity {
             (Format::Compressed, true) => COMPRESSED_ENCRYPTED,
             (Format::Replicated, false) => REPLICATED,
             (Format::Replicated, true) => REPLICATED_ENCRYPTED,
+            (Format::Lineages, false) => LINEAGES,
+            (Format::Lineages, true) => LINEAGES_ENCRYPTED,
         };
         let mut identity = Self { format, store: data_encoding::HEXLOWER.encode(&store.0), logs, checksum: 0 };
         identity.checksum = identity.sum();
@@ -137,6 +142,8 @@ pub(crate) fn read(directory: &Path) -> Result<IdentityFile, IdentityError> {
         COMPRESSED_ENCRYPTED => (Format::Compressed, true),
         REPLICATED => (Format::Replicated, false),
         REPLICATED_ENCRYPTED => (Format::Replicated, true),
+        LINEAGES => (Format::Lineages, false),
+        LINEAGES_ENCRYPTED => (Format::Lineages, true),
         later => return Err(IdentityError::Later(path, later)),
     };
     let id = data_encoding::HEXLOWER.decode(identity.store.as_bytes()).ok().and_then(|id| id.try_into().ok());
@@ -370,10 +377,10 @@ mod tests {
     fn a_later_format_is_told_from_damage() {
         let dir = tempfile::tempdir().unwrap();
         let named = Named { store: StoreId([1; 16]), logs: 3, is_encrypted: false, format: Format::Plain };
-        let mut later = Identity { format: 9, ..Identity::new(named) };
+        let mut later = Identity { format: 11, ..Identity::new(named) };
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
-        assert!(untold.ends_with("store.json: format 9 is later than 8, which this version knows"), "{untold}");
+        assert!(untold.ends_with("store.json: format 11 is later than 10, which this version knows"), "{untold}");
     }
 }

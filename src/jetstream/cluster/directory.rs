@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Assignment;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 
 /// Tombstones that wait for servers which are offline.
@@ -21,6 +22,8 @@ pub(super) enum Key {
     LastNumber,
     Server(ServerId),
     Stream(u64),
+    /// That of the cluster.
+    Version,
 }
 
 impl Key {
@@ -29,6 +32,7 @@ impl Key {
             Self::LastNumber => (0, 0),
             Self::Server(id) => (1, id.get()),
             Self::Stream(number) => (2, number),
+            Self::Version => (3, 0),
         };
         let mut key = [kind; 9];
         key[1..].copy_from_slice(&number.to_be_bytes());
@@ -42,6 +46,7 @@ impl Key {
             0 => Some(Self::LastNumber),
             1 => ServerId::new(number).map(Self::Server),
             2 => Some(Self::Stream(number)),
+            3 => Some(Self::Version),
             _ => None,
         }
     }
@@ -125,6 +130,7 @@ pub(super) struct Load {
 /// The values, decoded and indexed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
+    pub(super) version: ClusterVersion,
     pub(super) last_number: u64,
     pub(super) servers: BTreeMap<ServerId, ServerRecord>,
     streams: BTreeMap<u64, Arc<StreamRecord>>,
@@ -239,6 +245,12 @@ impl Directory {
     pub(super) fn direct_mirrors(&self, origin: &StreamName) -> impl Iterator<Item = &Assignment> {
         self.mirrors.get(origin).into_iter().flatten().filter_map(|number| self.assignment(*number))
     }
+}
+
+/// The next number of a stream, or revision of one. A directory that was set back must not give one twice, and should give
+/// greater ones than those that it has lost. So they rise at random, and keep up with a `floor` that the calendar gives.
+pub(super) fn successor(last: u64, floor: u64) -> u64 {
+    last.max(floor).checked_add(fastrand::u64(1..=1 << 16)).unwrap_or(last + 1)
 }
 
 /// The stream for which a mirror may answer direct gets.

@@ -10,7 +10,8 @@
 //!   clusters.
 //! - A server serves alone if its routes lead to no other JetStream and it expects none, or if its store is from such a
 //!   time. The setting `standalone` says whether it does; without that, the roster. It goes on
-//!   until the cluster is founded, unless it meets another one that does.
+//!   until the cluster is founded, unless it meets another one that does. If it has never met its routes it first
+//!   [waits](super::confirmation) for them: its store may be an old copy of a member's.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,7 @@ use super::Mode;
 use super::peers::Peers;
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
+use crate::config::jetstream::Options;
 use crate::shard::service::Roster;
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::store::Store;
@@ -81,6 +83,8 @@ pub(super) struct Founding {
     /// The other servers of the roster.
     others: Vec<ServerId>,
     have_all_answered: bool,
+    /// It does not serve alone yet, although it may.
+    awaits_routes: bool,
     has_met_others: bool,
     /// The setting.
     is_standalone: Option<bool>,
@@ -92,21 +96,23 @@ pub(super) struct Founding {
 }
 
 impl Founding {
-    /// `cluster` is that of the store's meta group. `is_alone` if the store has streams from outside of a cluster, or
-    /// the server has no routes to wait for.
-    pub(super) fn open(store: &Store, cluster: Option<u32>, is_alone: bool, is_standalone: Option<bool>) -> Self {
+    /// `cluster` is that of the store's meta group. `has_streams` if the store has some from outside of a cluster.
+    pub(super) fn open(store: &Store, cluster: Option<u32>, has_streams: bool, options: &Options) -> Self {
+        let is_standalone = options.is_standalone;
+        let awaits_servers = Self::awaits_servers(options);
         let set = store.sets().find(|set| store.value(*set, KEY).is_some());
         let record = set.and_then(|set| serde_json::from_slice(store.value(set, KEY)?).ok());
         let record: Record = record.unwrap_or_default();
         let standing = match cluster {
             Some(cluster) => Standing::Member { cluster, founders: Vec::new() },
             None => Standing::Outside {
-                may_serve_alone: is_alone || record.has_served_alone,
+                may_serve_alone: !awaits_servers || has_streams || record.has_served_alone,
                 promise: record.promise.clone(),
             },
         };
         Self {
             set,
+            awaits_routes: awaits_servers && !record.has_served_alone,
             record,
             unflushed: Pending::NONE,
             standing,
@@ -118,6 +124,15 @@ impl Founding {
             has_explained: false,
             settles: None,
         }
+    }
+
+    /// Whether the configuration names other servers that may have JetStream.
+    pub(super) fn awaits_servers(options: &Options) -> bool {
+        options.awaits_servers || options.is_clustered && options.is_standalone == Some(false)
+    }
+
+    pub(super) fn cease_to_await_routes(&mut self) {
+        self.awaits_routes = false;
     }
 
     pub(super) fn roster_changed(&mut self, now: &Clock, roster: &Roster) {
@@ -152,7 +167,9 @@ impl Founding {
         let is_waiting = |standing: &Standing| matches!(standing, Standing::Outside { may_serve_alone: false, .. });
         match self.standing {
             Standing::Member { .. } => Mode::Clustered,
-            Standing::Outside { may_serve_alone: true, .. } if others.all(is_waiting) => Mode::Standalone,
+            Standing::Outside { may_serve_alone: true, .. } if !self.awaits_routes && others.all(is_waiting) => {
+                Mode::Standalone
+            }
             Standing::Outside { .. } => Mode::Undecided,
         }
     }
@@ -168,6 +185,7 @@ impl Founding {
         self.settles.take_if(|settles| *settles <= now.tick());
         let Standing::Outside { may_serve_alone, .. } = self.standing else { return };
         let is_ready = self.have_all_answered && self.settles.is_none();
+        self.awaits_routes &= !is_ready || self.others.iter().any(|id| peers.hello(*id).is_none());
         let entry = self.join(peers, boot).or_else(|| self.found(peers, boot));
         if let Some((entry, founders)) = entry {
             self.standing = Standing::Member { cluster: entry.cluster, founders };

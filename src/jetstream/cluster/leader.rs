@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
-use super::directory::{Directory, Key, ServerRecord, StreamRecord};
+use super::directory::{Directory, Key, ServerRecord, StreamRecord, successor};
 use super::errands::{Errand, Purpose, unreachable};
 use super::messages::Offer;
 use super::peers::Peers;
@@ -227,8 +227,10 @@ impl Session<'_, '_> {
 
     /// Records a new stream, and returns the number that it gets.
     fn assign(&mut self, mut assignment: Assignment) -> u64 {
-        self.draft.directory.last_number += 1;
-        let number = self.draft.directory.last_number;
+        let first = self.peers.cluster.map_or(0, |cluster| GroupId::meta(cluster).number);
+        let floor = first.saturating_add(self.desk.now.time().unsigned_abs() / 1_000_000);
+        let number = successor(self.draft.directory.last_number, floor);
+        self.draft.directory.last_number = number;
         self.put(Key::LastNumber, Some(&number));
         assignment.number = number;
         let boots = assignment.servers.iter().filter_map(|id| Some(self.peers.hello(*id)?.boot)).collect();

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Relocation;
+
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{ClusterInfo, Desired, DesiredOrigin, DesiredPeer, PeerInfo};
 use crate::jetstream::api::time::WireTime;
@@ -25,6 +27,10 @@ pub(crate) enum Mode {
 pub(crate) struct Membership {
     pub(crate) mode: Mode,
     pub(crate) cluster_name: String,
+    pub(in crate::jetstream) version: ClusterVersion,
+
+    /// The cluster has not [confirmed](super::confirmation) in time which streams this server has.
+    pub(in crate::jetstream) is_unconfirmed: bool,
     /// This server too.
     pub(super) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.
@@ -35,6 +41,13 @@ impl Membership {
     /// The name of a server that is or was a member.
     pub(crate) fn name_of(&self, server: ServerId) -> Option<&str> {
         self.names.iter().find(|(id, _)| *id == server).map(|(_, name)| &**name)
+    }
+
+    /// Whom a replica in doubt waits for, and the way out; `None` if it does not wait.
+    pub(crate) fn describe_wait(&self, status: &Status) -> Option<String> {
+        let name = |id: &ServerId| self.name_of(*id).map_or_else(|| id.to_string(), |name| format!("{name:?}"));
+        let names = Vec::from_iter(status.awaited.iter().map(name)).join(", ");
+        (!names.is_empty()).then(|| format!("the replica here may have lost something, and waits for {names}; start what is down, or name what is lost to $JS.API.META.RECOVER"))
     }
 
     /// The name of the cluster that a server is in.

@@ -9,6 +9,7 @@ use super::founding::Standing;
 use super::recovery::Verdict;
 use super::{Assignment, Claim};
 use crate::base::clock::Time;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Figures;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -40,6 +41,7 @@ pub(super) enum Message {
     Claims(Vec<Claim>),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
+
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
     /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.
@@ -51,6 +53,8 @@ pub(super) enum Message {
     /// To the meta leader: the group of this stream has the members that a revision of its assignment wants.
     Relocated(Arrival),
     /// To the meta leader.
+    Lagging(Lag),
+    /// To the meta leader.
     Offer(Box<Offer>),
     /// Back to who has offered a stream.
     Declined { account: String, name: String, reason: String },
@@ -61,6 +65,9 @@ pub(super) enum Message {
 pub(super) struct Hello {
     /// Random, and new at each start.
     pub(super) boot: u64,
+    /// The latest that it knows.
+    #[serde(default)]
+    pub(super) version: ClusterVersion,
     pub(super) standing: Standing,
     pub(super) record: ServerRecord,
     pub(super) is_meta_leader: bool,
@@ -97,6 +104,14 @@ pub(in crate::jetstream) struct Arrival {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) revision: u64,
     pub(in crate::jetstream) members_version: u64,
+}
+
+/// A stream that is to shrink would keep a replica that is not among the `current` ones.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Lag {
+    pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) revision: u64,
+    pub(in crate::jetstream) current: Vec<ServerId>,
 }
 
 /// A stream that a server has from before it joined.

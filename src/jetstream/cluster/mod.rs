@@ -17,6 +17,7 @@
 //! | File | Has |
 //! |---|---|
 //! | `founding.rs` | how a server comes into a cluster |
+//! | `confirmation.rs` | how far it believes its own store |
 //! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
@@ -31,7 +32,9 @@
 mod alternates;
 mod assignment;
 mod balance;
+
 mod claims;
+mod confirmation;
 mod directory;
 mod errands;
 mod fences;
@@ -60,14 +63,16 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
+
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
+use self::confirmation::Confirmation;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
-pub(super) use self::messages::{Arrival, pass_on};
+pub(super) use self::messages::{Arrival, Lag, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::peers::Peers;
@@ -86,11 +91,12 @@ use super::relay::{Passed, RelayMessage};
 use super::uncommitted::Change;
 use super::{Server, TAGS};
 use crate::base::clock::{Clock, Tick};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard::service::{Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
-use crate::storage::replication::{Birth, Event, GroupId};
+use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{Places, SharedLog};
 use crate::storage::store::ValueWatch;
 use crate::storage::stream;
@@ -99,7 +105,7 @@ use crate::storage::stream;
 pub(super) const TAG: u64 = TAGS + (1 << 59);
 
 /// The meta of the meta group's replica, by which no protocol takes it for a stream of its own.
-const META: &[u8] = b"jetstream meta group";
+pub(super) const META: &[u8] = b"jetstream meta group";
 
 /// What a shard tells the catalog's shard. Numbers are those of streams.
 #[derive(Debug, Serialize, Deserialize)]
@@ -107,6 +113,7 @@ pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     RestoreEnded { number: u64, is_complete: bool },
     Relocated(Arrival),
+    Lagging(Lag),
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
@@ -131,6 +138,11 @@ pub(super) fn restored(out: &mut Outbox, number: u64) {
 /// Has the meta leader record that a stream has the servers that it was to move to.
 pub(super) fn relocated(out: &mut Outbox, arrival: Arrival) {
     report(out, HomeReport::Relocated(arrival));
+}
+
+/// Has the meta leader choose again which replicas a stream keeps.
+pub(super) fn lagging(out: &mut Outbox, lag: Lag) {
+    report(out, HomeReport::Lagging(lag));
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -194,8 +206,10 @@ pub(super) struct Cluster {
     boot: u64,
     /// Whether the server has routes or gateways, or a replica of the meta group. Otherwise nothing happens here.
     is_active: bool,
-    /// The cluster has other members, and the configuration no way to them.
-    is_unconnected: bool,
+    /// Why this server cannot be current until its configuration changes.
+    fault: Option<String>,
+    confirmation: Confirmation,
+
     tags: Vec<String>,
     /// As the shards were last told.
     membership: Membership,
@@ -211,10 +225,10 @@ pub(super) struct Cluster {
     briefed: Vec<ServerId>,
     /// Of the meta group.
     replica: Option<Incarnation>,
-    /// Whether that was in doubt at the last turn, and the version of its members.
-    standing: (bool, u64),
-    /// The shard has been told the id of that.
-    is_announced: bool,
+    /// Of that, at the last turn.
+    seat: Seat,
+    /// The version that the shard has been told with its id.
+    announced: Option<ClusterVersion>,
     /// What is committed, and how far that has been read.
     directory: Directory,
     watch: ValueWatch,
@@ -245,16 +259,16 @@ impl Cluster {
         let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
         let (replica, cluster) = meta.unzip();
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
-        let awaits_servers = options.awaits_servers || options.is_clustered && options.is_standalone == Some(false);
-        let founding =
-            Founding::open(&log.store, cluster, !awaits_servers || !offers.is_empty(), options.is_standalone);
+        let founding = Founding::open(&log.store, cluster, !offers.is_empty(), options);
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
-        let trust = if log.store.was_damaged() { Trust::None } else { Trust::Found };
+        let trust = if log.store.was_damaged() { Trust::None } else { Trust::Replicated };
         Self {
             boot: fastrand::u64(1..),
-            is_active: awaits_servers || replica.is_some(),
-            is_unconnected: false,
+            is_active: Founding::awaits_servers(options) || replica.is_some(),
+            fault: None,
+            confirmation: Confirmation::default(),
+
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
@@ -264,8 +278,8 @@ impl Cluster {
             owed: Vec::new(),
             briefed: Vec::new(),
             replica,
-            standing: (false, 0),
-            is_announced: false,
+            seat: Seat::default(),
+            announced: None,
             directory: Directory::default(),
             watch: ValueWatch::default(),
             listens_to_system: false,
@@ -355,10 +369,43 @@ impl Cluster {
                     tracing::info!("JetStream cluster new metadata leader: {name}/{cluster}");
                 }
             },
-            Event::QuorumLost(_) => tracing::warn!("JetStream cluster metadata has NO quorum, stalled"),
+            Event::QuorumLost(_) => {
+                tracing::warn!("JetStream cluster metadata has NO quorum, stalled");
+                let status = desk.log.groups.status(desk.now, &desk.log.store, of);
+                if let Some(wait) = status.and_then(|status| self.membership.describe_wait(&status)) {
+                    tracing::warn!("JetStream cluster metadata: {wait}");
+                }
+            }
+            Event::Superseded(_) => self.replace_directory(desk, of, cluster),
             Event::Yields(_) | Event::GoalReached { .. } => {}
         }
         true
+    }
+
+    /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
+    fn replace_directory(&mut self, desk: &mut Desk<'_>, of: Incarnation, cluster: u32) {
+        tracing::error!(
+            "JetStream cluster metadata of this server is set aside: the cluster has gone on with another history"
+        );
+        self.replicas.distrust(desk, self.peers.me, &self.directory);
+        let former = std::mem::take(&mut self.directory);
+        for (_, record) in former.records() {
+            alternates::follow(Some(record), None, desk.out);
+            self.mirrors.touch(&former, record);
+        }
+        let servers = Vec::from_iter(self.peers.hellos().map(|(id, _)| id).filter(|id| self.peers.is_online(*id)));
+        let SharedLog { store, groups, .. } = &mut *desk.log;
+        groups.set_aside(desk.now, store, of);
+        self.replica = Some(groups.create(
+            desk.now,
+            store,
+            GroupId::meta(cluster),
+            &servers,
+            Birth::Late,
+            stream::Config::default(),
+            META,
+        ));
+        (self.watch, self.directory.version) = (ValueWatch::default(), former.version);
     }
 
     fn cease_to_lead(&mut self, desk: &mut Desk<'_>) {
@@ -374,8 +421,10 @@ impl Cluster {
                 self.briefed.retain(|leader| *leader != from);
                 self.owed.retain(|owed| *owed != from);
                 self.owed.push(from);
+
                 self.is_stirred = true;
             }
+
             Message::Hello(hello) => self.greeted(desk.now, from, hello),
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
@@ -426,6 +475,9 @@ impl Cluster {
             Message::Recover(verdict) => self.recover(desk, verdict),
             Message::Relocated(arrival) => {
                 self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.arrived(arrival));
+            }
+            Message::Lagging(lag) => {
+                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.keep_current(&lag))
             }
             Message::Offer(offer) => {
                 let (account, name) = (offer.account.clone(), offer.config.name.clone());
@@ -487,6 +539,7 @@ impl Cluster {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
             }
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
+            HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
@@ -526,15 +579,16 @@ impl Cluster {
             return None;
         }
         self.follow_directory(desk);
-        if self.replicas.trust != Trust::Full && self.is_current(desk.now, desk.log) {
+        if !self.replicas.has_been_current() && self.is_current(desk.now, desk.log) {
             self.replicas.trust_fully(desk, (self.peers.me, self.boot), &self.directory);
         }
+        let confirmation = self.await_confirmation(desk);
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
         let is_outdated = told.is_some_and(|told| told != condition);
-        let standing = self.replica.and_then(|of| desk.log.groups.standing(of)).unwrap_or_default();
-        self.is_stirred |= std::mem::replace(&mut self.standing, standing) != standing;
+        let seat = self.replica.and_then(|of| desk.log.groups.seat(of)).unwrap_or_default();
+        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat;
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -562,7 +616,11 @@ impl Cluster {
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
         let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
         let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
-        deadlines.into_iter().chain([questions, handover, balance, self.founding.deadline()]).flatten().min()
+        deadlines
+            .into_iter()
+            .chain([confirmation, questions, handover, balance, self.founding.deadline()])
+            .flatten()
+            .min()
     }
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.
@@ -576,11 +634,18 @@ impl Cluster {
     /// Reads what the meta group has committed, and tells the homes.
     fn follow_directory(&mut self, desk: &mut Desk<'_>) {
         let Some(of) = self.replica else { return };
+        let is_first = self.watch.applied().is_none();
         let keys = self.watch.take_changes(&mut desk.log.store, of).unwrap_or_default();
         for key in keys.iter().filter_map(|key| Key::decode(key)) {
             if let Err(error) = self.follow_value(desk, of, key) {
                 tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
             }
+        }
+        // A replica that is sound and has applied all its entries has seen each assignment that the store has acted on.
+        let is_whole = || desk.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && it.unapplied().len() == 0);
+        let is_sound = || desk.log.groups.seat(of).is_some_and(|seat| !seat.is_in_doubt);
+        if is_first && self.confirmation == Confirmation::Unrequested && is_whole() && is_sound() {
+            self.replicas.unseen_after = Some(self.directory.last_number);
         }
     }
 
@@ -588,6 +653,11 @@ impl Cluster {
         let value = desk.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
         match key {
             Key::LastNumber => self.directory.last_number = serde_json::from_slice(value)?,
+            Key::Version => {
+                self.directory.version = serde_json::from_slice(value)?;
+                tracing::info!("JetStream cluster version is now {}", self.directory.version);
+                self.is_stirred = true;
+            }
             Key::Server(id) => {
                 let (was_removed, record) =
                     (self.directory.is_removed(id), serde_json::from_slice::<ServerRecord>(value)?);
@@ -603,7 +673,9 @@ impl Cluster {
             Key::Stream(number) => {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
                 let old = self.directory.set_stream(number, new.clone());
-                self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                if self.other_owner(desk).is_none() {
+                    self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                }
                 let is_unserved =
                     |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
                 self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
@@ -629,7 +701,7 @@ impl Cluster {
 
     /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store, and is not served.
     fn report_unknown_streams(&mut self, desk: &mut Desk<'_>) {
-        if self.replicas.found.is_empty() {
+        if self.replicas.found.is_empty() || self.other_owner(desk).is_some() {
             return;
         }
         self.replicas.found.retain(|number, _| self.directory.record(*number).is_none());
@@ -662,14 +734,15 @@ impl Cluster {
                 tracing::info!("Starting JetStream cluster");
             }
         }
-        if let Some(cluster) = self.peers.cluster.filter(|_| !std::mem::replace(&mut self.is_announced, true)) {
-            desk.out.announce_meta_group(cluster);
+        let (me, version) = (self.peers.me, self.directory.version);
+        if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.replace(version) != Some(version)) {
+            desk.out.announce_meta_group(cluster, version);
         }
-        let me = self.peers.me;
-        let is_unconnected = !desk.server.options.is_clustered && self.directory.members().any(|(id, _)| *id != me);
-        if !std::mem::replace(&mut self.is_unconnected, is_unconnected) && is_unconnected {
-            tracing::error!("{}", snapshot::UNCONNECTED);
+        let fault = self.find_fault(desk);
+        if let Some(fault) = fault.as_ref().filter(|_| fault != self.fault) {
+            tracing::error!("{fault}");
         }
+        self.fault = fault;
         let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
         let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
         self.tell_shards(desk, mode, &self.membership.cluster_name.clone(), names);
@@ -694,7 +767,11 @@ impl Cluster {
         self.unserved.review(desk.now, &desk.server.accounts, &self.directory);
         let standing = self.founding.standing(&desk.log.store).cloned();
         self.is_stirred = standing.is_none();
-        standing.into_iter().for_each(|standing| self.tell_peers(desk, standing));
+        // Without a greeting the others do not take it for a member.
+        standing
+            .filter(|_| self.other_owner(desk).is_none())
+            .into_iter()
+            .for_each(|standing| self.tell_peers(desk, standing));
     }
 
     /// Tells the shards of the mode and of further names, if anything is new.
@@ -703,9 +780,13 @@ impl Cluster {
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
+
         let membership = Membership {
             mode,
             cluster_name: cluster_name.to_owned(),
+            version: self.directory.version,
+
+            is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             names: names.into_iter().collect(),
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
@@ -748,10 +829,11 @@ impl Cluster {
         let (has_offers, accounts) = (self.replicas.has_offers(), served.map(|it| it.name.to_string()).collect());
         let hello = Hello {
             boot: self.boot,
+            version: ClusterVersion::LATEST,
             standing,
             record,
             is_meta_leader,
-            is_in_doubt: self.standing.0,
+            is_in_doubt: self.seat.is_in_doubt,
             is_full,
             room_to_grow: room_to_grow(desk),
             is_leaving,

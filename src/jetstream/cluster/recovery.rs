@@ -22,7 +22,7 @@ use crate::storage::replication::Members;
 
 /// Most streams that an answer names.
 const STREAMS_MAX: usize = 1000;
-const WARNING: &str = "never start a lost server with its old store: it would contradict the others";
+const WARNING: &str = "a lost server that returns with its old store may serve an old history until it meets the others, and then sets that aside";
 
 /// What the remaining servers are told if the meta group has no leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]

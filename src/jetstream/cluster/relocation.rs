@@ -5,11 +5,11 @@
 //! delete their replicas. A later request may replace the destination at any time.
 
 use super::assignment::Relocation;
-use super::directory::StreamRecord;
+use super::directory::{StreamRecord, successor};
 use super::errands::{Purpose, unreachable};
 use super::leader::Session;
 use super::placement::Site;
-use super::{Arrival, Assignment, Origin};
+use super::{Arrival, Assignment, Lag, Origin};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -42,7 +42,7 @@ impl Session<'_, '_> {
             boots.clear();
         }
         config.into_iter().for_each(|config| assignment.config = config);
-        assignment.revision += 1;
+        assignment.revision = successor(assignment.revision, self.desk.now.time().unsigned_abs());
         self.record(number, Some(record));
     }
 
@@ -54,6 +54,22 @@ impl Session<'_, '_> {
         {
             (assignment.servers, assignment.members_version) = (relocation.to, members_version);
             self.record(number, record);
+        }
+    }
+
+    /// Has a stream whose update has asked for fewer replicas keep current ones, if enough of them fit.
+    pub(super) fn keep_current(&mut self, Lag { number, revision, current }: &Lag) {
+        let assignment = self.draft.directory.assignment(*number).filter(|it| it.revision == *revision);
+        let shrinks =
+            |it: &&Assignment| it.relocation.as_ref().is_some_and(|from| it.config.num_replicas < from.num_replicas);
+        let Some(assignment) = assignment.filter(shrinks) else { return };
+        let kept = Vec::from_iter(self.peers.leaders(assignment).chain(current.iter().copied()));
+        let site = Site::Only(self.home_of(assignment));
+        let servers = self.place(&assignment.config, site, &kept, 0, |it| it.is_online && current.contains(&it.id));
+        if let Some(servers) =
+            servers.ok().filter(|servers| servers.iter().any(|id| !assignment.destination().contains(id)))
+        {
+            self.revise(*number, None, servers);
         }
     }
 

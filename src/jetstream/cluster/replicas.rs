@@ -15,6 +15,7 @@ use crate::jetstream::catalog::{CATALOG, Command};
 use crate::jetstream::home::Asker;
 use crate::jetstream::uncommitted::Change;
 use crate::shard::service::{Interest, Outbox};
+use crate::storage::replication::Birth;
 
 /// The numbers under which homes answer the questions of other servers have this bit. Audits and the lists of a
 /// standalone catalog count from 0.
@@ -46,8 +47,10 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
 pub(super) enum Trust {
     /// Its log was damaged, so it may be far behind the streams of the store.
     None,
-    /// For the streams that the store has. A server that was wiped reads all that was ever assigned to it.
+    /// For the streams that the store has, if they have several replicas: see [`super::confirmation`].
     #[default]
+    Replicated,
+    /// For all streams that the store has. A server that was wiped reads all that was ever assigned to it.
     Found,
     /// It has been current.
     Full,
@@ -64,7 +67,9 @@ pub(super) struct Replicas {
     pub(super) found: BTreeMap<u64, StreamName>,
     /// Streams that no home is told of before the directory is current: they may have moved away since.
     deferred: BTreeSet<u64>,
-    pub(super) trust: Trust,
+    trust: Trust,
+    /// Streams with greater numbers were assigned after all that this store may have had, and lost.
+    pub(super) unseen_after: Option<u64>,
     /// Relocations that have ended here, until that is recorded, or their streams are led elsewhere.
     arrivals: BTreeMap<u64, Arrival>,
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
@@ -122,14 +127,27 @@ impl Replicas {
                 if assignment.origin == Origin::Restored {
                     self.ended_restores.remove(&number);
                 }
-                let (is_new, is_fresh) = (old.is_none() || was_deferred, boots.contains(&boot));
+                let is_new = old.is_none() || was_deferred;
+                let is_unseen = self.unseen_after.is_some_and(|last| number > last)
+                    && assignment.members_version == 0
+                    && assignment.relocation.is_none();
+                let birth = match boots.contains(&boot) {
+                    true => Birth::Fresh,
+                    false if is_new && is_unseen => Birth::Delayed,
+                    false => Birth::Late,
+                };
                 self.missing.extend(is_new.then_some(number));
-                let is_believed = self.trust == Trust::Full || self.trust == Trust::Found && is_found;
-                if is_new && !is_fresh && !is_believed {
+                let is_believed = match self.trust {
+                    Trust::None => false,
+                    Trust::Replicated => is_found && assignment.voters().len() > 1,
+                    Trust::Found => is_found,
+                    Trust::Full => true,
+                };
+                if is_new && birth != Birth::Fresh && !is_believed {
                     self.deferred.insert(number);
                 } else {
                     let change = is_new.then_some(Change::Assignment(number));
-                    desk.command(change, Command::Assign { assignment: assignment.clone(), is_fresh, asker: None });
+                    desk.command(change, Command::Assign { assignment: assignment.clone(), birth, asker: None });
                 }
             }
             // A server that was wiped meets its old streams again in the log, and may skip their tombstones.
@@ -143,9 +161,40 @@ impl Replicas {
         }
     }
 
+    pub(super) fn has_been_current(&self) -> bool {
+        self.trust == Trust::Full
+    }
+
     /// The directory is current for the first time since the start.
     pub(super) fn trust_fully(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
-        self.trust = Trust::Full;
+        self.unseen_after.get_or_insert(directory.last_number);
+        self.raise_trust(Trust::Full, desk, me, directory);
+    }
+
+    /// It is not going to be soon.
+    pub(super) fn cease_to_wait(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+        if self.trust == Trust::Replicated {
+            self.raise_trust(Trust::Found, desk, me, directory);
+        }
+    }
+
+    /// All streams with a number that the store may have.
+    pub(super) fn numbered(&self, me: ServerId, directory: &Directory) -> BTreeMap<u64, StreamName> {
+        let own = directory.records().filter(|(_, record)| record.servers().contains(&me));
+        own.map(|(number, record)| (number, record.name())).chain(self.found.clone()).collect()
+    }
+
+    /// The directory was of another history. Its streams wait for the one that takes its place, as after damage.
+    pub(super) fn distrust(&mut self, desk: &mut Desk<'_>, me: ServerId, directory: &Directory) {
+        (self.found, self.trust, self.unseen_after) = (self.numbered(me, directory), Trust::None, None);
+        (self.missing, self.deferred, self.withdrawn, self.unconfirmed) = Default::default();
+        for (number, (account, name)) in self.found.clone() {
+            desk.command(None, Command::Unlist { account, name, number });
+        }
+    }
+
+    fn raise_trust(&mut self, trust: Trust, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+        self.trust = trust;
         for number in self.deferred.clone() {
             let record = directory.record(number).map(Arc::as_ref);
             self.follow(desk, me, number, record, record);
@@ -317,7 +366,7 @@ impl Replicas {
         self.questions.insert(number, (by, is_sent));
         let reply = if is_sent { &reply[..] } else { &[] };
         let asker = Some(Asker::of(account, &audit::addressed(CATALOG, number, reply), &call));
-        desk.command(None, Command::Assign { assignment, is_fresh: false, asker });
+        desk.command(None, Command::Assign { assignment, birth: Birth::Late, asker });
     }
 
     /// A home has answered a question.

@@ -12,9 +12,11 @@ use super::Assignment;
 use super::directory::{Key, ServerRecord};
 use super::errands::unreachable;
 use super::leader::Session;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::replication::MemberStatus;
+use crate::storage::rules::{Rule, broken};
 
 /// Most streams that a refusal names.
 const NAMES_MAX: usize = 100;
@@ -24,6 +26,9 @@ impl Session<'_, '_> {
     pub(super) fn enrol(&mut self) {
         let peers = self.peers;
         for (id, hello) in peers.hellos().filter(|(id, _)| peers.is_online(*id)) {
+            if hello.version < self.draft.directory.version {
+                continue;
+            }
             let known = self.draft.directory.servers.get(&id);
             if known != Some(&hello.record) && known.and_then(|known| known.removed_boot) != Some(hello.boot) {
                 self.record_server(id, hello.record.clone());
@@ -35,11 +40,18 @@ impl Session<'_, '_> {
         let is_any_away = members.iter().any(|member| !peers.is_online(member.id));
         let must_rejoin = |id: &ServerId| {
             let is_voter = members.iter().any(|member| member.id == *id && member.is_voter);
-            is_any_away && is_voter && peers.hello(*id).is_some_and(|hello| hello.is_in_doubt)
+            is_any_away
+                && is_voter
+                && !broken(Rule::VoterInDoubtStays)
+                && peers.hello(*id).is_some_and(|hello| hello.is_in_doubt)
         };
         let servers = members.iter().map(|member| member.id).chain(directory.servers.keys().copied());
         let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(|id| stays(id) && !must_rejoin(id))));
         self.desk.log.groups.set_goal(self.draft.of, 0, &servers);
+        let all = members.iter().map(|member| member.id).chain(servers);
+        let versions = all.map(|id| peers.hello(id).map(|hello| hello.version).unwrap_or_default());
+        self.raise_version(versions.min().unwrap_or_default());
+        let directory = &self.draft.directory;
         let count = directory.members().count();
         let is_short = |assignment: &&Assignment| {
             let servers = assignment.destination();
@@ -57,6 +69,13 @@ impl Session<'_, '_> {
             let assignment = self.draft.directory.assignment(number).filter(|it| self.obstacle(it).is_none());
             let servers = assignment.and_then(|it| choose(self, it).filter(|servers| servers != it.destination()));
             servers.into_iter().for_each(|servers| self.revise(number, None, servers));
+        }
+    }
+
+    fn raise_version(&mut self, version: ClusterVersion) {
+        if version > self.draft.directory.version {
+            self.put(Key::Version, Some(&version));
+            self.draft.directory.version = version;
         }
     }
 
@@ -145,7 +164,7 @@ impl Session<'_, '_> {
             |it: &Assignment| it.voters().iter().any(|id| *id != server && !self.draft.directory.is_removed(*id));
         let stalled = self.streams_of(server).filter(|it| has_other(it) && unreachable(self.peers, it).is_some());
         let names = Vec::from_iter(stalled.take(NAMES_MAX).map(|it| format!("'{} > {}'", it.account, it.config.name)));
-        if names.is_empty() {
+        if names.is_empty() || broken(Rule::RemovalUnchecked) {
             return Ok(());
         }
         let description = format!(

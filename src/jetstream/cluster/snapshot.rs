@@ -1,7 +1,7 @@
 //! What monitoring gets to know of the cluster.
 
 use super::directory::StreamName;
-use super::{Cluster, Membership};
+use super::{Cluster, Desk, Membership};
 use crate::base::clock::Clock;
 use crate::storage::replication::Status;
 use crate::storage::shared::SharedLog;
@@ -20,13 +20,25 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) replicated: i64,
 }
 
-pub(super) const UNCONNECTED: &str = "JetStream serves no replicated streams: its store is of a cluster, and the \
+const UNCONNECTED: &str = "JetStream serves no replicated streams: its store is of a cluster, and the \
     configuration has no cluster block; add that again, or name the other servers as lost to $JS.API.META.RECOVER";
 
 impl Cluster {
     /// Why this server can never be current, if it cannot.
-    pub(in crate::jetstream) fn fault(&self) -> Option<&'static str> {
-        self.is_unconnected.then_some(UNCONNECTED)
+    pub(in crate::jetstream) fn fault(&self) -> Option<&str> {
+        self.fault.as_deref()
+    }
+
+    pub(super) fn find_fault(&self, desk: &Desk<'_>) -> Option<String> {
+        if let Some(owner) = self.other_owner(desk) {
+            let name =
+                self.directory.servers.get(&owner).map_or_else(|| owner.to_string(), |record| record.name.clone());
+            return Some(format!(
+                "JetStream takes no part in the cluster: its store is that of server {name:?}; give this server that server_name, or an empty store if that one runs"
+            ));
+        }
+        let has_others = self.directory.members().any(|(id, _)| *id != self.peers.me);
+        (has_others && !desk.server.options.is_clustered).then(|| UNCONNECTED.to_owned())
     }
 
     fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {

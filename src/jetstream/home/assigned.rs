@@ -11,6 +11,7 @@ use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
+use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{self, Assignment, Origin};
@@ -28,7 +29,7 @@ pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
-    /// The directory has been current without it.
+    /// No directory that can be believed has it.
     pub(super) is_unlisted: bool,
     pub(super) held: Held,
     /// While it is about to become a replica: its notes.
@@ -48,16 +49,16 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         assignment: Box<Assignment>,
-        is_fresh: bool,
+        birth: Birth,
         asker: Option<Asker>,
     ) -> Pending {
         let number = assignment.number;
-        self.discard_if_outgrown(context, &assignment);
+        self.set_aside_if_outgrown(context, &assignment);
         let (of, pending) = match self.numbers.get(&number) {
             Some(of) => (*of, Pending::NONE),
             None => {
                 let adopted = self.adopt_own(context, &assignment);
-                let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, is_fresh));
+                let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, birth));
                 self.numbers.insert(number, of);
                 self.assigned.insert(of, Assigned::new(number));
                 (of, pending)
@@ -89,6 +90,13 @@ impl Home {
             let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
             is_named && entry.created == assignment.created && entry.number.is_none() && !entry.is_channel
         })?;
+        if assignment.voters() != [ServerId::of(&context.server.name)] {
+            // The volume was set back to a time before the cluster.
+            let of = *of;
+            self.close(context, of);
+            self.set_aside(context, of);
+            return None;
+        }
         (entry.number, entry.revision) = (Some(assignment.number), Some(0));
         Some((*of, save_record(context, *of, entry)))
     }
@@ -97,7 +105,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         assignment: &Assignment,
-        is_fresh: bool,
+        birth: Birth,
     ) -> (Incarnation, Pending) {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
@@ -106,8 +114,10 @@ impl Home {
         let (meta, engine) =
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
         if assignment.has_group() {
-            let group =
-                (group_of(context, assignment), &servers[..], if is_fresh { Birth::Fresh } else { Birth::Late });
+            // What is damaged or set aside may have been a replica of it.
+            let may_have_lost = context.store.was_damaged() || !context.groups.aside().is_empty();
+            let birth = if birth == Birth::Delayed && may_have_lost { Birth::Late } else { birth };
+            let group = (group_of(context, assignment), &servers[..], birth);
             let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
             return (of, context.store.log().pending());
         }
@@ -223,7 +233,8 @@ impl Home {
     /// Ceases to serve a stream that the cluster does not list: another one may have its name and subjects by now.
     pub(super) fn unlist(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(of) = self.numbers.get(&number).copied() else { return };
-        self.assigned.get_mut(&of).expect("a number stands for a stream").is_unlisted = true;
+        let assigned = self.assigned.get_mut(&of).expect("a number stands for a stream");
+        (assigned.is_unlisted, assigned.assignment) = (true, None);
         let Some(unlisted) = self.streams.get(&of) else { return };
         let hidden =
             self.streams.iter().filter(|(_, it)| it.account.is_none() && it.config.name == unlisted.config.name);

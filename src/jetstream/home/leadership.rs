@@ -16,7 +16,7 @@ use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Arrival, Mode};
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::Incarnation;
-use crate::storage::replication::Event;
+use crate::storage::replication::{Birth, Event};
 
 /// Ends what a client waits for at a server that leads no longer.
 pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
@@ -49,6 +49,11 @@ impl Home {
             Event::QuorumLost(_) => announce_leadership(context, of, false),
             Event::GoalReached { goal: revision, members_version, .. } => {
                 cluster::relocated(context.out, Arrival { number, revision, members_version });
+            }
+            Event::Superseded(_) => {
+                let assignment = assigned.assignment.clone();
+                self.supersede(context, of);
+                assignment.into_iter().for_each(|assignment| _ = self.assign(context, assignment, Birth::Late, None));
             }
             Event::LeaderChanged(_) => {}
         }
@@ -173,6 +178,9 @@ fn announce_leadership(context: &mut Context<'_>, of: Incarnation, is_elected: b
     let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));
     let Some((known, status)) = known.zip(context.groups.status(context.now, &context.store, of)) else { return };
     let (account, stream) = (&*known.account, &*known.config.name);
+    if let Some(wait) = server.membership.describe_wait(&status) {
+        tracing::warn!("JetStream cluster stream '{account} > {stream}': {wait}");
+    }
     let replicas: Vec<_> = status.members.iter().map(|member| server.membership.peer_info(&status, member)).collect();
     let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
     let durables: Vec<_> = consumers.filter(|known| known.config.is_durable()).map(|known| known.name).collect();

@@ -223,6 +223,11 @@ impl<'a> StoreView<'a> {
         groups.convert(now, self.0, stream, servers, values)
     }
 
+    /// See [`Groups::set_aside`].
+    pub(super) fn set_aside(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation) {
+        groups.set_aside(now, self.0, of);
+    }
+
     /// See [`Groups::learn_members`].
     pub(super) fn learn_members(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation, members: Members) {
         groups.learn_members(now, self.0, of, members);

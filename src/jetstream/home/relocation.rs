@@ -6,9 +6,10 @@ use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::catalog::place_key;
-use crate::jetstream::cluster::{self, Assignment};
+use crate::jetstream::cluster::{self, Assignment, Lag};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, Members};
+use crate::storage::shared::describe_superseded;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
@@ -20,13 +21,18 @@ impl Home {
         self.assigned.get(&of)?.assignment.as_deref()
     }
 
-    /// Deletes a plain stream whose group has other voters: damage has taken the record by which it became a replica.
-    pub(super) fn discard_if_outgrown(&mut self, context: &mut Context<'_>, assignment: &Assignment) {
+    /// Sets a plain stream aside whose group has other voters: damage has taken the record by which it became a replica, or
+    /// the volume is from before that. Likewise a replica in the copy of another server's store.
+    pub(super) fn set_aside_if_outgrown(&mut self, context: &mut Context<'_>, assignment: &Assignment) {
+        let is_of_other_server = |of: &Incarnation| context.is_replica(*of) && context.groups.seat(*of).is_none();
+        if let Some(of) = self.numbers.get(&assignment.number).copied().filter(is_of_other_server) {
+            return self.supersede(context, of);
+        }
         let plain = self.numbers.get(&assignment.number).copied().filter(|of| !context.is_replica(*of));
         // Forced members may be learners of a group that was never made.
         let is_certain = assignment.members_version < Members::LEAP || context.store.was_damaged();
         if let Some(of) = plain.filter(|_| is_certain && assignment.voters() != [ServerId::of(&context.server.name)]) {
-            self.discard(context, of);
+            self.supersede(context, of);
         }
     }
 
@@ -72,8 +78,15 @@ impl Home {
 
     /// Has a group that is led here change its members, if its stream is to move.
     pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: Incarnation) {
-        if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of) {
+        if let Some(Assignment { number, revision, relocation: Some(relocation), .. }) = self.assignment(of) {
             context.groups.set_goal(of, *revision, &relocation.to);
+            // Only the leader knows which replicas are the ones to keep.
+            let members =
+                context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
+            let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
+            if relocation.to.iter().any(|id| !current.contains(id)) && relocation.to.len() < relocation.from.len() {
+                cluster::lagging(context.out, Lag { number: *number, revision: *revision, current });
+            }
         }
     }
 
@@ -81,16 +94,44 @@ impl Home {
     /// so the replica stays if it knows later ones.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, members_version: u64) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
-        let is_left_out = match context.groups.status(context.now, &context.store, of) {
-            Some(status) => status.members_version <= members_version,
-            // The store is of a server with another name, which the assignment may well have.
-            None => !context.is_replica(of) && members_version > 0,
-        };
-        if is_left_out { self.discard(context, of) } else { Pending::NONE }
+        let own_version = context.groups.seat(of).map(|seat| seat.members_version);
+        let is_left_out = own_version.is_none_or(|own| own <= members_version);
+        // Only a replica of this server and this epoch has given its messages to the others.
+        let has_handed_over = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
+        match is_left_out {
+            true if has_handed_over || members_version == u64::MAX => return self.discard(context, of),
+            true => self.supersede(context, of),
+            false => {}
+        }
+        Pending::NONE
+    }
+
+    /// Sets aside what this server has of a stream that has gone on with another history.
+    pub(super) fn supersede(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.resign_from(context, of);
+        self.set_aside(context, of);
+    }
+
+    /// Keeps the messages of a stream that is not served, if it has any on disk.
+    pub(super) fn set_aside(&self, context: &mut Context<'_>, of: Incarnation) {
+        let is_memory = context.store.stream(of).is_some_and(|stream| stream.config().is_memory());
+        if is_memory || !context.store.has_stored(of) {
+            self.delete_quietly(context, of);
+            return;
+        }
+        context.store.set_aside(context.now, context.groups, of);
+        self.drop_unreplicated_notes(context, of);
+        let name = context.store.meta_before_aside(of).and_then(crate::jetstream::name_in_meta).unwrap_or_default();
+        tracing::error!("JetStream {}", describe_superseded(&name, self.log, of));
     }
 
     /// Deletes what this server has of a stream, and tells nobody that the stream has ended.
     pub(super) fn discard(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+        self.resign_from(context, of);
+        self.delete_quietly(context, of)
+    }
+
+    fn resign_from(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let is_led = self.streams.contains_key(&of);
         if is_led {
             self.close(context, of);
@@ -99,6 +140,9 @@ impl Home {
         if is_led {
             cluster::leads(context.out, number, false);
         }
+    }
+
+    fn delete_quietly(&self, context: &mut Context<'_>, of: Incarnation) -> Pending {
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         self.drop_unreplicated_notes(context, of);

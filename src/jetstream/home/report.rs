@@ -35,7 +35,9 @@ impl Home {
         let replicas =
             assignments.filter(|(_, it)| it.servers.len() > 1 && sought.covers(&it.account, &it.config.name));
         let lagging = replicas.clone().filter(|(of, _)| !context.groups.is_current(*of)).take(LAGGING_MAX);
-        snapshot.lagging.extend(lagging.map(|(_, it)| (it.account.clone(), it.config.name.clone())));
+        let wait =
+            |of| context.server.membership.describe_wait(&context.groups.status(context.now, &context.store, of)?);
+        snapshot.lagging.extend(lagging.map(|(of, it)| ((it.account.clone(), it.config.name.clone()), wait(of))));
         if !sought.stream.is_empty()
             && let Some((of, _)) = replicas.into_iter().find(|(of, _)| !self.streams.contains_key(of))
         {

@@ -129,7 +129,7 @@ impl Home {
         let stream = command.stream().map(|(account, name)| (account, name.to_owned()));
         let Some((account, name)) = stream else {
             return match command {
-                Command::Assign { assignment, is_fresh, asker } => self.assign(context, assignment, is_fresh, asker),
+                Command::Assign { assignment, birth, asker } => self.assign(context, assignment, birth, asker),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
                 Command::Release { number, members_version, .. } => self.release(context, number, members_version),
                 Command::Unlist { number, .. } => {

@@ -52,6 +52,8 @@ pub(crate) struct HealthzBody {
     error: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     errors: Vec<HealthzError>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -71,6 +73,12 @@ impl Health {
     /// What is wrong, or the first of it.
     pub(crate) fn reason(&self) -> Option<&str> {
         self.body.error.as_deref().or(self.body.errors.first().map(|first| &*first.error))
+    }
+
+    /// Adds what the operator should look at, which changes no status.
+    pub(crate) fn with_warnings(mut self, warnings: Vec<String>) -> Self {
+        self.body.warnings = warnings;
+        self
     }
 
     /// Leaves the line in the log that a probe causes when it fails.
@@ -109,7 +117,8 @@ impl Problem {
             Some(status) if status.is_in_doubt || status.is_catching_up => "JetStream is still recovering meta layer",
             Some(_) => "JetStream is not current with the meta leader",
         };
-        Some(Self::unavailable(JETSTREAM, text))
+        let wait = cluster.meta.as_ref().and_then(|status| cluster.membership.describe_wait(status));
+        Some(Self::unavailable(JETSTREAM, with_wait(text, wait.as_ref())))
     }
 
     fn of_stream((account, stream): &(String, String), why: &str) -> Self {
@@ -118,6 +127,11 @@ impl Problem {
         (problem.error.account, problem.error.stream) = (Some(account.clone()), Some(stream.clone()));
         problem
     }
+}
+
+/// The reference's text, and whom the replica waits for.
+fn with_wait(text: &str, wait: Option<&String>) -> String {
+    wait.map_or_else(|| text.to_owned(), |wait| format!("{text}: {wait}"))
 }
 
 /// HTTP status and type of what can be wrong.
@@ -172,13 +186,15 @@ impl HealthzParams {
             .flat_map(|cluster| &cluster.missing)
             .filter(|(account, stream)| self.sought.covers(account, stream));
         let parts = shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
-        let lagging = parts.flat_map(|part| &part.lagging).map(|name| (name, "group node unhealthy"));
+        let lagging = parts
+            .flat_map(|part| &part.lagging)
+            .map(|(name, wait)| (name, with_wait("group node unhealthy", wait.as_ref())));
         let streams: BTreeMap<_, _> =
-            lagging.chain(absent.take(LAGGING_MAX).map(|name| (name, "stream not found"))).collect();
+            lagging.chain(absent.take(LAGGING_MAX).map(|name| (name, "stream not found".to_owned()))).collect();
         if streams.is_empty() && is_named {
             return Ok(Vec::from_iter(self.missing(&shards).map(|missing| self.not_found(missing))));
         }
-        Ok(streams.into_iter().map(|(name, why)| Problem::of_stream(name, why)).collect())
+        Ok(streams.into_iter().map(|(name, why)| Problem::of_stream(name, &why)).collect())
     }
 
     /// What the request names and is not there.
@@ -252,16 +268,20 @@ pub(crate) fn while_importing(params: &HealthzParams) -> Health {
 fn answer(params: &HealthzParams, problems: Vec<Problem>) -> Health {
     let mut problems = problems.into_iter();
     let Some(Problem { http, status, error }) = problems.next() else {
-        return Health { status: 200, body: HealthzBody { status: "ok", error: None, errors: Vec::new() } };
+        return Health {
+            status: 200,
+            body: HealthzBody { status: "ok", error: None, errors: Vec::new(), warnings: Vec::new() },
+        };
     };
     let body = if params.details {
         HealthzBody {
             status: "error",
             error: None,
             errors: [error].into_iter().chain(problems.map(|it| it.error)).collect(),
+            warnings: Vec::new(),
         }
     } else {
-        HealthzBody { status, error: Some(error.error), errors: Vec::new() }
+        HealthzBody { status, error: Some(error.error), errors: Vec::new(), warnings: Vec::new() }
     };
     Health { status: http, body }
 }

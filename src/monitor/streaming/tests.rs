@@ -50,7 +50,7 @@ fn shards() -> Vec<ShardSnapshot> {
             ..Default::default()
         };
         let details = ServiceReport { streaming: Some(streaming), ..ServiceReport::default() }.into();
-        Some(ServiceSnapshot { faults: Vec::new(), details })
+        Some(ServiceSnapshot { details, ..ServiceSnapshot::default() })
     };
     let mut shards = vec![shard(0, 0, Vec::new()), shard(1, 0, Vec::new())];
     shards[0].service = part(vec![client("c2"), client("c0"), client("c1")], vec![channel("b", of_b)]);

@@ -19,7 +19,7 @@ use crate::shard::service::{
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
 use crate::storage::shared::{Places, SharedLog};
-use crate::streaming::Streaming;
+use crate::streaming::{self, Streaming};
 
 /// One shard's instance.
 #[derive(Debug)]
@@ -260,9 +260,12 @@ impl Service for Persistence {
 
     fn snapshot(&mut self, now: &Clock, want: &Opaque) -> ServiceSnapshot {
         let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
+        let name_of = |meta: &[u8]| jetstream::name_in_meta(meta).or_else(|| streaming::name_in_meta(meta));
+        let aside = self.logs.iter().flat_map(|log| log.describe_aside(name_of));
         let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
         ServiceSnapshot {
             faults: self.logs.iter().flat_map(|log| log.faults(now)).chain(of_jetstream).collect(),
+            warnings: aside.collect(),
             details,
         }
     }

@@ -24,7 +24,7 @@ use crate::shard::service::Service;
 use crate::storage::log::recovery::Refusal;
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{FreeSpace, LogId, StoreId};
-use crate::storage::shared::{Places, SharedLog};
+use crate::storage::shared::{Places, SharedLog, delete_set_aside};
 use crate::storage::store::{self, Opened, Store};
 use crate::streaming::{self, report};
 
@@ -154,6 +154,7 @@ pub(crate) fn start(
     of_store: store::Options,
     shards: u16,
     data_dirs: &[PathBuf],
+    drops_set_aside: bool,
 ) -> Result<Vec<ServicePlan>, CannotStart> {
     let label = protocols.label();
     if let Some(options) = protocols.streaming {
@@ -162,7 +163,7 @@ pub(crate) fn start(
     }
     let clock = Clock::start();
     let mut added = 0;
-    let (stores, directory) = match protocols.directory()? {
+    let (mut stores, directory) = match protocols.directory()? {
         None => (in_memory(of_store, shards)?, None),
         Some(path) => {
             if let Some(found) = store_of_reference(&path) {
@@ -209,6 +210,9 @@ pub(crate) fn start(
     };
     let mut clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
     clock.read();
+    if drops_set_aside {
+        stores.iter_mut().for_each(|(log, store)| delete_set_aside(&clock, *log, store));
+    }
     let assembled = assemble(&clock, protocols, stores, added, shards)?;
     if let Some(options) = protocols.streaming {
         report::subjects(options).iter().for_each(|line| tracing::debug!("STREAM: {line}"));

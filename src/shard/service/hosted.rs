@@ -394,7 +394,10 @@ impl Shard {
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
                 ServiceAction::PingRoutes(number) => self.ping_routes(number),
-                ServiceAction::AnnounceMetaGroup(id) => _ = self.shared.meta_group.send_replace(Some(id)),
+                ServiceAction::AnnounceMetaGroup(id, version) => {
+                    _ = self.shared.meta_group.send_replace(Some((id, version)))
+                }
+
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }

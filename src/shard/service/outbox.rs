@@ -4,6 +4,8 @@ use bytes::Bytes;
 
 use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
+
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
 use crate::shard::connection::blocks::BlockPool;
@@ -35,7 +37,8 @@ enum RecordedAction {
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Frame { to: ServerId, frame_bytes: u32 },
     PingRoutes(u64),
-    AnnounceMetaGroup(u32),
+    AnnounceMetaGroup(u32, ClusterVersion),
+
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
@@ -80,8 +83,9 @@ pub(crate) enum ServiceAction<'a> {
     Frame { to: ServerId, frame: &'a [u8] },
     /// Send a PING on each route of this shard.
     PingRoutes(u64),
-    /// Tell other servers that this one is in the meta group with this id.
-    AnnounceMetaGroup(u32),
+    /// Tell other servers that this one is in the meta group with this id, and of this version.
+    AnnounceMetaGroup(u32, ClusterVersion),
+
     /// Read a connection more slowly.
     Stall {
         /// Which.
@@ -273,8 +277,8 @@ impl Outbox {
     }
 
     /// Has other servers told that this one is in the meta group with this id: only then do requests cross gateways.
-    pub(crate) fn announce_meta_group(&mut self, id: u32) {
-        self.entries.push(RecordedAction::AnnounceMetaGroup(id));
+    pub(crate) fn announce_meta_group(&mut self, id: u32, version: ClusterVersion) {
+        self.entries.push(RecordedAction::AnnounceMetaGroup(id, version));
     }
 
     /// Has a connection read more slowly.
@@ -395,7 +399,8 @@ impl Outbox {
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
-            RecordedAction::AnnounceMetaGroup(id) => ServiceAction::AnnounceMetaGroup(id),
+            RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
+
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {

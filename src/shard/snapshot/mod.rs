@@ -197,6 +197,8 @@ pub struct ListedSubscription {
 pub struct ServiceSnapshot {
     /// What is wrong with the shard's logs at the moment, for people. While there is anything, health is red.
     pub faults: Vec<String>,
+    /// What the operator should look at, although health is green.
+    pub warnings: Vec<String>,
     /// What else was asked of it.
     pub details: Opaque,
 }

@@ -15,7 +15,7 @@ fn is_caught(rule: Rule, faults: &[Fault], symptom: &str, first: u64) {
     is_caught_in(rule, |seed| _ = simulate(seed, faults), symptom, first);
 }
 
-fn is_caught_in(rule: Rule, scenario: impl Fn(u64) + RefUnwindSafe, symptom: &str, first: u64) {
+pub(in crate::sim) fn is_caught_in(rule: Rule, scenario: impl Fn(u64) + RefUnwindSafe, symptom: &str, first: u64) {
     let shows = |seed: &u64| {
         let failure = std::panic::catch_unwind(|| scenario(*seed)).err();
         failure.is_some_and(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(symptom)))
@@ -45,12 +45,12 @@ fn vote_for_worse_log() {
 
 #[test]
 fn read_without_quorum() {
-    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 285);
+    is_caught(Rule::ReadWithoutQuorum, &[Isolation, Pause], "a stale read", 935);
 }
 
 #[test]
 fn no_doubt() {
-    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "two leaders", 22);
+    is_caught(Rule::NoDoubt, &[Wipe, Isolation], "and another term", 22);
 }
 
 #[test]

@@ -28,7 +28,7 @@
 //! checks notice a broken rule, `filling` that full disks can be emptied, and `stopping` what happens beyond the promise.
 //! For 200,000 seeds: `tools/sim-long.py --count 20000 sim::cluster`.
 
-mod broken;
+pub(super) mod broken;
 mod filling;
 mod healing;
 mod history;

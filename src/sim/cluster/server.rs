@@ -9,6 +9,7 @@ use super::roster::ids;
 use super::world::Shared;
 use super::{MS, SECOND, server_id};
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::sim::storage::disk::Disk;
 use crate::storage::consumer::{self, Delivery, Target};
@@ -158,6 +159,10 @@ impl Server {
         let clock = clock.go_on_from(store.latest_time());
         let mut groups = Groups::open(LOG, &store, shared.limits, shared.rng.fork());
         groups.start(&clock, &mut store, server_id(index));
+        // Servers learn of the version at different times, some of them from each other.
+        if index % 2 == 0 {
+            groups.raise_version(&clock, &mut store, ClusterVersion::LATEST);
+        }
         let mut process = Process {
             store,
             groups,
@@ -367,6 +372,7 @@ impl Process {
                     roster.reached(goal, members_version);
                     forgetful.retain(|server, _| roster.members.contains(server));
                 }
+                Event::Superseded(_) => panic!("server {index}: group {group} has two histories"),
                 Event::LeaderChanged(_) | Event::QuorumLost(_) => {}
             }
         }

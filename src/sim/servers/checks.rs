@@ -167,7 +167,7 @@ impl World {
         self.run_for(3 * SECOND);
         for server in self.members.clone() {
             for store in self.servers[server].take_stores() {
-                let streams = store.streams_not_set_aside().filter_map(|of| store.stream(of));
+                let streams = store.streams().filter(|of| !store.is_set_aside(*of)).filter_map(|of| store.stream(of));
                 let left =
                     Vec::from_iter(streams.map(|stream| (stream.messages(), stream.ids_end(&Clock::at(0)).is_some())));
                 assert!(

@@ -13,9 +13,12 @@
 //! - what was deleted stays deleted;
 //! - when streams are empty and their ids have expired, no replica holds either.
 //!
+//! `broken` shows that the checks notice a broken rule of the meta layer.
+//!
 //! A seed decides everything (see [`super::seeds`]). A failure prints the last log lines of all servers, and
 //! `LEAT_SIM_TRACE=1` all of them (`journal`). For many seeds: `tools/sim-long.py sim::servers`.
 
+mod broken;
 mod checks;
 mod client;
 mod journal;
@@ -41,11 +44,17 @@ macro_rules! steps {
     ($($name:ident),* $(,)?) => { &[$((stringify!($name), operator::$name)),*] };
 }
 
-const FAULTS: &[Step] = steps![end_minority, isolate_minority, freeze, reset_connections, kill_all];
+const FAULTS: &[Step] = steps![end_minority, isolate_minority, freeze, reset_connections, kill_all, cut_power_of_all];
 const UPKEEP: &[Step] = steps![roll_out, replace_disk, create_or_delete, scale_stream, step_down, add_or_remove_server];
-const BESIDE_A_DEAD_SERVER: &[Step] =
-    steps![replace_disk_while_another_is_down, shrink_beside_a_dead_replica, remove_two_servers];
-const MISTAKES: &[Step] = steps![forget_cluster_block];
+const BESIDE_A_DEAD_SERVER: &[Step] = steps![
+    create_during_a_restart,
+    replace_disk_while_another_is_down,
+    shrink_beside_a_dead_replica,
+    remove_two_servers
+];
+const MISTAKES: &[Step] = steps![forget_cluster_block, clone_volume];
+const RESTORES: &[Step] =
+    steps![restore_all_volumes, restore_one_volume, restore_volume_of_grown_stream, force_recovery_and_return];
 
 /// Takes so many of the steps. Returns the time at the end, which is equal for equal runs.
 fn simulate(seed: u64, routes: Routes, steps: &[Step], count: usize) -> u64 {
@@ -72,7 +81,7 @@ fn withstands(fixed_seeds: u64, routes: Routes, steps: &[&[Step]], count: usize)
 
 #[test]
 fn a_long_lived_cluster() {
-    withstands(3, Routes::ToAll, &[FAULTS, UPKEEP, BESIDE_A_DEAD_SERVER, MISTAKES], 10);
+    withstands(3, Routes::ToAll, &[FAULTS, UPKEEP, BESIDE_A_DEAD_SERVER, MISTAKES, RESTORES], 10);
 }
 
 #[test]
@@ -82,7 +91,7 @@ fn work_beside_a_dead_server() {
 
 #[test]
 fn mistakes_of_the_configuration() {
-    withstands(2, Routes::ToAll, &[MISTAKES], 1);
+    withstands(4, Routes::ToAll, &[MISTAKES], 2);
 }
 
 #[test]
@@ -98,43 +107,12 @@ fn a_seed_repeats_exactly() {
 }
 
 #[test]
-#[ignore = "fails: a torn write puts all replicas of its log in doubt"]
-fn a_majority_returns_from_a_power_cut() {
-    withstands(200, Routes::ToAll, &[steps![cut_power_of_all]], 2);
-}
-
-#[test]
-#[ignore = "fails: a replica that is created late waits for all members"]
-fn a_stream_made_during_a_restart() {
-    withstands(5, Routes::ToAll, &[steps![create_during_a_restart]], 1);
-}
-
-#[test]
-#[ignore = "fails: a replica in memory waits for all members after a restart"]
-fn a_follower_in_memory_restarts() {
-    withstands(2, Routes::ToAll, &[steps![restart_follower_in_memory]], 1);
-}
-
-#[test]
-#[ignore = "fails: a server's name is its identity"]
-fn a_cloned_volume() {
-    withstands(2, Routes::ToAll, &[steps![clone_volume]], 1);
-}
-
-#[test]
 #[ignore = "fails: the consumers of a stream in memory are not on disk"]
 fn durable_consumers_outlast_their_messages() {
     withstands(2, Routes::ToAll, &[steps![restart_all_of_memory_stream]], 1);
 }
 
 #[test]
-#[ignore = "fails: a server's labels stay ahead after its clock is corrected"]
-fn a_wrong_clock_has_no_effect() {
-    withstands(2, Routes::ToAll, &[steps![set_clock_ahead]], 1);
-}
-
-#[test]
-#[ignore = "fails: replicas do not compare their histories"]
 fn there_is_one_history() {
-    withstands(20, Routes::ToAll, &[steps![restore_all_volumes, force_recovery_and_return]], 2);
+    withstands(6, Routes::ToAll, &[RESTORES], 2);
 }

@@ -323,7 +323,7 @@ pub(super) fn remove_two_servers(world: &mut World) {
 
 /// A stream is made while one of its servers is away, and another one fails before that is back.
 pub(super) fn create_during_a_restart(world: &mut World) {
-    if world.members.len() > 3 || world.live_streams().len() == STREAMS_MAX {
+    if world.members.len() > 3 || world.live_streams().len() >= STREAMS_MAX {
         return;
     }
     let servers = world.some_members(2);
@@ -375,8 +375,31 @@ pub(super) fn restart_all_of_memory_stream(world: &mut World) {
     world.delete_stream(stream);
 }
 
-/// The calendar of a follower is an hour ahead for a second. Later messages have their true age when it leads.
 pub(super) fn set_clock_ahead(world: &mut World) {
+    outlast_wrong_clock(world, |world, follower| {
+        world.servers[follower].clock_error = 3600 * SECOND as i64;
+        world.run_for(SECOND);
+    });
+}
+
+pub(super) fn start_with_wrong_clock(world: &mut World) {
+    // What has no other replica goes by the only clock that there is.
+    if world.live_streams().iter().any(|stream| world.streams[*stream].replicas == 1) {
+        return;
+    }
+    outlast_wrong_clock(world, |world, follower| {
+        world.stop(follower, false);
+        world.servers[follower].clock_error = [-600, 600][world.rng().usize(..2)] * SECOND as i64;
+        world.start(follower);
+        world.await_health();
+        world.insist("a warning", |world| {
+            world.journal.has("goes by the clocks of the other").then_some(()).ok_or_else(String::new)
+        });
+    });
+}
+
+/// The calendar of a follower is wrong for a while. Later messages have their true age when it leads.
+fn outlast_wrong_clock(world: &mut World, mistake: fn(&mut World, usize)) {
     let stream = world.create_stream(Kind::Log, 3);
     world.find_servers(stream);
     let (name, follower, mut config) =
@@ -384,8 +407,7 @@ pub(super) fn set_clock_ahead(world: &mut World) {
     (config["max_age"], config["duplicate_window"]) = ((20 * SECOND).into(), SECOND.into());
     world.streams[stream].allow_loss(u64::MAX);
     world.insist("a lower age", |world| world.ask(APP, &format!("STREAM.UPDATE.{name}"), &config));
-    world.servers[follower].clock_error = 3600 * SECOND as i64;
-    world.run_for(SECOND);
+    mistake(world, follower);
     world.servers[follower].clock_error = 0;
     world.run_for(20 * SECOND);
     world.await_service_of(stream, &world.running());
@@ -401,6 +423,10 @@ pub(super) fn restore_all_volumes(world: &mut World) {
     for server in world.some_members(MEMBERS_MAX) {
         snapshots.push((server, world.servers[server].volume.snapshot()));
         world.run_a_while(3 * SECOND);
+        // Later snapshots have later terms than the earlier ones come to.
+        if world.rng().bool() {
+            step_down(world);
+        }
     }
     for (server, snapshot) in &snapshots {
         world.crash(*server, Crash::Kill);
@@ -421,34 +447,73 @@ pub(super) fn force_recovery_and_return(world: &mut World) {
     world.insist("a recovery", |world| world.ask(ADMIN, "META.RECOVER", &body));
     world.run_for(8 * SECOND);
     let remaining = world.running();
+    world.pause_load();
     world.network.isolate(&remaining);
     lost.iter().for_each(|server| world.start(*server));
-    world.is_paused = true;
     world.run_for(8 * SECOND);
-    world.network.isolate(&[]);
-    world.is_paused = false;
-    world.run_for(8 * SECOND);
-    for server in lost {
-        world.stop(server, false);
-        world.wipe(server);
+    // What they acknowledge is their own history, which no stream with a replica elsewhere may keep.
+    for stream in world.live_streams() {
+        let subject = format!("{}.0", world.streams[stream].name);
+        if world.streams[stream].servers.iter().any(|server| remaining.contains(server))
+            && world.streams[stream].kind != Kind::Memory
+        {
+            world.exchange((lost[0], APP), &[(subject, String::new(), b"of the lost".to_vec())]);
+        }
     }
+    world.network.isolate(&[]);
+    world.run_for(8 * SECOND);
+    world.is_paused = false;
 }
 
-/// A further server starts on the copy of a member's volume. It joins properly, or stays out.
+/// One volume is set back, while streams have moved on and the other servers run.
+pub(super) fn restore_one_volume(world: &mut World) {
+    let server = world.any(world.running());
+    let snapshot = world.servers[server].volume.snapshot();
+
+    let (stream, replicas) = (world.any(world.live_streams()[1..].to_vec()), world.any_replica_count());
+    world.scale(stream, replicas);
+    world.heal();
+    world.crash(server, Crash::Kill);
+    world.servers[server].volume = snapshot;
+    world.note(format_args!("set n{server} back"));
+    world.allow_loss(|stream| stream.servers == [server]);
+}
+
+/// A volume is set back to when a stream had its only replica there, and the others are slow to answer.
+pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
+    let stream = world.create_stream(Kind::Log, 1);
+    let server = world.streams[stream].servers[0];
+    world.await_service_of(stream, &world.running());
+    let snapshot = world.servers[server].volume.snapshot();
+    world.scale(stream, 3);
+    world.heal();
+    world.crash(server, Crash::Kill);
+    world.servers[server].volume = snapshot;
+    world.allow_loss(|stream| stream.servers == [server]);
+    world.network.isolate(&[server]);
+    world.start(server);
+    world.run_for(SECOND);
+    let publish = (format!("{}.0", world.streams[stream].name), String::new(), Vec::new());
+    let answer = world.exchange((server, APP), &[publish]).remove(0).map(|reply| reply.json());
+    assert!(answer.is_none_or(|answer| answer["seq"].is_null()), "an old copy acknowledges");
+    world.heal();
+    world.check_streams();
+    world.delete_stream(stream);
+}
+
+/// A further server starts on the copy of a member's volume, and joins as a new one.
 pub(super) fn clone_volume(world: &mut World) {
-    let original = world.any(world.running());
-    let clone = world.add_server(world.members.clone());
-    world.servers[clone].volume = world.servers[original].volume.snapshot();
-    world.start(clone);
-    world.run_for(10 * SECOND);
-    if world.health(clone).is_ok() {
-        world.members.push(clone);
+    if world.members.len() == MEMBERS_MAX {
+        return;
     }
+    let original = world.any(world.running());
+    let clone = world.add_server(world.servers[original].settings.routes.clone().expect("members have routes"));
+    world.servers[clone].volume = world.servers[original].volume.snapshot();
+    world.members.push(clone);
+    world.start(clone);
+    world.await_health();
+    world.update_routes();
     world.await_meta_group();
-    world.create_stream(Kind::Log, 1);
-    world.insist("a list", |world| world.ask_at(clone, APP, "STREAM.NAMES", &Value::Null));
-    let reason = world.health(clone).err().filter(|reason| !reason.contains(&world.name_of(original)));
-    assert_eq!(reason, None, "it does not say whose volume it has");
 }
 
 /// A member is started without its `cluster` block. It serves nothing, and says why.

@@ -202,7 +202,7 @@ impl Server {
         self.is_leaving = false;
         for disk in &mut self.volume.disks {
             if crash == Crash::PowerCut {
-                disk.crash();
+                disk.cut_power();
             }
             while network.rng.bool() && disk.step().is_some() {}
             disk.drop_requests();

@@ -12,6 +12,7 @@ use super::consumers::Face;
 use super::disk::Disk;
 use super::world::{ID, STORE};
 use crate::base::clock::{Clock, Tick};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::consumer;
 use crate::storage::log::segments::Sizes;
@@ -109,6 +110,7 @@ impl Cluster {
         let mut groups =
             Groups::open(ID, &store, self.limits, fastrand::Rng::with_seed(self.now as u64 + server as u64));
         groups.start(&self.clock(), &mut store, id(server));
+        groups.raise_version(&self.clock(), &mut store, ClusterVersion::LATEST);
         let (events, inbox) = Default::default();
         let (is_frozen, is_disk_stalled, is_cut_off) = (false, false, true);
         Server {

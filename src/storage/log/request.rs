@@ -23,6 +23,8 @@ pub enum Format {
     Compressed,
     /// Replicas too.
     Replicated,
+    /// Their states have lineages.
+    Lineages,
 }
 
 /// Names a request in its answer; never used twice while a log is open.

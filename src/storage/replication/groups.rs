@@ -8,11 +8,12 @@ use bytes::Bytes;
 use super::frame::{self, Fitness, Item, Sender};
 use super::group::{Common, Context, Group, Load, Repairer};
 use super::links::{Links, PIECE_BYTES_MAX};
-use super::message::{Body, Message};
+use super::message::{Address, Body, Message};
 use super::state::{Members, State};
 use super::timing::STALL_NS;
-use super::{Birth, Elections, Event, GroupId, Status, StepDownError, Transport};
+use super::{Birth, Elections, Event, GroupId, Seat, Status, StepDownError, Transport};
 use crate::base::clock::{Clock, Tick};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::store::{Next, Proposal, Set, Store};
@@ -54,6 +55,8 @@ pub(crate) struct Groups {
     /// Replicas that take no part: all before the start, then those of a server with another name.
     dormant: BTreeMap<Incarnation, State>,
     by_id: BTreeMap<GroupId, Incarnation>,
+    /// The streams that are [set aside](Groups::set_aside).
+    aside: BTreeSet<Incarnation>,
     /// To be visited in this turn.
     dirty: Vec<Incarnation>,
     /// To be visited in the next turn.
@@ -94,9 +97,11 @@ impl Groups {
                 None => tracing::error!("JetStream: log {}: the Raft state of stream {} is unknown", log.0, of.get()),
             }
         }
+        let has_lineage = dormant.values().any(|state| !state.lineage.is_empty());
         let common = Common {
             links: Links::new(log, random.u64(..), limits.piece_bytes),
             limits,
+            version: if has_lineage { ClusterVersion::HISTORIES } else { ClusterVersion::FIRST },
             random,
             events: VecDeque::new(),
             flushes: VecDeque::new(),
@@ -115,6 +120,7 @@ impl Groups {
             slots: BTreeMap::new(),
             by_id: dormant.iter().map(|(of, state)| (state.id, *of)).collect(),
             dormant,
+            aside: store.streams().filter(|of| store.is_set_aside(*of)).collect(),
             dirty: Vec::new(),
             polled: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -156,12 +162,33 @@ impl Groups {
         })
     }
 
-    /// Before the start: takes a replica out of its group for good. It keeps its messages.
+    /// Takes a stream out of service for good, and a replica out of its group, without an event. It keeps its messages.
     pub(crate) fn set_aside(&mut self, now: &Clock, store: &mut Store, of: Incarnation) {
-        if let Some(state) = self.dormant.remove(&of).filter(|state| self.by_id.get(&state.id) == Some(&of)) {
-            self.by_id.remove(&state.id);
+        self.remove(of);
+        self.aside.insert(of);
+        store.set_aside(now, of);
+    }
+
+    /// The streams that are set aside.
+    pub(crate) fn aside(&self) -> &BTreeSet<Incarnation> {
+        &self.aside
+    }
+
+    /// The cluster has this version, or a later one.
+    pub(crate) fn raise_version(&mut self, now: &Clock, store: &mut Store, version: ClusterVersion) {
+        if version <= self.common.version {
+            return;
         }
-        store.set_replica_aside(now, of);
+        self.common.version = version;
+        self.review_format(now, store);
+        let cx = context(now, store, &mut self.common);
+        self.slots.values_mut().for_each(|slot| slot.group.record_lineage(&cx));
+        Vec::from_iter(self.slots.keys().copied()).into_iter().for_each(|of| self.arm(of, now.tick()));
+    }
+
+    /// The server whose votes a replica holds.
+    pub(crate) fn owner(&self, of: Incarnation) -> Option<ServerId> {
+        self.dormant.get(&of).map(|state| state.me).or(self.me)
     }
 
     /// Lets the replicas take part, as those of this server. Only the first call counts.
@@ -206,7 +233,7 @@ impl Groups {
         let me = self.me.expect("groups are created after the start");
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = Group::first_state(id, me, members, birth);
-        let (of, pending) = store.create_replica(now, config, meta, &state.encode());
+        let (of, pending) = store.create_replica(now, config, meta, &state.encode(false));
         self.add(now, store, (of, pending), state, (members, birth));
         of
     }
@@ -224,7 +251,7 @@ impl Groups {
         let me = self.me.expect("groups are created after the start");
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = State { members: Members::new(0, &[me], servers), ..Group::first_state(id, me, &[], Birth::Fresh) };
-        let pending = store.convert_to_replica(now, of, &state.encode(), values);
+        let pending = store.convert_to_replica(now, of, &state.encode(false), values);
         pending.map(|pending| self.add(now, store, (of, pending), state, (&[me], Birth::Fresh))).is_some()
     }
 
@@ -240,12 +267,20 @@ impl Groups {
         self.by_id.insert(state.id, of);
         let group = Group::create(&mut context(now, store, &mut self.common), new, state, beginning);
         self.insert(of, group);
+        self.review_format(now, store);
         self.touch(of);
+    }
+
+    fn review_format(&self, now: &Clock, store: &mut Store) {
+        if self.common.has_histories() && !self.by_id.is_empty() {
+            store.allow_lineages(now);
+        }
     }
 
     /// Forgets a group, without an event. The caller deletes its stream.
     pub(crate) fn remove(&mut self, of: Incarnation) {
-        if let Some(id) = self.group_of(of) {
+        // Of twins, one has the id.
+        if let Some(id) = self.group_of(of).filter(|id| self.find(*id) == Some(of)) {
             self.by_id.remove(&id);
         }
         self.dormant.remove(&of);
@@ -289,9 +324,8 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
-    /// Whether a replica is in doubt, and the version of its members, without the cost of a [`Status`].
-    pub(crate) fn standing(&self, of: Incarnation) -> Option<(bool, u64)> {
-        self.group(of).map(Group::standing)
+    pub(crate) fn seat(&self, of: Incarnation) -> Option<Seat> {
+        self.group(of).map(Group::seat)
     }
 
     pub(crate) fn elections(&self) -> Elections {
@@ -378,16 +412,16 @@ impl Groups {
         self.common.links.hear(now.tick(), from, sender);
         self.spread_changes(now, store);
         for (item, _) in items {
-            let (place, decoded) = match item {
+            let decoded = match item {
                 Item::Pulse(_) => continue,
-                Item::Message { place, bytes } => (place, Message::decode(bytes, Bytes::copy_from_slice)),
+                Item::Message { place, bytes } => Message::decode(place, bytes, Bytes::copy_from_slice),
                 Item::Piece { place, total, offset, bytes } => {
                     let whole = self.common.links.assemble((from, sender.log), (total, offset), bytes);
-                    (place, whole.and_then(|whole| Message::decode(&whole, |data| whole.slice_ref(data))))
+                    whole.and_then(|whole| Message::decode(place, &whole, |data| whole.slice_ref(data)))
                 }
             };
-            if let Some((number, message)) = decoded {
-                self.deliver(now, store, GroupId { place, number }, (from, sender), message);
+            if let Some((address, message)) = decoded {
+                self.deliver(now, store, address, (from, sender), message);
             }
         }
     }
@@ -470,15 +504,26 @@ impl Groups {
         self.slots.insert(of, Box::new(slot));
     }
 
-    fn deliver(&mut self, now: &Clock, store: &mut Store, id: GroupId, from: (ServerId, Sender), message: Message) {
+    fn deliver(
+        &mut self,
+        now: &Clock,
+        store: &mut Store,
+        Address { group: id, epoch }: Address,
+        from: (ServerId, Sender),
+        message: Message,
+    ) {
         if let Body::Repair(round, repair) = message.body {
             let group = self.find(id).and_then(|of| self.slots.get(&of)).map(|slot| &slot.group);
             let cx = &mut context(now, store, &mut self.common);
             return self.repairer.receive(cx, (id, group), (from.0, from.1.log), (round, repair));
         }
         let Some(of) = self.find(id) else { return };
+        if epoch > 0 || message.has_lineage() {
+            // The sender has learned of that sooner.
+            self.raise_version(now, store, ClusterVersion::HISTORIES);
+        }
         if let Some(slot) = self.slots.get_mut(&of) {
-            slot.group.receive(&mut context(now, store, &mut self.common), from.0, from.1, message);
+            slot.group.receive(&mut context(now, store, &mut self.common), from, epoch, message);
             self.touch(of);
         }
     }

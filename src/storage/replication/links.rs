@@ -14,10 +14,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::Transport;
 use super::frame::{self, Fitness, Sender};
-use super::message::{Body, Data, Message};
+use super::message::{Address, Body, Data, Message};
 use super::timing::{EXCUSE_NS_MAX, PULSE_NS, SILENCE_NS, next_multiple};
-use super::{GroupId, Transport};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::log::LogId;
@@ -206,13 +206,14 @@ impl Links {
         (pieces.len() == total).then(|| std::mem::take(pieces).into_boxed_slice().into())
     }
 
-    pub(super) fn send(&mut self, to: ServerId, group: GroupId, message: Message) -> Result<(), Dropped> {
+    pub(super) fn send(&mut self, to: ServerId, address: Address, message: Message) -> Result<(), Dropped> {
+        let place = address.group.place;
         let link = self.links.iter_mut().find(|link| link.server == to && link.is_up).ok_or(Dropped)?;
         if !message.is_bulk() {
             if link.urgent.len() - link.urgent_ends.last().unwrap_or(&0) >= FRAME_BYTES {
                 link.urgent_ends.push(link.urgent.len());
             }
-            frame::put_message(&mut link.urgent, group.place, |out| drop(message.encode(group.number, out)));
+            frame::put_message(&mut link.urgent, place, |out| drop(message.encode(address, out)));
             return Ok(());
         }
         if link.queue_bytes >= QUEUE_BYTES_MAX
@@ -221,9 +222,9 @@ impl Links {
             return Err(Dropped);
         }
         let mut head = Vec::with_capacity(48);
-        let data = message.encode(group.number, &mut head);
+        let data = message.encode(address, &mut head);
         let bytes = head.len() + data.iter().map(Bytes::len).sum::<usize>();
-        let queued = Queued { place: group.place, head, data, bytes, sent: 0 };
+        let queued = Queued { place, head, data, bytes, sent: 0 };
         link.queue_bytes += queued.weight();
         link.queue.push_back(queued);
         Ok(())

@@ -1,7 +1,7 @@
 //! What the replicas of a group say to each other, and its encoding.
 //!
 //! ```text
-//! number of the group | term | kind | the fields of the kind, in their order | data
+//! number of the group | term | EPOCH and the epoch, unless that is 0 | kind | the fields of the kind, in their order | data
 //! ```
 //!
 //! Fields are written as in [`super::state`]. An append lists the term and the length of each entry, and their data
@@ -13,6 +13,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::GroupId;
+use super::lineage::Lineage;
 use super::state::{Members, put_entry_id, put_server, take_counter, take_entry_id, take_flag, take_server, take_term};
 use crate::base::server_id::ServerId;
 use crate::storage::log::format::varint::{self, Reader};
@@ -20,6 +22,13 @@ use crate::storage::store::{EntryId, RaftEntry, Supply};
 
 /// Most entries in an append.
 pub(super) const APPEND_ENTRIES_MAX: usize = 4096;
+
+/// A group, in the [epoch](Members::epoch) that a message is of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Address {
+    pub(super) group: GroupId,
+    pub(super) epoch: u64,
+}
 
 /// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +75,7 @@ pub(super) enum Body {
         campaign: Campaign,
         last: EntryId,
         members_version: u64,
+        lineage: Lineage,
     },
     Vote {
         is_pre_vote: bool,
@@ -99,7 +109,10 @@ pub(super) enum Body {
         matched: u64,
         /// The latest that are certain, and those in effect.
         members: Box<[Members; 2]>,
+        lineage: Lineage,
     },
+    /// The members of a later epoch than the receiver has named.
+    Forced(Box<Members>),
     /// A step of the transfer with this number.
     Transfer(u64, Step),
     /// Of the round of a repair with this number. Its term means nothing.
@@ -136,6 +149,7 @@ pub(super) enum Step {
     Begin {
         at: EntryId,
         members: Box<Members>,
+        lineage: Lineage,
     },
     /// Counted from 0.
     Chunk {
@@ -175,10 +189,23 @@ impl Message {
         }
     }
 
+    /// Whether it has a lineage, which only a cluster that compares histories sends.
+    pub(super) fn has_lineage(&self) -> bool {
+        match &self.body {
+            Body::RequestVote { lineage, .. }
+            | Body::Report { lineage, .. }
+            | Body::Transfer(_, Step::Begin { lineage, .. }) => !lineage.is_empty(),
+            _ => false,
+        }
+    }
+
     /// Appends all but the data to `out`.
-    pub(super) fn encode(self, group: u64, out: &mut Vec<u8>) -> Data {
+    pub(super) fn encode(self, Address { group, epoch }: Address, out: &mut Vec<u8>) -> Data {
         let numbers = |out: &mut Vec<u8>, numbers: &[u64]| numbers.iter().for_each(|number| varint::put(out, *number));
-        numbers(out, &[group, self.term]);
+        numbers(out, &[group.number, self.term]);
+        if epoch > 0 {
+            numbers(out, &[EPOCH, epoch]);
+        }
         match self.body {
             Body::Append { previous, commit, shared, entries } => {
                 numbers(out, &[APPEND, previous.term, previous.index, commit, shared]);
@@ -192,8 +219,9 @@ impl Message {
             Body::HeartbeatResponse { read, sleep, needs_transfer } => {
                 numbers(out, &[HEARTBEAT_RESPONSE, read, sleep, needs_transfer.into()]);
             }
-            Body::RequestVote { campaign, last, members_version } => {
+            Body::RequestVote { campaign, last, members_version, lineage } => {
                 numbers(out, &[REQUEST_VOTE, campaign as u64, last.term, last.index, members_version]);
+                lineage.put(out);
             }
             Body::Vote { is_pre_vote, is_granted } => numbers(out, &[VOTE, is_pre_vote.into(), is_granted.into()]),
             Body::Resign { successor } => {
@@ -209,19 +237,25 @@ impl Message {
                 numbers(out, &[STRANDED, previous.term, previous.index]);
                 return put_entries(out, entries);
             }
-            Body::Report { boot, round, last, committed, is_leader, matched, members } => {
+            Body::Report { boot, round, last, committed, is_leader, matched, members, lineage } => {
                 numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
                 numbers(out, &[is_leader.into(), matched]);
                 members.iter().for_each(|members| members.put(out));
+                lineage.put(out);
+            }
+            Body::Forced(members) => {
+                numbers(out, &[FORCED]);
+                members.put(out);
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
             Body::Transfer(transfer, Step::Accept { start, commit }) => {
                 numbers(out, &[ACCEPT, transfer, start]);
                 put_entry_id(out, commit);
             }
-            Body::Transfer(transfer, Step::Begin { at, members }) => {
+            Body::Transfer(transfer, Step::Begin { at, members, lineage }) => {
                 numbers(out, &[BEGIN, transfer, at.term, at.index]);
                 members.put(out);
+                lineage.put(out);
             }
             Body::Transfer(transfer, Step::Chunk { number, data }) => {
                 numbers(out, &[CHUNK, transfer, number]);
@@ -240,13 +274,17 @@ impl Message {
         Data::new()
     }
 
-    /// The number of the group, and the message. `keep` gives the data, a part of `bytes`, an owner.
-    pub(super) fn decode(bytes: &[u8], keep: impl FnOnce(&[u8]) -> Bytes) -> Option<(u64, Self)> {
+    /// A message for a group of that `place`. `keep` gives the data, a part of `bytes`, an owner.
+    pub(super) fn decode(place: u64, bytes: &[u8], keep: impl FnOnce(&[u8]) -> Bytes) -> Option<(Address, Self)> {
         let reader = &mut Reader::new(bytes);
         let (group, term) = (reader.number().ok()?, take_term(reader)?);
         let entry_id = |reader: &mut Reader<'_>| take_entry_id(reader).filter(|id| id.term <= term);
         let number = |reader: &mut Reader<'_>| reader.number().ok();
-        let body = match number(reader)? {
+        let (epoch, kind) = match number(reader)? {
+            EPOCH => (number(reader)?, number(reader)?),
+            kind => (0, kind),
+        };
+        let body = match kind {
             APPEND => {
                 let (previous, commit, shared) = (entry_id(reader)?, take_counter(reader)?, take_counter(reader)?);
                 let entries = take_entries(reader, previous, term, keep)?;
@@ -269,7 +307,8 @@ impl Message {
             REQUEST_VOTE => {
                 let kinds = [Campaign::PreVote, Campaign::Election, Campaign::Handover];
                 let campaign = *kinds.get(reader.small().ok()? as usize)?;
-                Body::RequestVote { campaign, last: entry_id(reader)?, members_version: number(reader)? }
+                let (last, members_version) = (entry_id(reader)?, number(reader)?);
+                Body::RequestVote { campaign, last, members_version, lineage: Lineage::take(reader)? }
             }
             VOTE => Body::Vote { is_pre_vote: take_flag(reader)?, is_granted: take_flag(reader)? },
             RESIGN => Body::Resign { successor: take_server(reader)? },
@@ -290,14 +329,20 @@ impl Message {
                 is_leader: take_flag(reader)?,
                 matched: take_counter(reader)?,
                 members: Box::new([Members::take(reader)?, Members::take(reader)?]),
+                lineage: Lineage::take(reader)?,
             },
+            FORCED => Body::Forced(Box::new(Members::take(reader)?)),
             kind @ FETCH..=BEHIND => Body::Repair(number(reader)?, take_repair(kind, reader, keep)?),
             kind => {
                 let transfer = number(reader)?;
                 let step = match kind {
                     OFFER => Step::Offer,
                     ACCEPT => Step::Accept { start: number(reader)?, commit: take_entry_id(reader)? },
-                    BEGIN => Step::Begin { at: entry_id(reader)?, members: Box::new(Members::take(reader)?) },
+                    BEGIN => Step::Begin {
+                        at: entry_id(reader)?,
+                        members: Box::new(Members::take(reader)?),
+                        lineage: Lineage::take(reader)?,
+                    },
                     CHUNK => Step::Chunk { number: take_counter(reader)?, data: keep(take_rest(reader)?) },
                     TAKEN => Step::Taken { count: take_counter(reader)? },
                     ABORT => Step::Abort,
@@ -306,7 +351,8 @@ impl Message {
                 Body::Transfer(transfer, step)
             }
         };
-        reader.end().ok().map(|()| (group, Self { term, body }))
+        let address = Address { group: GroupId { place, number: group }, epoch };
+        reader.end().ok().map(|()| (address, Self { term, body }))
     }
 }
 
@@ -379,3 +425,5 @@ const SUPPLY: u64 = 19;
 const LACKING: u64 = 20;
 const BEHIND: u64 = 21;
 const STRANDED: u64 = 22;
+const EPOCH: u64 = 23;
+const FORCED: u64 = 24;

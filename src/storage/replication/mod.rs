@@ -25,6 +25,7 @@
 //! | heartbeats, reads, sleep | `group/leading.rs` |
 //! | stepping down | `group/handover.rs` |
 //! | replicas that may have forgotten something | `group/doubt.rs` |
+//! | replicas with another history | `group/history.rs`, [`lineage`] |
 //! | full disks | `group/space.rs` |
 //! | transfers | `group/sending.rs`, `group/receiving.rs` |
 //! | damaged messages, and entries | `group/repair.rs`, `group/stranded.rs` |
@@ -44,6 +45,7 @@ mod entries;
 mod frame;
 mod group;
 mod groups;
+mod lineage;
 mod links;
 mod message;
 mod raft;
@@ -56,4 +58,6 @@ mod timing;
 pub(crate) use frame::{FRAME_KINDS, split};
 pub(crate) use groups::{Groups, Limits};
 pub(crate) use state::Members;
-pub(crate) use surface::{Birth, Elections, Event, GroupId, MemberStatus, Role, Status, StepDownError, Transport};
+pub(crate) use surface::{
+    Birth, Elections, Event, GroupId, MemberStatus, Role, Seat, Status, StepDownError, Transport,
+};

@@ -8,6 +8,9 @@
 //! The crate panics at messages that contradict its state. [`Node::step`] drops or defuses these, and builds the crate's
 //! structures field by field: its protobuf parser never runs.
 //!
+//! **Terms** end in 24 random bits, so that no two elections choose the same one. Raft's votes see to that only as long as no
+//! majority forgets them, and one does when its volumes are set back.
+//!
 //! **Members** are ordinary entries to the crate. They take effect when they are appended, and are taken back with their
 //! entry, as in Ongaro's thesis, §4.1. So it does not matter that commit indexes are not flushed.
 
@@ -19,6 +22,7 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfSt
 use raft::{GetEntriesContext, Progress, ProgressState, Raft, RaftState, StateRole, StorageError};
 
 use super::entries::Entries;
+use super::lineage::Lineage;
 use super::message::{APPEND_ENTRIES_MAX, Body, Campaign, Message};
 use super::state::{Members, ORIGIN};
 use crate::base::server_id::ServerId;
@@ -32,6 +36,9 @@ const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// A probe may be repeated with each heartbeat, so it goes without its entries if they are larger than this.
 const PROBE_BYTES_MAX: usize = 16 << 10;
 
+/// Elections count in steps of so many terms.
+const TERMS_PER_ELECTION: u64 = 1 << 24;
+
 static LOGGER: LazyLock<slog::Logger> = LazyLock::new(|| slog::Logger::root(slog::Discard, slog::o!()));
 
 pub(super) struct Node {
@@ -39,6 +46,8 @@ pub(super) struct Node {
     committed_members: Members,
     /// Those of later entries, in order, each with its index.
     proposed_members: Vec<(u64, Members)>,
+    /// Chooses the term of the election that a pre-vote leads to.
+    chance: u64,
 }
 
 /// What a node begins with.
@@ -75,7 +84,7 @@ impl Node {
         let (vote, commit) = (vote.map_or(0, ServerId::get), entries.base().index);
         let storage = Storage { entries, hard_state: HardState { term, vote, commit, ..HardState::default() } };
         let raft = Raft::new(&config, storage, &LOGGER).expect("the configuration is constant and valid");
-        let mut node = Self { raft, committed_members: members, proposed_members };
+        let mut node = Self { raft, committed_members: members, proposed_members, chance: 0 };
         node.configure();
         node.rest();
         node
@@ -214,8 +223,14 @@ impl Node {
             _ => return,
         };
         let accepted = (step.msg_type == MessageType::MsgAppendResponse && !step.reject).then_some(step.index);
+        let (was_pre_candidate, messages) = (self.raft.state == StateRole::PreCandidate, self.raft.msgs.len());
         // Only proposals fail.
         let _ = self.raft.step(step);
+        if was_pre_candidate && self.raft.state == StateRole::Candidate {
+            // The crate has begun an election in the very next term, of which nobody has heard yet.
+            self.raft.msgs.truncate(messages);
+            self.begin_election(raft::CAMPAIGN_ELECTION);
+        }
         self.stabilize();
         if let Some(progress) = self.progress_mut(from).filter(|_| is_for_leader) {
             progress.next_idx = progress.next_idx.max(progress.matched + 1);
@@ -260,12 +275,15 @@ impl Node {
                 Body::Heartbeat { commit, committed: self.commit(), shared, read, sleep }
             }
             MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse { read, sleep, needs_transfer: false },
-            MessageType::MsgRequestPreVote => {
-                Body::RequestVote { campaign: Campaign::PreVote, last: named, members_version }
-            }
+            MessageType::MsgRequestPreVote => Body::RequestVote {
+                campaign: Campaign::PreVote,
+                last: named,
+                members_version,
+                lineage: Lineage::default(),
+            },
             MessageType::MsgRequestVote => {
                 let campaign = if message.context.is_empty() { Campaign::Election } else { Campaign::Handover };
-                Body::RequestVote { campaign, last: named, members_version }
+                Body::RequestVote { campaign, last: named, members_version, lineage: Lineage::default() }
             }
             MessageType::MsgRequestPreVoteResponse => Body::Vote { is_pre_vote: true, is_granted: !message.reject },
             MessageType::MsgRequestVoteResponse => Body::Vote { is_pre_vote: false, is_granted: !message.reject },
@@ -274,13 +292,21 @@ impl Node {
     }
 
     /// Asks for votes. The replica must be a voter without a leader, and its log flushed.
-    pub(super) fn campaign(&mut self, campaign: Campaign) {
-        self.raft.campaign(match campaign {
-            Campaign::PreVote => raft::CAMPAIGN_PRE_ELECTION,
-            Campaign::Election => raft::CAMPAIGN_ELECTION,
-            Campaign::Handover => raft::CAMPAIGN_TRANSFER,
-        });
+    pub(super) fn campaign(&mut self, campaign: Campaign, chance: u64) {
+        self.chance = chance;
+        match campaign {
+            Campaign::PreVote if self.members().voters.len() > 1 => self.raft.campaign(raft::CAMPAIGN_PRE_ELECTION),
+            Campaign::PreVote | Campaign::Election => self.begin_election(raft::CAMPAIGN_ELECTION),
+            Campaign::Handover => self.begin_election(raft::CAMPAIGN_TRANSFER),
+        }
         self.stabilize();
+    }
+
+    fn begin_election(&mut self, kind: &'static [u8]) {
+        let term = (self.term() / TERMS_PER_ELECTION + 1) * TERMS_PER_ELECTION + self.chance % TERMS_PER_ELECTION;
+        // The crate adds one.
+        self.raft.term = term - 1;
+        self.raft.campaign(kind);
     }
 
     /// Becomes a follower of nobody, in the same term: a leader resigns, a candidate withdraws.

@@ -5,8 +5,10 @@
 //! ```text
 //! members           version | goal | count | voters, ascending | count | learners, ascending
 //! membership entry  MEMBERS | members
-//! state             VERSION | place | number | server | term | vote or 0 | in doubt | committed: term, index | members
+//! state             VERSION | place | number | server | term | vote or 0 | in doubt | committed: term, index | members | lineage
 //! ```
+//!
+//! The lineage is absent until the cluster has the version for it, and of a replica in memory.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::GroupId;
+use super::lineage::Lineage;
 use crate::base::server_id::ServerId;
 use crate::storage::log::format::varint::{self, Reader};
 use crate::storage::store::{EntryId, RaftEntry};
@@ -54,6 +57,8 @@ pub(super) struct State {
     pub(super) committed: EntryId,
     /// The latest members that are known to be committed.
     pub(super) members: Members,
+    /// Of the entries that are known to be committed.
+    pub(super) lineage: Lineage,
 }
 
 impl Members {
@@ -63,6 +68,11 @@ impl Members {
         let learners = servers.iter().copied().filter(|server| !voters.is_empty() && !voters.contains(server));
         let learners = BTreeSet::from_iter(learners.take(MEMBERS_MAX)).into_iter().collect();
         Self { version: version.min(COUNTER_MAX - 1), goal: 0, voters: voters.into_iter().collect(), learners }
+    }
+
+    /// How often an operator has forced members on the group.
+    pub(super) fn epoch(&self) -> u64 {
+        self.version / Self::LEAP
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = ServerId> {
@@ -119,7 +129,7 @@ impl Members {
 }
 
 impl State {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self, with_lineage: bool) -> Vec<u8> {
         let mut out = vec![VERSION];
         out.extend_from_slice(&self.id.place.to_le_bytes());
         varint::put(&mut out, self.id.number);
@@ -129,6 +139,9 @@ impl State {
         out.push(self.is_in_doubt.into());
         put_entry_id(&mut out, self.committed);
         self.members.put(&mut out);
+        if with_lineage {
+            self.lineage.put(&mut out);
+        }
         out
     }
 
@@ -142,6 +155,7 @@ impl State {
             is_in_doubt: take_flag(reader)?,
             committed: take_entry_id(reader)?,
             members: Members::take(reader)?,
+            lineage: Lineage::take(reader)?,
         };
         reader.end().ok().map(|()| state)
     }

@@ -59,6 +59,9 @@ pub(crate) enum Event {
     QuorumLost(Incarnation),
     /// It leads, and members of this version are committed that are what a [goal](super::Groups::set_goal) wants.
     GoalReached { of: Incarnation, goal: u64, members_version: u64 },
+    /// Its group goes on with another history, or was forced to go on without it. It has to be
+    /// [set aside](super::Groups::set_aside), and a new replica may take its place. Comes after `Follows`.
+    Superseded(Incarnation),
 }
 
 impl Event {
@@ -70,6 +73,7 @@ impl Event {
         | Self::Follows(of)
         | Self::LeaderChanged(of)
         | Self::QuorumLost(of)
+        | Self::Superseded(of)
         | Self::GoalReached { of, .. }) = self;
         of
     }
@@ -93,6 +97,13 @@ pub(crate) struct Elections {
     pub(crate) won: u64,
     /// How often a replica has lost its leader or its lead, by a failure or a handover.
     pub(crate) leaders_lost: u64,
+}
+
+/// The part of a [`Status`] that is cheap enough for each turn.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Seat {
+    pub(crate) is_in_doubt: bool,
+    pub(crate) members_version: u64,
 }
 
 /// What a replica knows of its group.
@@ -126,6 +137,8 @@ pub(crate) struct Status {
     pub(crate) has_quorum: bool,
     /// Whether it may have forgotten votes or entries, and has not made up for that yet.
     pub(crate) is_in_doubt: bool,
+    /// The members that it has to hear from because of that.
+    pub(crate) awaited: Vec<ServerId>,
     /// Whether it is getting, or needs, a transfer.
     pub(crate) is_catching_up: bool,
     /// Whether the group sleeps.

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::frame::{self, Fitness, Item, Sender};
-use super::message::{Body, Campaign, Message, Repair, Step};
+use super::lineage::Lineage;
+use super::message::{Address, Body, Campaign, Message, Repair, Step};
 use super::state::{Members, ORIGIN, State};
 use super::{Birth, GroupId, Groups, Limits, Transport, split};
 use crate::base::clock::Clock;
@@ -15,6 +16,7 @@ use crate::storage::store::{ConsumerKey, EntryId, Notice, Options, Outlet, RaftE
 use crate::storage::stream::{self, Inbound};
 
 const GROUP: GroupId = GroupId { place: 5, number: 9 };
+const ADDRESS: Address = Address { group: GROUP, epoch: 0 };
 const SENDER: Sender = Sender { log: LogId(0), boot: 1, fitness: Fitness::Fit };
 
 /// Takes all, and does nothing.
@@ -56,6 +58,11 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         0 => ORIGIN,
         index => EntryId { term: term.saturating_sub(random.u64(..3)).max(1), index },
     };
+    let lineage = |random: &mut Rng| {
+        let mut lineage = Lineage::default();
+        lineage.extend((0..random.u8(..4)).map(|_| id(random)));
+        lineage
+    };
     let body = match random.u8(..24) {
         0..4 => {
             let previous = id(random);
@@ -78,12 +85,13 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         9 => Body::HeartbeatResponse { read: random.u64(..3), sleep: random.u64(..2), needs_transfer: random.bool() },
         10 => {
             let campaign = [Campaign::PreVote, Campaign::Election, Campaign::Handover][random.usize(..3)];
-            Body::RequestVote { campaign, last: id(random), members_version: random.u64(..6) }
+            Body::RequestVote { campaign, last: id(random), members_version: random.u64(..6), lineage: lineage(random) }
         }
         11..17 => Body::Vote { is_pre_vote: random.bool(), is_granted: random.u8(..8) > 0 },
         17 | 18 => Body::Resign { successor: ServerId::new(random.u64(..3)) },
         19 => match random.u8(..8) {
-            0 | 1 => Body::Hello,
+            0 => Body::Hello,
+            1 => Body::Forced(Box::new(any_members(random))),
             2 | 3 => Body::Inquiry { round: 0, seeks_after: random.bool().then(|| id(random)) },
             4 => {
                 let previous = id(random);
@@ -105,13 +113,14 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
             is_leader: random.bool(),
             matched: index(random),
             members: Box::new([any_members(random), any_members(random)]),
+            lineage: lineage(random),
         },
         _ => Body::Transfer(
             1,
             match random.u8(..7) {
                 0 | 1 => Step::Offer,
                 2 => Step::Accept { start: random.u64(..), commit: id(random) },
-                3 => Step::Begin { at: id(random), members: Box::new(any_members(random)) },
+                3 => Step::Begin { at: id(random), members: Box::new(any_members(random)), lineage: lineage(random) },
                 4 => Step::Chunk { number: 0, data: (0..random.usize(..20)).map(|_| random.u8(..3)).collect() },
                 5 => Step::Taken { count: random.u64(..3) },
                 _ => Step::Abort,
@@ -123,7 +132,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
 
 fn encoded(message: Message) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let data = message.encode(GROUP.number, &mut bytes);
+    let data = message.encode(ADDRESS, &mut bytes);
     [bytes, data.concat()].concat()
 }
 
@@ -141,14 +150,29 @@ fn messages_come_back_as_they_were_and_not_when_cut() {
         let near = EntryId { term: random.u64(1..300), index: random.u64(..1 << 40) };
         let message = any_message(random, near);
         let bytes = encoded(message.clone());
-        assert_eq!(Message::decode(&bytes, Bytes::copy_from_slice), Some((GROUP.number, message.clone())));
-        if !matches!(
-            message.body,
-            Body::Transfer(_, Step::Chunk { .. }) | Body::Repair(_, Repair::Supply(Supply::Messages(_)))
-        ) {
-            assert_eq!(Message::decode(&bytes[..random.usize(..bytes.len())], Bytes::copy_from_slice), None);
+        assert_eq!(Message::decode(GROUP.place, &bytes, Bytes::copy_from_slice), Some((ADDRESS, message.clone())));
+        // Cut before its lineage, a message is that of the first version.
+        if !message.has_lineage()
+            && !matches!(
+                message.body,
+                Body::Transfer(_, Step::Chunk { .. }) | Body::Repair(_, Repair::Supply(Supply::Messages(_)))
+            )
+        {
+            assert_eq!(
+                Message::decode(GROUP.place, &bytes[..random.usize(..bytes.len())], Bytes::copy_from_slice),
+                None
+            );
         }
     }
+}
+
+#[test]
+fn an_epoch_comes_before_the_kind() {
+    let (address, message, mut bytes) =
+        (Address { epoch: 3, ..ADDRESS }, Message { term: 7, body: Body::Hello }, Vec::new());
+    message.clone().encode(address, &mut bytes);
+    assert_eq!(bytes, [9, 7, 23, 3, 9]);
+    assert_eq!(Message::decode(GROUP.place, &bytes, Bytes::copy_from_slice), Some((address, message)));
 }
 
 #[test]
@@ -158,16 +182,31 @@ fn appends_that_would_break_the_log_are_refused() {
     for (previous, term) in cases {
         let entries = vec![RaftEntry { id: at(term, 8), data: Bytes::new() }];
         let message = Message { term: 3, body: Body::Append { previous, commit: 0, shared: 0, entries } };
-        assert_eq!(Message::decode(&encoded(message), Bytes::copy_from_slice), None, "{previous:?}, term {term}");
+        assert_eq!(
+            Message::decode(GROUP.place, &encoded(message), Bytes::copy_from_slice),
+            None,
+            "{previous:?}, term {term}"
+        );
     }
 }
 
 #[test]
 fn the_state_comes_back_as_it_was() {
     let (members, committed) = (any_members(&mut Rng::with_seed(2)), EntryId { term: 3, index: 400 });
-    let state =
-        State { id: GROUP, me: server(1), term: 7, vote: Some(server(2)), is_in_doubt: true, committed, members };
-    let bytes = state.encode();
+    let state = State {
+        id: GROUP,
+        me: server(1),
+        term: 7,
+        vote: Some(server(2)),
+        is_in_doubt: true,
+        committed,
+        members,
+        lineage: Lineage::default(),
+    };
+    let mut later = state.clone();
+    later.lineage.leap_to(committed);
+    assert_eq!(State::decode(&later.encode(true)).as_ref(), Some(&later));
+    let bytes = later.encode(false);
     assert_eq!(State::decode(&bytes), Some(state));
     assert!((0..bytes.len()).all(|end| State::decode(&bytes[..end]).is_none()));
 }

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::clock::Time;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::GroupId;
 use crate::storage::shared::Places;
@@ -25,6 +26,8 @@ pub(super) struct Nodes {
     /// Rises when `members` change. It is the number of the goal of all groups.
     pub(super) revision: u64,
     pub(super) members: Vec<String>,
+    #[serde(default)]
+    pub(super) version: ClusterVersion,
     /// They do not join by themselves. Oldest first.
     pub(super) removed: Vec<String>,
     /// The [era](super::Identity::era) of each member's store, as last heard.

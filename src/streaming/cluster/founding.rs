@@ -96,6 +96,12 @@ impl Found {
     }
 }
 
+/// What the log calls the stream with this meta; `None` if it is not of NATS Streaming.
+pub(crate) fn name_in_meta(meta: &[u8]) -> Option<String> {
+    let name = channel_of(meta).map(|name| format!("channel {name:?}"));
+    name.or_else(|| meta.starts_with(META).then(|| "the list of channels and clients".to_owned()))
+}
+
 /// Refuses a store that a server with these options would serve in part, or apart from its cluster.
 pub(crate) fn check_store(options: Option<&Options>, logs: &[SharedLog]) -> Result<(), WrongStore> {
     let found = Found::in_logs(logs);

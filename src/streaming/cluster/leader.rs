@@ -185,6 +185,18 @@ impl Leader {
         }
     }
 
+    /// Records the lowest version of the members, once all of them are `heard`.
+    pub(super) fn raise_version(&mut self, context: &mut Context<'_>, heard: &[Hello]) {
+        let version_of = |name: &String| {
+            heard.iter().find(|hello| hello.name == *name).map(|hello| hello.version).unwrap_or_default()
+        };
+        let all = self.nodes.members.iter().chain(self.nodes.leaving.keys());
+        if let Some(version) = all.map(version_of).min().filter(|version| *version > self.nodes.version) {
+            self.nodes.version = version;
+            self.put(context, NODES, &self.nodes);
+        }
+    }
+
     /// Lets a node join when it is heard. As a member that does not run it would hold up removals.
     fn allow_node(&mut self, context: &mut Context<'_>, name: &str) -> Result<Pending, String> {
         if self.nodes.members.len() >= NODES_MAX {

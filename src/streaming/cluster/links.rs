@@ -23,6 +23,7 @@ use super::founding::{Founding, Standing};
 use super::{Context, NODE_SHARD, Notice, subject, to_json};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
 use crate::shard::service::{FRAME_BYTES_MAX, Interest, Letter, Outbox, Source};
@@ -55,6 +56,9 @@ pub(super) struct Hello {
     /// Random, and new at each start.
     pub(super) boot: u64,
     pub(super) uptime_ns: i64,
+    /// The latest that it knows.
+    #[serde(default)]
+    pub(super) version: ClusterVersion,
     /// See [`Identity::era`](super::Identity::era).
     pub(super) era: u64,
     pub(super) standing: Standing,
@@ -65,7 +69,16 @@ pub(super) struct Hello {
 
 impl Hello {
     pub(super) fn new(name: String, era: u64, standing: Standing) -> Self {
-        Self { name, boot: fastrand::u64(1..), uptime_ns: 0, era, standing, members: 0, has_leader: false }
+        Self {
+            name,
+            boot: fastrand::u64(1..),
+            uptime_ns: 0,
+            version: ClusterVersion::LATEST,
+            era,
+            standing,
+            members: 0,
+            has_leader: false,
+        }
     }
 
     /// Of two clusters the larger one counts, else the earlier: a node that has founded one by mistake is alone in it.

@@ -31,14 +31,15 @@ mod replicas;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::directory::ChannelEntry;
-pub(crate) use self::founding::check_store;
 pub(super) use self::founding::{Found, Identity};
+pub(crate) use self::founding::{check_store, name_in_meta};
 pub(super) use self::links::ShardLinks;
 pub(super) use self::node::Node;
 pub(super) use self::replicas::Replicas;
 use super::clients::FROM_SERVICE;
 use super::relay::RelayMessage;
 use crate::base::clock::Clock;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
 use crate::shard::service::Outbox;
@@ -69,6 +70,10 @@ pub(super) enum Notice {
     Refuse { name: String, error: String },
     /// All groups are to have these voters.
     Goal { revision: u64, voters: Vec<ServerId> },
+    /// The cluster has this version.
+    Version(ClusterVersion),
+    /// The directory was of another history, and so are the channels.
+    Superseded,
     /// Whether all groups of the shard have none but those.
     AskSettled { round: u64 },
     /// Who leads the service group.

@@ -54,6 +54,8 @@ pub(in crate::streaming) struct Node {
     halt: Option<Halt>,
     /// The last other cluster that the operator was told of.
     rival: Option<Founding>,
+    /// Likewise the last process whose version is too early.
+    outdated: Option<u64>,
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
     creation: Pending,
@@ -100,6 +102,7 @@ impl Node {
             has_listened: false,
             halt: None,
             rival: None,
+            outdated: None,
             replica,
             creation: Pending::NONE,
             nodes: Nodes::default(),
@@ -193,6 +196,15 @@ impl Node {
             }
             return;
         }
+        if hello.version < self.nodes.version {
+            if self.outdated.replace(hello.boot) != Some(hello.boot) {
+                tracing::error!(
+                    "STREAM: Node {name:?} is ignored: its Leat is too old for cluster version {}; upgrade it",
+                    self.nodes.version
+                );
+            }
+            return;
+        }
         if ServerId::of(name) == self.me {
             if hello.uptime_ns > now - self.started {
                 self.halt(context, format!("another server has the node id {name:?}"), Some(now + TWIN_NS));
@@ -242,8 +254,34 @@ impl Node {
                 Notice::Leader(leader).send(None, context.out);
             }
             Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
+            Event::Superseded(of) => self.replace_directory(context, of),
             Event::GoalReached { .. } => {}
         }
+    }
+
+    /// Sets all replicas aside, and joins the cluster again as a node with a new disk does. The numbers of channels say
+    /// nothing across two histories, so no channel can be kept.
+    fn replace_directory(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        tracing::error!(
+            "STREAM: All channels of this node are set aside: the cluster has gone on with another history"
+        );
+        let founding = self.hello.standing.founding().expect("a node with a replica is a member");
+        let servers = Vec::from_iter(self.members().map(|(id, _)| id));
+        let SharedLog { store, groups, .. } = &mut *context.log;
+        groups.set_aside(context.now, store, of);
+        self.replica = Some(groups.create(
+            context.now,
+            store,
+            founding.group(),
+            &servers,
+            Birth::Late,
+            stream::Config::default(),
+            &founding.meta(),
+        ));
+
+        (self.watch, self.channels, self.unconfirmed) = Default::default();
+
+        Notice::Superseded.send(None, context.out);
     }
 
     fn retire(&mut self, context: &mut Context<'_>) {
@@ -331,6 +369,7 @@ impl Node {
         let members = Vec::from_iter(self.members().map(|(_, hello)| hello).chain([&self.hello]).cloned());
         if let Some(leader) = &mut self.leader {
             members.iter().for_each(|hello| leader.admit(context, hello));
+            leader.raise_version(context, &members);
         }
         if self.replica.is_some() {
             return;
@@ -388,6 +427,10 @@ impl Node {
         let former = std::mem::replace(&mut self.nodes, nodes);
         let (revision, voters) = (self.nodes.revision, self.nodes.voters());
         self.hello.members = voters.len();
+        if self.nodes.version > former.version {
+            tracing::info!("STREAM: Cluster version is now {}", self.nodes.version);
+            Notice::Version(self.nodes.version).send(None, context.out);
+        }
         if (former.revision, &former.members) != (revision, &self.nodes.members) {
             context.log.groups.set_goal(of, revision, &voters);
             Notice::Goal { revision, voters }.send(None, context.out);
@@ -405,7 +448,8 @@ impl Node {
             return;
         };
         let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
-        let birth = match entry.voters.contains(&self.me) {
+        // What is set aside may have been a replica of it.
+        let birth = match entry.voters.contains(&self.me) && context.log.groups.aside().is_empty() {
             true if entry.boots.contains(&self.hello.boot) => Birth::Fresh,
             true if entry.eras.contains(&self.hello.era) => Birth::Delayed,
             _ => Birth::Late,

@@ -10,7 +10,7 @@ use crate::config::streaming::Options;
 use crate::shard::service::Outbox;
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Status};
-use crate::storage::shared::{Places, SharedLog};
+use crate::storage::shared::{Places, SharedLog, describe_superseded};
 use crate::streaming::home::{Home, channel_of};
 
 /// Between two attempts to give the leads of channels to the leader of the service.
@@ -126,6 +126,29 @@ impl Replicas {
         self.led.remove(&(place, of));
         log.groups.remove(of);
         Some(of)
+    }
+
+    /// Sets a replica aside that is of another history. An empty one takes its place if the directory has the channel.
+    pub(in crate::streaming) fn supersede(
+        &mut self,
+        (now, options): (&Clock, &Options),
+        (place, log): (usize, &mut SharedLog),
+        of: Incarnation,
+    ) {
+        let entry = self.entry(log, of).cloned();
+        self.led.remove(&(place, of));
+        log.groups.set_aside(now, &mut log.store, of);
+        let name = log.store.stream_meta(of).and_then(super::name_in_meta).unwrap_or_default();
+        tracing::error!("STREAM: The {}", describe_superseded(&name, log.id, of));
+        if let Some(entry) = entry {
+            let (config, meta) = Home::new_replica(&entry.name, entry.created, options);
+            log.groups.create(now, &mut log.store, entry.group(), &self.voters, Birth::Late, config, &meta);
+        }
+    }
+
+    /// The directory is of another history.
+    pub(in crate::streaming) fn forget_channels(&mut self) {
+        self.channels.clear();
     }
 
     pub(in crate::streaming) fn elected(&mut self, now: &Clock, log: &mut SharedLog, replica: Replica) {

@@ -46,6 +46,7 @@ use crate::shard::service::{Joined, Outbox};
 use crate::storage::consumer::MemberId;
 use crate::storage::log::{Durable, Incarnation, LogId, Pending, Urgency};
 use crate::storage::shared::ChannelChange;
+use crate::storage::shared::Quiet;
 use crate::storage::store::{ConsumerKey, Store, WaitingAnswers};
 use crate::storage::stream;
 
@@ -543,26 +544,6 @@ impl Home {
         self.changes.push(ChannelChange::Deleted(gone.stream));
         context.shared.channels.fetch_sub(1, Ordering::Relaxed);
     }
-}
-
-/// Hears nothing of what ends: clients are told by the service itself.
-struct Quiet;
-
-impl crate::storage::store::Outlet for Quiet {
-    fn deliver(
-        &mut self,
-        _: ConsumerKey,
-        _: crate::storage::consumer::Target,
-        _: &crate::storage::log::Message<'_>,
-        _: &crate::storage::consumer::Delivery,
-    ) {
-    }
-
-    fn event(&mut self, _: ConsumerKey, _: crate::storage::consumer::Event) {}
-
-    fn flushed(&mut self, _: &Durable) {}
-
-    fn notice(&mut self, _: &crate::storage::store::Notice) {}
 }
 
 /// Why there is no channel.

@@ -129,6 +129,16 @@ impl Streaming {
             }
             Notice::Refuse { name, error } => refuse_all(self.take_waiting(&name), &error, out),
             Notice::Goal { revision, voters } => self.clustered().replicas.set_goal(logs, revision, voters),
+            Notice::Version(version) => {
+                logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version))
+            }
+            Notice::Superseded => {
+                self.clustered().replicas.forget_channels();
+                for (place, log) in logs.iter_mut().enumerate() {
+                    let channels = log.replicas().filter(|(_, group)| group.cluster_of_meta().is_none());
+                    Vec::from_iter(channels).into_iter().for_each(|(of, _)| self.supersede(now, (place, log), of));
+                }
+            }
             Notice::AskSettled { round } if self.clustered().replicas.is_settled(now, logs) => {
                 Notice::Settled { round }.send(Some(NODE_SHARD), out);
             }
@@ -145,6 +155,13 @@ impl Streaming {
                 self.with_node((now, logs), out, |node, context| node.notice(context, notice));
             }
         }
+    }
+
+    fn supersede(&mut self, now: &Clock, (place, log): (usize, &mut SharedLog), of: Incarnation) {
+        self.homes[place].give_up(&mut log.store, of);
+        self.homes[place].abandon(of);
+        let options = self.options.clone();
+        self.clustered().replicas.supersede((now, &options), (place, log), of);
     }
 
     /// The subjects to which only the node that serves listens.
@@ -246,6 +263,7 @@ impl Streaming {
                     let name = logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
                     tracing::warn!("STREAM: Channel {name:?} has no leader");
                 }
+                Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
                 Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
             }
         }

@@ -131,8 +131,9 @@ impl Routes {
             (member.info.connect_urls, member.info.ws_connect_urls) = (info.connect_urls, info.ws_connect_urls);
             member.info.leafnode_urls = info.leafnode_urls;
             member.info.clustered_domains = info.clustered_domains;
-            if let Some((known, told)) = member.info.replication.as_mut().zip(info.replication) {
-                known.meta_group = told.meta_group;
+            let of_routes = member.routes.values_mut().map(|route| &mut route.basis.theirs);
+            for known in of_routes.chain([&mut member.info]).filter_map(|known| known.replication.as_mut()) {
+                info.replication.into_iter().for_each(|told| known.update(told));
             }
         }
         self.reconcile();

@@ -14,7 +14,7 @@ use crate::config::access::permissions::SubjectRules;
 use crate::config::cluster::PING_INTERVAL_MAX;
 use crate::config::compression::{Agreement, Compression, Mode};
 use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role, RouteAccounts, RouteSettings};
-use crate::topology::documents::{Info, Rules};
+use crate::topology::documents::{Info, Replication, Rules};
 use crate::topology::greeting::Greeting;
 use crate::topology::links::{Candidate, Destination, Reach};
 use crate::topology::login::Login;
@@ -277,7 +277,8 @@ impl Routes {
             }
             Slot::Account(name) => RouteAccounts::Dedicated(name.clone()),
         };
-        let apart = services::kept_apart(&Info::with_services(settings), theirs);
+        let replication = Replication::of(settings, self.node.overview().meta_group);
+        let apart = services::kept_apart(&Info { replication, ..Info::with_services(settings) }, theirs);
         let rules = |own: &SubjectRules, announced: &Option<Rules>| {
             let all = [Some(own.clone()), announced.as_ref().map(Rules::parsed), apart.clone()];
             all.into_iter().flatten().filter(|rules| *rules != SubjectRules::default()).collect()

@@ -10,6 +10,7 @@ mod edges;
 mod features;
 mod founding;
 mod full_disks;
+mod histories;
 mod late_routes;
 mod manual;
 mod monitoring;

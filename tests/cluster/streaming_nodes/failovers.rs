@@ -7,6 +7,7 @@ use crate::cluster::nodes::Kind;
 use crate::cluster::streaming::takeover;
 use crate::streaming::stan::{channel_state, is_registered, sequences};
 use crate::streaming::wire::CloseRequest;
+use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
 use crate::support::scripts::run_case_with;
 use crate::support::{PATIENCE, side_by_side, wait_until};
@@ -242,4 +243,36 @@ fn a_leader_with_a_log_that_does_not_write_steps_down() {
     for channel in &channels {
         wait_until("the channel takes messages", PATIENCE, || client.try_publish(channel, "m2").is_empty());
     }
+}
+
+#[test]
+fn a_node_with_another_history_sets_it_aside() {
+    let mut cluster = Cluster::start(Way::Routes, &["-dir", "store"]);
+    let store = |cluster: &Cluster, place| cluster.node(place).dir().join("store");
+    cluster.connect(0, "first").publish_numbers("orders", 1..=2);
+    cluster.await_health();
+    (0..3).for_each(|place| cluster.node(place).await_stderr("Cluster version is now"));
+    (0..3).for_each(|place| cluster.node_mut(place).kill());
+    let snapshots = [0, 1].map(|place| Snapshot::of(&store(&cluster, place)));
+    (0..3).for_each(|place| cluster.node_mut(place).restart_same_port());
+    let mut client = cluster.connect(cluster.leader(), "second");
+    ["orders", "later"].into_iter().for_each(|channel| client.publish(channel, b"given up".to_vec()));
+    cluster.await_channel(2, "orders", |it| it["last_seq"] == 3);
+    cluster.await_health();
+    (0..3).for_each(|place| cluster.node_mut(place).kill());
+    for (place, snapshot) in snapshots.iter().enumerate() {
+        snapshot.restore(&store(&cluster, place));
+        cluster.node_mut(place).restart_same_port();
+    }
+    let leader = cluster.leader_among(&[0, 1]);
+    cluster.connect(leader, "third").publish_numbers("orders", 3..=5);
+
+    cluster.node_mut(2).restart_same_port();
+    cluster.node(2).await_stderr("channel \"orders\" has gone on with another history");
+    cluster.await_channel(2, "orders", |it| it["last_seq"] == 5);
+    cluster.await_health();
+    cluster.node_mut(leader).kill();
+    let successor = cluster.leader_among(&others(leader));
+    assert_numbers(&mut cluster.connect(successor, "reader"), "orders", 5);
+    assert!(cluster.node(2).get("/healthz").body.contains("set aside"));
 }

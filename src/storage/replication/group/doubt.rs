@@ -38,6 +38,7 @@
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
@@ -227,6 +228,15 @@ impl Group {
         self.doubt.as_ref().is_some_and(|doubt| doubt.goal.is_none())
     }
 
+    /// The members that a replica in doubt cannot do without, and that have not reported.
+    pub(super) fn awaited(&self) -> Vec<ServerId> {
+        let Some(doubt) = self.doubt.as_ref().filter(|doubt| self.state.is_in_doubt && doubt.goal.is_none()) else {
+            return Vec::new();
+        };
+        let silent = doubt.servers.iter().filter(|asked| doubt.stands(asked.member_in) && asked.report.is_none());
+        silent.map(|asked| asked.id).collect()
+    }
+
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
         self.doubt.as_ref().is_none_or(|doubt| doubt.is_met_by(last))
     }
@@ -258,17 +268,12 @@ impl Group {
         let last = self.reported_last(cx);
         let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
         let (committed, is_leader) = (self.known_commit(cx), self.node.is_leader());
-        self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members });
+        let lineage = self.whole_lineage(cx);
+        self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members, lineage });
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
             let seeks_after = self.seeks_after(cx).filter(|_| self.is_waiting_for_reports());
             self.send(cx, from, Body::Inquiry { round, seeks_after });
         }
-    }
-
-    /// Whether a leader with these entries has begun another history in memory, whose terms are all later.
-    pub(super) fn is_contradicted(&self, cx: &Context<'_>, mut ids: impl Iterator<Item = EntryId>) -> bool {
-        let Some(commit) = self.node.entries().id(self.node.commit()) else { return false };
-        ids.any(|id| id.index <= commit.index && id.term > commit.term) && self.is_memory(cx)
     }
 
     /// Whether a transfer that ends at `at` may be of another history in memory. It would keep the messages that are here.
@@ -279,7 +284,7 @@ impl Group {
         is_earlier && !members.is_voter(self.state.me) && self.is_memory(cx)
     }
 
-    /// Makes a learner in memory what it is after a start.
+    /// Makes a replica in memory what it is after a start.
     pub(super) fn begin_anew(&mut self, cx: &mut Context<'_>) {
         if self.node.entries().last() == ORIGIN && !self.is_incomplete && self.receiving.is_none() {
             return;
@@ -294,6 +299,7 @@ impl Group {
     fn empty(&mut self, cx: &mut Context<'_>) {
         self.write(cx);
         cx.store.empty_replica(self.of);
+        self.state.lineage = Lineage::default();
         self.reload_entries(cx);
     }
 
@@ -311,9 +317,15 @@ impl Group {
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report { boot: asker, round, last, committed, is_leader, matched, members } = message.body else {
+        let Body::Report { boot: asker, round, mut last, mut committed, is_leader, matched, mut members, lineage } =
+            message.body
+        else {
             return;
         };
+        if self.is_of_other_history(cx, &lineage, last.max(committed)) {
+            // It has nothing of this history that the replica lacks.
+            (last, committed, *members) = Default::default();
+        }
         let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
         doubt.learn_members(self.state.me, members.each_ref());
         doubt.meet(from, boot);

@@ -180,7 +180,10 @@ impl Group {
     }
 
     pub(super) fn take_vote_request(&mut self, cx: &mut Context<'_>, from: ServerId, message: Message) {
-        let Body::RequestVote { campaign, last, members_version } = message.body else { return };
+        let Body::RequestVote { campaign, last, members_version, ref lineage } = message.body else { return };
+        if self.is_of_other_history(cx, lineage, last) {
+            return self.greet_follower(from);
+        }
         // A server that was removed may not know it, and its log is the best one once a group in memory has lost its own.
         if members_version < self.node.committed_members().version && !self.node.members().has(from) {
             return;
@@ -266,7 +269,8 @@ impl Group {
         self.following.flush_ns_max = self.following.next_flush_ns_max;
         let has_log = !self.is_incomplete && self.doubt.is_none() && self.node.is_flushed();
         if has_log && self.node.members().is_voter(self.state.me) {
-            self.node.campaign(campaign);
+            let chance = fastrand::Rng::with_seed(cx.common.links.boot() ^ self.node.term()).u64(..);
+            self.node.campaign(campaign, chance);
         } else {
             // A leader may be asleep, and take this replica for gone.
             self.send_to_members(cx, &Body::Hello);

@@ -18,7 +18,7 @@
 use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Event;
-use crate::storage::replication::state::{MEMBERS_MAX, Members};
+use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN};
 use crate::storage::replication::timing::{ELECTION_NS, HEARTBEAT_NS, RETRY_NS};
 use crate::storage::rules::{Rule, broken};
 
@@ -75,10 +75,14 @@ impl Group {
     pub(in crate::storage::replication) fn learn_members(&mut self, cx: &mut Context<'_>, members: Members) -> bool {
         let in_effect = self.node.members();
         let is_in_effect = (in_effect.version, &in_effect.voters) == (members.version, &members.voters);
-        if !self.node.lacks_members(&members) || is_in_effect && self.leading.is_some() {
+        if self.is_superseded || !self.node.lacks_members(&members) || is_in_effect && self.leading.is_some() {
             return false;
         }
-        let is_forced = members.version / Members::LEAP > self.node.committed_members().version / Members::LEAP;
+        let is_forced = members.epoch() > self.node.committed_members().epoch();
+        if is_forced && !members.has(self.state.me) && !self.is_memory(cx) && self.node.entries().last() != ORIGIN {
+            self.give_way(cx);
+            return false;
+        }
         // What it has counted so far was of other voters.
         if self.leading.is_some() || self.node.campaign_under_way().is_some() {
             self.lose_leader(cx, ELECTION_NS);

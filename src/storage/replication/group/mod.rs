@@ -10,6 +10,7 @@
 mod doubt;
 mod election;
 mod handover;
+mod history;
 mod leading;
 mod members;
 mod receiving;
@@ -25,13 +26,15 @@ use smallvec::SmallVec;
 
 use super::entries::Entries;
 use super::frame::Sender;
+use super::lineage::Lineage;
 use super::links::{Change, ChangeKind, Links};
 use super::message::{Body, Message, Step};
 use super::raft::{Beginning, Node};
 use super::state::{Members, ORIGIN, State, is_as_good};
 use super::timing::HEARTBEAT_NS;
-use super::{Birth, Elections, Event, GroupId, Limits, MemberStatus, Role, Status};
+use super::{Birth, Elections, Event, GroupId, Limits, MemberStatus, Role, Seat, Status};
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::rules::{Rule, broken};
@@ -49,6 +52,7 @@ use space::Blockage;
 pub(super) struct Common {
     pub(super) links: Links,
     pub(super) limits: Limits,
+    pub(super) version: ClusterVersion,
     pub(super) random: fastrand::Rng,
     pub(super) events: VecDeque<Event>,
     /// Who waits for which flush, and since when, in order.
@@ -112,6 +116,8 @@ pub(super) struct Group {
     is_incomplete: bool,
     /// It has failed to read its stream for a transfer.
     is_damaged: bool,
+    /// It has another history than its group, and does nothing more.
+    is_superseded: bool,
     /// The leader that the users were told of, and since when.
     leader: Option<(ServerId, Time)>,
     following: Following,
@@ -150,7 +156,16 @@ impl Group {
     /// The state of a replica that is about to be created.
     pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
         let members = if birth == Birth::Late { Members::default() } else { Members::new(0, members, &[]) };
-        State { id, me, term: 1, vote: None, is_in_doubt: birth == Birth::Late, committed: ORIGIN, members }
+        State {
+            id,
+            me,
+            term: 1,
+            vote: None,
+            is_in_doubt: birth == Birth::Late,
+            committed: ORIGIN,
+            members,
+            lineage: Lineage::default(),
+        }
     }
 
     /// A new replica, whose record waits for `pending`.
@@ -193,7 +208,8 @@ impl Group {
         Some(group)
     }
 
-    fn new(now: Tick, of: Incarnation, state: State, entries: Entries) -> Self {
+    fn new(now: Tick, of: Incarnation, mut state: State, entries: Entries) -> Self {
+        state.lineage.leap_to(entries.base());
         Self {
             of,
             told: entries.applied(),
@@ -207,6 +223,7 @@ impl Group {
             shared: 0,
             is_incomplete: false,
             is_damaged: false,
+            is_superseded: false,
             leader: None,
             following: Following::new(now),
             leading: None,
@@ -226,8 +243,8 @@ impl Group {
         self.leader.map(|(leader, _)| leader)
     }
 
-    pub(super) fn standing(&self) -> (bool, u64) {
-        (self.state.is_in_doubt, self.node.members().version)
+    pub(super) fn seat(&self) -> Seat {
+        Seat { is_in_doubt: self.state.is_in_doubt, members_version: self.node.members().version }
     }
 
     /// What its applied entries take in memory.
@@ -239,8 +256,14 @@ impl Group {
         self.node.entries_mut().shrink_to(bytes);
     }
 
-    pub(super) fn receive(&mut self, cx: &mut Context<'_>, from: ServerId, sender: Sender, message: Message) {
-        if from == self.state.me {
+    pub(super) fn receive(
+        &mut self,
+        cx: &mut Context<'_>,
+        (from, sender): (ServerId, Sender),
+        epoch: u64,
+        message: Message,
+    ) {
+        if from == self.state.me || self.is_superseded || !self.check_epoch(cx, from, epoch, &message.body) {
             return;
         }
         let matched = self.node.matched(from);
@@ -255,6 +278,7 @@ impl Group {
             }
             Body::Inquiry { round, .. } => self.answer_inquiry(cx, from, sender.boot, round, matched),
             Body::Report { .. } => self.take_report(cx, from, sender.boot, message),
+            Body::Forced(members) => _ = self.learn_members(cx, *members),
             _ if self.is_waiting_for_reports() => self.ask_too(cx.now, from),
             Body::Repair(..) => unreachable!("the repairer takes those"),
             Body::Hello => self.take_hello(cx, from),
@@ -292,6 +316,9 @@ impl Group {
 
     pub(super) fn visit(&mut self, cx: &mut Context<'_>) -> Wants {
         let mut wants = Wants::default();
+        if self.is_superseded {
+            return wants;
+        }
         self.note_flushes(cx);
         self.apply(cx);
         self.review_doubt(cx, &mut wants);
@@ -359,6 +386,7 @@ impl Group {
             applied: replica.applied().index,
             has_quorum: self.leader.is_some() && (self.leading.is_none() || node.members().is_majority(is_reachable)),
             is_in_doubt: self.state.is_in_doubt,
+            awaited: self.awaited(),
             is_catching_up: self.is_incomplete || self.receiving.is_some(),
             is_asleep: self.leading.as_ref().map_or(self.following.is_asleep(), |leading| leading.is_asleep()),
             members_version: node.members().version,
@@ -420,7 +448,7 @@ impl Group {
 
     fn send(&self, cx: &mut Context<'_>, to: ServerId, body: Body) {
         // Whatever is sent this way is repeated, or made up for when the link is found again.
-        let _ = cx.common.links.send(to, self.id(), Message { term: self.node.term(), body });
+        let _ = cx.common.links.send(to, self.address(cx), Message { term: self.node.term(), body });
     }
 
     fn send_to_members(&self, cx: &mut Context<'_>, body: &Body) {
@@ -433,21 +461,24 @@ impl Group {
         // A single voter is elected before its vote is flushed. After a crash it would lead the same term again.
         let is_term_flushed = self.state.term == self.node.term() && cx.store.is_flushed(self.vote_pending);
         let lacks_state = self.is_incomplete && self.receiving.is_none();
-        let (id, links, peers, held) = (self.state.id, &mut cx.common.links, &self.peers, &mut self.held);
+        let lineage = self.node.campaign_under_way().map(|_| self.whole_lineage(cx));
+        let (address, links, peers, held) = (self.address(cx), &mut cx.common.links, &self.peers, &mut self.held);
         let mut paused = SmallVec::<[ServerId; 2]>::new();
         self.node.take_messages(self.shared, sleep, |to, mut message| {
             let log = peers.iter().find(|peer| peer.id == to).map(|peer| peer.log);
-            if let Body::HeartbeatResponse { needs_transfer, .. } = &mut message.body {
-                *needs_transfer = lacks_state;
+            match (&mut message.body, &lineage) {
+                (Body::HeartbeatResponse { needs_transfer, .. }, _) => *needs_transfer = lacks_state,
+                (Body::RequestVote { lineage, .. }, Some(own)) => lineage.clone_from(own),
+                _ => {}
             }
             if message.is_promise() && !broken(Rule::PromiseBeforeFlush) {
                 held.push(to, message);
             } else if message.is_bulk() {
-                if !is_term_flushed || !links.is_reachable(to, log) || links.send(to, id, message).is_err() {
+                if !is_term_flushed || !links.is_reachable(to, log) || links.send(to, address, message).is_err() {
                     paused.push(to);
                 }
             } else if links.is_reachable(to, log) {
-                let _ = links.send(to, id, message);
+                let _ = links.send(to, address, message);
             }
         });
         paused.into_iter().for_each(|follower| self.node.probe(follower));
@@ -485,7 +516,8 @@ impl Group {
         }
         (self.state.term, self.state.vote) = (self.node.term(), self.node.vote());
         self.state.members.clone_from(self.node.committed_members());
-        let pending = cx.store.save_replica_state(cx.clock, self.of, &self.state.encode());
+        let state = self.state.encode(self.records_lineage(cx));
+        let pending = cx.store.save_replica_state(cx.clock, self.of, &state);
         if has_voted {
             self.vote_pending = pending;
         }
@@ -519,7 +551,7 @@ impl Group {
             if matches!(message.body, Body::RequestVote { .. }) {
                 self.following.await_votes(cx, cx.now - since);
             }
-            let _ = cx.common.links.send(to, self.id(), message);
+            let _ = cx.common.links.send(to, self.address(cx), message);
         }
         true
     }
@@ -528,8 +560,8 @@ impl Group {
     fn apply(&mut self, cx: &mut Context<'_>) -> bool {
         let index = self.node.applicable();
         if index > self.told && !self.is_incomplete && self.receiving.is_none() {
-            // Applied entries are not read again, so their members are recorded first.
-            if self.node.commit_members(index) {
+            // Applied entries are not read again, so their members and terms are recorded first.
+            if self.node.commit_members(index) | self.extend_lineage(cx, index) {
                 self.is_state_changed = true;
                 self.write(cx);
             }
@@ -580,7 +612,15 @@ impl Group {
                     return;
                 }
                 if self.is_contradicted(cx, entries.iter().map(|entry| entry.id).chain([*previous])) {
-                    return self.begin_anew(cx);
+                    return self.give_way(cx);
+                }
+                let end = entries.last().map_or(*previous, |entry| entry.id);
+                if end.index < self.node.commit()
+                    && self.node.entries().last().term < message.term
+                    && !self.is_incomplete
+                {
+                    // The crate would confirm all that is committed here, which this leader has yet to show.
+                    return self.confirm(from, end.index);
                 }
                 let Fitting { count: fitting, lack } = self.count_fitting(cx, entries);
                 let lacks_committed = entries.get(fitting).is_some_and(|refused| refused.id.index <= *commit);

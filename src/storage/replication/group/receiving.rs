@@ -13,6 +13,7 @@ use super::{Context, Group, Wants, node_of};
 use crate::base::server_id::ServerId;
 use crate::storage::log::Pending;
 use crate::storage::replication::entries::Entries;
+use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Body, Message, Step};
 use crate::storage::replication::state::Members;
 use crate::storage::store::{EntryId, Incoming, Received};
@@ -47,9 +48,9 @@ impl Group {
         let window_bytes = cx.common.limits.window_bytes;
         match (step, self.receiving.as_deref_mut().filter(|receiving| receiving.number == number)) {
             (Step::Offer, _) => self.receiving = Some(Box::new(Receiving { number, ..Receiving::default() })),
-            (Step::Begin { at, members }, Some(receiving)) if receiving.phase == Phase::Accepted => {
+            (Step::Begin { at, members, lineage }, Some(receiving)) if receiving.phase == Phase::Accepted => {
                 receiving.phase = Phase::Running;
-                self.begin_receiving(cx, from, at, *members);
+                self.begin_receiving(cx, from, at, (*members, lineage));
             }
             (Step::Chunk { number, data }, Some(receiving)) if receiving.expects(number, window_bytes) => {
                 receiving.chunks.push_back(data);
@@ -61,7 +62,16 @@ impl Group {
         }
     }
 
-    fn begin_receiving(&mut self, cx: &mut Context<'_>, leader: ServerId, at: EntryId, members: Members) {
+    fn begin_receiving(
+        &mut self,
+        cx: &mut Context<'_>,
+        leader: ServerId,
+        at: EntryId,
+        (members, lineage): (Members, Lineage),
+    ) {
+        if self.is_contradicted_by_transfer(cx, &lineage, at) {
+            return self.give_way(cx);
+        }
         if self.may_have_other_history(cx, at, &members) {
             return self.begin_anew(cx);
         }
@@ -70,7 +80,8 @@ impl Group {
             return self.confirm(leader, at.index);
         }
         self.node.learn_members(members);
-        (self.state.committed, self.is_state_changed) = (at, true);
+        (self.state.committed, self.state.lineage, self.is_state_changed) = (at, lineage, true);
+        self.state.lineage.leap_to(at);
         self.write(cx);
     }
 
@@ -80,7 +91,7 @@ impl Group {
         }
     }
 
-    fn confirm(&mut self, leader: ServerId, index: u64) {
+    pub(super) fn confirm(&mut self, leader: ServerId, index: u64) {
         self.held.push(leader, Message { term: self.node.term(), body: Body::Appended { index } });
     }
 

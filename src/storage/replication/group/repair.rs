@@ -21,7 +21,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::replication::GroupId;
-use crate::storage::replication::message::{Body, Message, Repair};
+use crate::storage::replication::message::{Address, Body, Message, Repair};
 use crate::storage::replication::timing::RETRY_NS;
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{Supply, Supplying};
@@ -219,5 +219,6 @@ impl Group {
 
 /// What gets lost is asked for again.
 fn send(cx: &mut Context<'_>, to: ServerId, group: GroupId, number: u64, repair: Repair) {
-    let _ = cx.common.links.send(to, group, Message { term: 1, body: Body::Repair(number, repair) });
+    let _ =
+        cx.common.links.send(to, Address { group, epoch: 0 }, Message { term: 1, body: Body::Repair(number, repair) });
 }

@@ -250,9 +250,10 @@ impl Group {
             Phase::Waiting => self.offer_transfer(cx, wants, to, sending),
             _ if cx.now - sending.since >= TRANSFER_NS && !cx.common.links.is_busy(to) => return false,
             Phase::Accepted { start, commit } if self.node.entries().applied() >= commit => {
-                let outgoing = cx.store.begin_transfer(self.of, start, true);
+                let outgoing = cx.store.begin_transfer(self.of, start, cx.common.has_histories());
                 let members = Box::new(self.node.committed_members().clone());
-                self.send(cx, to, Body::Transfer(sending.number, Step::Begin { at: outgoing.at(), members }));
+                let begin = Step::Begin { at: outgoing.at(), members, lineage: self.committed_lineage(cx) };
+                self.send(cx, to, Body::Transfer(sending.number, begin));
                 sending.phase = Phase::Running(Box::new(outgoing));
             }
             _ => {}

@@ -36,7 +36,8 @@ impl Group {
         let entries = self.stranded_after(cx, previous);
         let Some(term) = entries.last().map(|last| last.id.term) else { return false };
         // The inquiry is repeated.
-        let _ = cx.common.links.send(to, self.id(), Message { term, body: Body::Stranded { previous, entries } });
+        let address = self.address(cx);
+        let _ = cx.common.links.send(to, address, Message { term, body: Body::Stranded { previous, entries } });
         true
     }
 

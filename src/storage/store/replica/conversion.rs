@@ -5,7 +5,7 @@
 
 use super::{EntryId, Replica, records};
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Format, Incarnation, Kind, Pending, Urgency};
 use crate::storage::store::opening::Unobserved;
 use crate::storage::store::{Set, Store, StreamSlot};
 use crate::storage::stream::{Config, Draft, Durability, EndingIds};
@@ -56,7 +56,7 @@ impl Store {
             Some(replica) if slot.stream.config().is_memory() => records::creation(state, &replica.base),
             _ => records::conversion(state, &ending),
         };
-        self.replicas.need_format(now);
+        self.replicas.need_format(now, Format::Replicated);
         self.scrub.start(now.tick());
         self.note_resized(of);
         // Replay drops a damaged message of a stream without a group, and no transfer could put it back between others.

@@ -21,6 +21,7 @@
 //! **A replica in memory** records only its creation and its Raft state. It is empty after each start.
 
 mod applying;
+mod aside;
 mod committed;
 mod conversion;
 mod entry;
@@ -150,6 +151,9 @@ pub(super) struct Replicas {
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
     format: FormatState,
+    /// The format that they need, and the last one that was asked for.
+    needed_format: Format,
+    asked_format: Format,
     /// When that was first needed.
     format_needed_at: Option<Tick>,
 }
@@ -182,7 +186,7 @@ impl Replica {
         &self.state
     }
 
-    /// See [`Store::set_replica_aside`].
+    /// See [`Store::set_aside`].
     #[must_use]
     pub fn is_set_aside(&self) -> bool {
         self.state.is_empty()
@@ -206,7 +210,8 @@ impl Replica {
         self.awaits_transfer.is_some()
     }
 
-    /// Whether opening the store has found a sign that entries or states are lost which had been flushed.
+    /// Whether opening the store has found a sign that entries or states are lost which had been flushed. The entries of
+    /// a stream in memory never were.
     #[must_use]
     pub fn may_have_lost(&self) -> bool {
         self.may_have_lost
@@ -334,9 +339,12 @@ impl Replicas {
         self.pinned.contains_key(&segment) && !broken(Rule::UnappliedCleaned)
     }
 
-    fn need_format(&mut self, now: &Clock) {
-        if self.format == FormatState::Unneeded {
-            (self.format, self.format_needed_at) = (FormatState::Due(now.tick()), Some(now.tick()));
+    fn need_format(&mut self, now: &Clock, format: Format) {
+        if format > self.needed_format {
+            (self.needed_format, self.format_needed_at) = (format, Some(now.tick()));
+            if !matches!(self.format, FormatState::Raising(_)) {
+                self.format = FormatState::Due(now.tick());
+            }
         }
     }
 
@@ -347,7 +355,12 @@ impl Replicas {
     /// Takes the outcome of a request. Returns whether that was the one to raise the format.
     pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
         let needed_for = self.format_needed_at.map_or(0, |since| now.tick() - since);
-        self.format.completed(id, outcome, now.tick() + needed_for.clamp(RAISE_RETRY_NS_MIN, RAISE_RETRY_NS_MAX))
+        let is_own =
+            self.format.completed(id, outcome, now.tick() + needed_for.clamp(RAISE_RETRY_NS_MIN, RAISE_RETRY_NS_MAX));
+        if self.format == FormatState::Raised && self.asked_format < self.needed_format {
+            self.format = FormatState::Due(now.tick());
+        }
+        is_own
     }
 
     /// When the format is to be raised, or records that ride along are to be proposed.
@@ -367,12 +380,17 @@ impl Store {
         meta: &[u8],
         state: &[u8],
     ) -> (Incarnation, Pending) {
-        self.replicas.need_format(now);
+        self.replicas.need_format(now, Format::Replicated);
         self.scrub.start(now.tick());
         let of = self.log.new_incarnation();
         let record = records::creation(state, &encode_meta(&config, meta));
         self.streams.insert(of, StreamSlot::of_replica(of, config, meta, state));
         (of, self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
+    }
+
+    /// Raises the format before anything else is written: earlier versions cannot read the states that follow.
+    pub(crate) fn allow_lineages(&mut self, now: &Clock) {
+        self.replicas.need_format(now, Format::Lineages);
     }
 
     /// Makes a follower in memory what it is after a start.
@@ -399,23 +417,6 @@ impl Store {
     pub fn save_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) -> Pending {
         self.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
-    }
-
-    /// Takes a replica out of its group for good. It keeps its messages.
-    pub fn set_replica_aside(&mut self, now: &Clock, of: Incarnation) {
-        // Its last entries may be acknowledged, and would pin their segments for ever.
-        let replica = self.replica_mut(of);
-        let last = replica.applied.index + replica.unapplied.len() as u64;
-        self.save_replica_state(now, of, &[]);
-        self.commit_entries(now, of, last);
-        // Those of an incomplete replica cannot be applied. Only a checkpoint records that they are dropped.
-        if !self.replica_mut(of).unapplied.is_empty() {
-            self.replicas.unapplied_bytes -= self.streams[&of].unapplied_bytes();
-            let dropped = std::mem::take(&mut self.replica_mut(of).unapplied);
-            self.discard(dropped);
-            self.log.request_checkpoint();
-        }
-        self.forget_stranded(of);
     }
 
     /// Whether a stream has ever had a message, if only in an entry that is not applied.
@@ -577,8 +578,9 @@ impl Store {
         match self.replicas.format {
             FormatState::Unneeded | FormatState::Raised => return true,
             FormatState::Due(due) if due <= now.tick() => {
+                self.replicas.asked_format = self.replicas.needed_format;
                 self.replicas.format =
-                    FormatState::Raising(self.log.raise_format(Format::Replicated, &mut self.requests));
+                    FormatState::Raising(self.log.raise_format(self.replicas.asked_format, &mut self.requests));
             }
             FormatState::Due(_) | FormatState::Raising(_) => {}
         }

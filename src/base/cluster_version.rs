@@ -1,0 +1,33 @@
+//! The version of what the servers of a cluster send each other, and of what they store for that.
+//!
+//! Each server tells the others the latest version that it knows. A cluster's directory records the lowest of these, once all
+//! members have told theirs, and never lowers it. Nothing of a version is sent or stored before that, so a server can go
+//! back to an earlier binary until the last one is upgraded.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// See the module. The default is that of a server which tells none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ClusterVersion(u32);
+
+impl ClusterVersion {
+    /// That of Leat 0.1.0.
+    pub(crate) const FIRST: Self = Self(1);
+    /// Replicas compare their histories.
+    pub(crate) const HISTORIES: Self = Self(2);
+    pub(crate) const LATEST: Self = Self::HISTORIES;
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}

@@ -1,0 +1,67 @@
+//! Whether this server may believe its store about the streams that it serves alone.
+//!
+//! A volume may have been set back or copied since it was written. A stream with several replicas finds that out from the
+//! others. One with a single replica has nobody to ask but the directory, so after a start it waits for that to be current,
+//! unless no meta leader is heard for a while.
+//!
+//! A store of a server with another name takes no part in the cluster, since its votes are those of that server. It serves
+//! such streams after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
+//! joins as a new one.
+
+use super::{Cluster, Desk};
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::storage::rules::{Rule, broken};
+
+/// How long a server waits for its cluster after a start.
+const TIMEOUT_NS: i64 = 5_000_000_000;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Confirmation {
+    #[default]
+    Unrequested,
+    Awaited {
+        until: Tick,
+    },
+    /// The directory has been current.
+    Received,
+    TimedOut,
+}
+
+impl Cluster {
+    /// The server whose store this one runs on, if that is another.
+    pub(super) fn other_owner(&self, desk: &Desk<'_>) -> Option<ServerId> {
+        desk.log.groups.owner(self.replica?).filter(|owner| *owner != self.peers.me)
+    }
+
+    /// Returns when the wait may end.
+    pub(super) fn await_confirmation(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        let (now, owner) = (desk.now.tick(), self.other_owner(desk));
+        if self.confirmation == Confirmation::Unrequested {
+            self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS };
+        }
+        if let Some((of, cluster)) = self.replica.zip(self.peers.cluster)
+            && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
+        {
+            tracing::warn!("JetStream store is a copy of that of a server which runs, and is set aside");
+
+            self.replace_directory(desk, of, cluster);
+            self.is_stirred = true;
+        }
+        let Confirmation::Awaited { until } = self.confirmation else { return None };
+        if self.replicas.has_been_current() {
+            self.confirmation = Confirmation::Received;
+            return None;
+        }
+        if now < until && !broken(Rule::StoreBelievedAtOnce) {
+            return Some(until);
+        }
+        if owner.is_some() || self.peers.meta_leaders().next().is_none() {
+            (self.confirmation, self.is_stirred) = (Confirmation::TimedOut, true);
+            self.founding.cease_to_await_routes();
+            self.replicas.cease_to_wait(desk, (self.peers.me, self.boot), &self.directory);
+        }
+        None
+    }
+}

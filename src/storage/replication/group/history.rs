@@ -1,0 +1,138 @@
+//! Replicas that have gone different ways, which Raft does not allow: volumes were set back, or servers return that were
+//! declared lost.
+//!
+//! Terms are unique, so Raft itself replaces whatever is not committed. For the rest a replica holds its last committed
+//! entry against the ids that others name, and against their [lineages](Lineage):
+//!
+//! - It neither votes for a log that has gone on without that entry, nor believes the report of one. So the history that a
+//!   majority has goes on, however late the terms of another are.
+//! - If its leader lacks that entry, it is *superseded*: it takes no further part, and its user sets it aside and creates
+//!   an empty one. Nothing is merged. One in memory empties itself.
+//!
+//! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
+//! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
+//! is told the members. If it is none of them, it is superseded.
+
+use super::{Context, Group};
+use crate::base::cluster_version::ClusterVersion;
+use crate::base::server_id::ServerId;
+use crate::storage::replication::Event;
+use crate::storage::replication::lineage::Lineage;
+use crate::storage::replication::message::{Address, Body};
+use crate::storage::replication::state::{ORIGIN, is_as_good};
+use crate::storage::rules::{Rule, broken};
+use crate::storage::store::EntryId;
+
+impl Group {
+    /// Where its messages go.
+    pub(super) fn address(&self, cx: &Context<'_>) -> Address {
+        let epoch = if cx.common.has_histories() { self.node.committed_members().epoch() } else { 0 };
+        Address { group: self.id(), epoch }
+    }
+
+    /// Returns whether a message is of this replica's epoch, and so counts.
+    pub(super) fn check_epoch(&self, cx: &mut Context<'_>, from: ServerId, epoch: u64, body: &Body) -> bool {
+        let own = self.address(cx).epoch;
+        if epoch == own || matches!(body, Body::Forced(_)) || broken(Rule::EpochIgnored) {
+            return true;
+        }
+        let members = || Box::new(self.node.committed_members().clone());
+        self.send(cx, from, if epoch < own { Body::Forced(members()) } else { Body::Hello });
+        false
+    }
+
+    /// The entries up to `index` are about to be applied. Returns whether they have a term that is to be recorded.
+    pub(super) fn extend_lineage(&mut self, cx: &Context<'_>, index: u64) -> bool {
+        let entries = self.node.entries();
+        if !entries.id(index).is_some_and(|id| self.state.lineage.is_before(id)) {
+            return false;
+        }
+        self.state.lineage.extend(entries.after(self.told).map(|entry| entry.id).take_while(|id| id.index <= index));
+        if self.node.members().all().all(|member| self.is_reachable(&cx.common.links, member)) {
+            self.state.lineage.shorten();
+        }
+        self.records_lineage(cx)
+    }
+
+    pub(super) fn records_lineage(&self, cx: &Context<'_>) -> bool {
+        cx.common.has_histories() && !self.is_memory(cx)
+    }
+
+    /// The cluster's version has risen.
+    pub(in crate::storage::replication) fn record_lineage(&mut self, cx: &Context<'_>) {
+        self.is_state_changed |= self.records_lineage(cx) && !self.state.lineage.is_empty();
+    }
+
+    /// That of what is committed, for a transfer.
+    pub(super) fn committed_lineage(&self, cx: &Context<'_>) -> Lineage {
+        if cx.common.has_histories() { self.state.lineage.clone() } else { Lineage::default() }
+    }
+
+    /// That of the whole log, for votes and reports. In memory the best log goes on, whatever its history.
+    pub(super) fn whole_lineage(&self, cx: &Context<'_>) -> Lineage {
+        if !self.records_lineage(cx) {
+            return Lineage::default();
+        }
+        let (mut lineage, entries) = (self.state.lineage.clone(), self.node.entries());
+        if !self.is_incomplete {
+            lineage.extend(entries.after(entries.applied()).map(|entry| entry.id));
+        }
+        lineage
+    }
+
+    /// The latest entry that is known here to be committed. A replica in memory remembers the end of a transfer even when
+    /// its group has gone on empty.
+    fn last_committed(&self, cx: &Context<'_>) -> EntryId {
+        let commit = self.node.entries().id(self.node.commit()).unwrap_or(ORIGIN);
+        let is_current = !self.is_memory(cx) || self.is_incomplete;
+        if is_current { commit.max(self.state.committed) } else { commit }
+    }
+
+    /// Whether a log that ends at `last` has gone on without an entry that is committed here.
+    pub(super) fn is_of_other_history(&self, cx: &Context<'_>, lineage: &Lineage, last: EntryId) -> bool {
+        let own = self.last_committed(cx);
+        is_as_good(last, own) && lineage.lacks(own, last) && !broken(Rule::OtherHistoryElected)
+    }
+
+    /// Whether a log with these entries cannot have all that is committed here.
+    pub(super) fn is_contradicted(&self, cx: &Context<'_>, mut ids: impl Iterator<Item = EntryId>) -> bool {
+        let own = self.last_committed(cx);
+        let contradicts =
+            |id: EntryId| match self.node.entries().id(id.index).filter(|_| id.index <= self.node.commit()) {
+                Some(committed) => committed != id,
+                None if id.index < own.index => id.term > own.term || self.state.lineage.has_other_at(id),
+                None => id.term < own.term || id.index == own.index && id != own,
+            };
+        ids.any(contradicts) && !broken(Rule::HistoriesMerged)
+    }
+
+    /// Whether a transfer that ends at `at` is of another history. It would keep the messages that are here.
+    pub(super) fn is_contradicted_by_transfer(&self, cx: &Context<'_>, lineage: &Lineage, at: EntryId) -> bool {
+        let own = self.last_committed(cx);
+        let has_other = own.index <= at.index && lineage.has_other_at(own) && !broken(Rule::HistoriesMerged);
+        has_other || self.is_contradicted(cx, lineage.ids().chain([at]))
+    }
+
+    /// Its history is not that of its group.
+    pub(super) fn give_way(&mut self, cx: &mut Context<'_>) {
+        if self.is_memory(cx) {
+            if self.node.members().is_voter(self.state.me) {
+                let (log, of) = (cx.store.log().id().0, self.of.get());
+                tracing::warn!(
+                    "JetStream: log {log}: stream {of} in memory is emptied here: its leader has another history"
+                );
+            }
+            return self.begin_anew(cx);
+        }
+        self.node.forget_leader();
+        self.note_role(cx);
+        self.is_superseded = true;
+        cx.common.events.push_back(Event::Superseded(self.of));
+    }
+}
+
+impl super::Common {
+    pub(in crate::storage::replication) fn has_histories(&self) -> bool {
+        self.version >= ClusterVersion::HISTORIES
+    }
+}

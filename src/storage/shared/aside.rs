@@ -1,0 +1,39 @@
+//! What the operator is told of streams that are [set aside](crate::storage::store::Store::set_aside), and their end.
+
+use super::{Quiet, SharedLog};
+use crate::base::clock::Clock;
+use crate::storage::log::{Incarnation, LogId};
+use crate::storage::store::Store;
+
+/// So many of a log are named.
+const NAMED_MAX: usize = 16;
+
+/// For the log, when a stream or channel of this `name` has just been set aside.
+pub(crate) fn describe_superseded(name: &str, log: LogId, of: Incarnation) -> String {
+    format!("{name} has gone on with another history than this server had. {}", describe("Its copy", log, of))
+}
+
+fn describe(name: &str, LogId(log): LogId, of: Incarnation) -> String {
+    format!(
+        "{name} here is set aside: stop the server, read it with `leat store dump DIR {} --log {log}`, and start with --drop_set_aside to delete it",
+        of.get()
+    )
+}
+
+/// At a start, before anything else looks at the streams.
+pub(crate) fn delete_set_aside(now: &Clock, LogId(log): LogId, store: &mut Store) {
+    for of in Vec::from_iter(store.streams().filter(|of| store.is_set_aside(*of))) {
+        store.delete_stream(now, of, &mut Quiet).expect("it was found in this store");
+        tracing::info!("Stream {} of log {log} was set aside, and is deleted", of.get());
+    }
+}
+
+impl SharedLog {
+    /// `name_of` reads the meta of a stream.
+    pub(crate) fn describe_aside(&self, name_of: impl Fn(&[u8]) -> Option<String>) -> impl Iterator<Item = String> {
+        self.groups.aside().iter().take(NAMED_MAX).map(move |of| {
+            let name = self.store.meta_before_aside(*of).and_then(&name_of).unwrap_or_else(|| "a stream".to_owned());
+            describe(&format!("a copy of {name}"), self.id, *of)
+        })
+    }
+}
