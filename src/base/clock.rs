@@ -11,6 +11,8 @@
 //!   has had it, however the calendar was set meanwhile: a jump neither makes messages old nor keeps them young. Of
 //!   labels from before the start it knows what the calendar said at the start: a calendar that is wrong then makes
 //!   them older or younger by as much.
+//!
+//! In a JetStream cluster the calendar is [steered](Clock::steer): it is set only when a majority of the servers agrees.
 
 use std::collections::VecDeque;
 use std::ops::{Add, AddAssign, Sub};
@@ -136,6 +138,15 @@ pub(crate) fn timestamp(time: SystemTime) -> String {
     jiff::Timestamp::try_from(time).unwrap_or(jiff::Timestamp::MAX).to_string()
 }
 
+/// The calendar that a [`Clock`] is to go by, whatever that of its machine says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Steering {
+    /// By so much it is ahead of the monotonic clock.
+    pub(crate) offset: i64,
+    /// The machine's has been wrong since the start, so the labels begin anew, even if they go back.
+    pub(crate) begins_anew: bool,
+}
+
 /// Both clocks, as they were read last.
 #[derive(Clone, Debug)]
 pub struct Clock {
@@ -144,6 +155,9 @@ pub struct Clock {
     time: Time,
     /// What the calendar said.
     calendar: Time,
+    /// The offset of the machine's calendar, and that of the one which counts instead.
+    local_offset: i64,
+    steered_offset: Option<i64>,
     /// Which labels were given when: from each of these on in a straight line. In order, and never empty.
     spans: VecDeque<Span>,
 }
@@ -177,7 +191,8 @@ impl Clock {
     #[must_use]
     pub(crate) fn new(now: Tick, calendar: Time) -> Self {
         let span = Span { tick: now, time: calendar, pace: 1 };
-        Self { now, time: calendar, calendar, spans: VecDeque::from([span]) }
+        let local_offset = calendar.saturating_sub(now.0);
+        Self { now, time: calendar, calendar, local_offset, steered_offset: None, spans: VecDeque::from([span]) }
     }
 
     /// A clock whose ticks are what its labels say.
@@ -204,6 +219,8 @@ impl Clock {
 
     /// It is `now`, and the calendar says `calendar`.
     pub(crate) fn set(&mut self, now: Tick, calendar: Time) {
+        self.local_offset = calendar.saturating_sub(now.0);
+        let calendar = self.steered_offset.map_or(calendar, |offset| now.0.saturating_add(offset));
         let last = self.last();
         let expected = last.time_at(now);
         let ahead = calendar.saturating_sub(expected);
@@ -219,6 +236,20 @@ impl Clock {
         }
         .max(self.time);
         (self.now, self.calendar) = (now, calendar);
+    }
+
+    /// From the next reading on.
+    pub(crate) fn steer(&mut self, Steering { offset, begins_anew }: Steering) {
+        if begins_anew {
+            *self = Self { local_offset: self.local_offset, ..Self::new(self.now, self.now.0.saturating_add(offset)) };
+        }
+        self.steered_offset = Some(offset);
+    }
+
+    /// By how much the machine's calendar was ahead of the monotonic clock at the last reading.
+    #[must_use]
+    pub(crate) fn local_offset(&self) -> i64 {
+        self.local_offset
     }
 
     fn begin(&mut self, span: Span) -> Time {

@@ -221,9 +221,9 @@ impl JetStream {
 
     fn membership_changed(&mut self, now: &Clock, logs: &mut [SharedLog], membership: Membership, out: &mut Outbox) {
         let former = std::mem::replace(&mut self.server.membership, membership);
-        let Membership { mode, version, is_unconfirmed, .. } = self.server.membership;
+        let Membership { mode, version, steering, is_unconfirmed, .. } = self.server.membership;
         logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version));
-
+        steering.filter(|_| steering != former.steering).into_iter().for_each(|steering| out.steer_clock(steering));
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);
@@ -758,6 +758,11 @@ impl JetStream {
     /// What makes the server unhealthy until its configuration changes.
     pub(crate) fn fault(&self) -> Option<&str> {
         self.cluster.as_ref()?.fault()
+    }
+
+    /// What the operator should mend, although the server is healthy.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.cluster.as_ref()?.warning()
     }
 
     /// Tells what monitoring asks for.

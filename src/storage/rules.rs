@@ -50,7 +50,8 @@ pub(crate) enum Rule {
     CopyKept,
     /// A stream with one replica is served before the cluster has confirmed it.
     StoreBelievedAtOnce,
-
+    /// A server goes by its own calendar, whatever the others say.
+    OwnClockTrusted,
     /// The meta leader leaves a voter with a new disk to wait for all others.
     VoterInDoubtStays,
     /// It removes a server that a stream without a majority cannot let go.

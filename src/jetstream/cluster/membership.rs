@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Relocation;
-
+use crate::base::clock::Steering;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{ClusterInfo, Desired, DesiredOrigin, DesiredPeer, PeerInfo};
@@ -28,7 +28,8 @@ pub(crate) struct Membership {
     pub(crate) mode: Mode,
     pub(crate) cluster_name: String,
     pub(in crate::jetstream) version: ClusterVersion,
-
+    /// See [`super::calendar`].
+    pub(in crate::jetstream) steering: Option<Steering>,
     /// The cluster has not [confirmed](super::confirmation) in time which streams this server has.
     pub(in crate::jetstream) is_unconfirmed: bool,
     /// This server too.

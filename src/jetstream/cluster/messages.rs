@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::calendar::TimeMessage;
 use super::directory::ServerRecord;
 use super::founding::Standing;
 use super::recovery::Verdict;
@@ -41,7 +42,8 @@ pub(super) enum Message {
     Claims(Vec<Claim>),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
-
+    /// See [`super::calendar`].
+    Time(TimeMessage),
     /// To a stream's leader.
     Ask { ticket: u64, assignment: Box<Assignment>, question: Question },
     /// Back to who has asked: the description, or the answer for the client, and whether that has been sent to it.

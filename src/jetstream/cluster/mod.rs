@@ -17,7 +17,7 @@
 //! | File | Has |
 //! |---|---|
 //! | `founding.rs` | how a server comes into a cluster |
-//! | `confirmation.rs` | how far it believes its own store |
+//! | `confirmation.rs`, `calendar.rs` | how far it believes its own store, and its own clock |
 //! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
@@ -32,7 +32,7 @@
 mod alternates;
 mod assignment;
 mod balance;
-
+mod calendar;
 mod claims;
 mod confirmation;
 mod directory;
@@ -63,7 +63,7 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-
+use self::calendar::Calendar;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
@@ -209,7 +209,7 @@ pub(super) struct Cluster {
     /// Why this server cannot be current until its configuration changes.
     fault: Option<String>,
     confirmation: Confirmation,
-
+    calendar: Calendar,
     tags: Vec<String>,
     /// As the shards were last told.
     membership: Membership,
@@ -268,7 +268,7 @@ impl Cluster {
             is_active: Founding::awaits_servers(options) || replica.is_some(),
             fault: None,
             confirmation: Confirmation::default(),
-
+            calendar: Calendar::default(),
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
@@ -334,7 +334,9 @@ impl Cluster {
             self.peers.entry(id).is_linked = true;
             self.owed.push(id);
             self.peers.send(id, &Message::Linked, desk.out);
+            self.calendar.ask(desk, &self.peers, id);
         } else if let Some(peer) = self.peers.remove(id) {
+            self.calendar.forget(id);
             usage::forget(&desk.server.accounts, &peer);
             self.errands.server_lost(desk, &self.peers, id);
             self.leaders_changed(peer.leads);
@@ -421,10 +423,13 @@ impl Cluster {
                 self.briefed.retain(|leader| *leader != from);
                 self.owed.retain(|owed| *owed != from);
                 self.owed.push(from);
-
+                self.calendar.ask(desk, &self.peers, from);
                 self.is_stirred = true;
             }
-
+            Message::Time(message) => {
+                self.calendar.receive(desk, &self.peers, from, message);
+                self.is_stirred = true;
+            }
             Message::Hello(hello) => self.greeted(desk.now, from, hello),
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
@@ -588,7 +593,7 @@ impl Cluster {
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
         let is_outdated = told.is_some_and(|told| told != condition);
         let seat = self.replica.and_then(|of| desk.log.groups.seat(of)).unwrap_or_default();
-        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat;
+        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(desk.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
         if self.is_stirred || is_outdated || has_settled {
             self.review(desk);
@@ -780,12 +785,12 @@ impl Cluster {
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
-
+        let servers = self.directory.members().count().max(self.founding.others().len() + 1);
         let membership = Membership {
             mode,
             cluster_name: cluster_name.to_owned(),
             version: self.directory.version,
-
+            steering: (mode == Mode::Clustered).then(|| self.calendar.review(desk, &self.peers, servers)),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             names: names.into_iter().collect(),
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),

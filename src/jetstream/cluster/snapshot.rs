@@ -41,6 +41,11 @@ impl Cluster {
         (has_others && !desk.server.options.is_clustered).then(|| UNCONNECTED.to_owned())
     }
 
+    /// What the operator should mend, although this server serves.
+    pub(in crate::jetstream) fn warning(&self) -> Option<String> {
+        self.calendar.warning()
+    }
+
     fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
         log.groups.status(now, &log.store, self.replica?)
     }

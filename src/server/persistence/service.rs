@@ -265,7 +265,7 @@ impl Service for Persistence {
         let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
         ServiceSnapshot {
             faults: self.logs.iter().flat_map(|log| log.faults(now)).chain(of_jetstream).collect(),
-            warnings: aside.collect(),
+            warnings: aside.chain(self.jetstream.as_ref().and_then(JetStream::warning)).collect(),
             details,
         }
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Purpose, Source, Subscription};
 use crate::auth::AccountNo;
-
+use crate::base::clock::Steering;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
@@ -38,7 +38,7 @@ enum RecordedAction {
     Frame { to: ServerId, frame_bytes: u32 },
     PingRoutes(u64),
     AnnounceMetaGroup(u32, ClusterVersion),
-
+    SteerClock(Steering),
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
@@ -85,7 +85,8 @@ pub(crate) enum ServiceAction<'a> {
     PingRoutes(u64),
     /// Tell other servers that this one is in the meta group with this id, and of this version.
     AnnounceMetaGroup(u32, ClusterVersion),
-
+    /// Have the service's clock go by another calendar.
+    SteerClock(Steering),
     /// Read a connection more slowly.
     Stall {
         /// Which.
@@ -281,6 +282,11 @@ impl Outbox {
         self.entries.push(RecordedAction::AnnounceMetaGroup(id, version));
     }
 
+    /// See [`Clock::steer`](crate::base::clock::Clock::steer).
+    pub(crate) fn steer_clock(&mut self, steering: Steering) {
+        self.entries.push(RecordedAction::SteerClock(steering));
+    }
+
     /// Has a connection read more slowly.
     pub(crate) fn stall(&mut self, source: Source, millis: u8) {
         self.entries.push(RecordedAction::Stall { source, millis });
@@ -400,7 +406,7 @@ impl Outbox {
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
-
+            RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {

@@ -36,6 +36,11 @@ fn store_believed_at_once() {
 }
 
 #[test]
+fn own_clock_trusted() {
+    is_caught(Rule::OwnClockTrusted, operator::set_clock_ahead, "expired at once");
+}
+
+#[test]
 fn voter_in_doubt_stays() {
     is_caught(Rule::VoterInDoubtStays, operator::replace_disk_while_another_is_down, "STREAM.INFO");
 }

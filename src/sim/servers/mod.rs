@@ -52,7 +52,7 @@ const BESIDE_A_DEAD_SERVER: &[Step] = steps![
     shrink_beside_a_dead_replica,
     remove_two_servers
 ];
-const MISTAKES: &[Step] = steps![forget_cluster_block, clone_volume];
+const MISTAKES: &[Step] = steps![forget_cluster_block, set_clock_ahead, start_with_wrong_clock, clone_volume];
 const RESTORES: &[Step] =
     steps![restore_all_volumes, restore_one_volume, restore_volume_of_grown_stream, force_recovery_and_return];
 
