@@ -48,6 +48,7 @@ const FAULTS: &[Step] = steps![end_minority, isolate_minority, freeze, reset_con
 const UPKEEP: &[Step] = steps![roll_out, replace_disk, create_or_delete, scale_stream, step_down, add_or_remove_server];
 const BESIDE_A_DEAD_SERVER: &[Step] = steps![
     create_during_a_restart,
+    restart_follower_in_memory,
     replace_disk_while_another_is_down,
     shrink_beside_a_dead_replica,
     remove_two_servers

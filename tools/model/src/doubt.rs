@@ -24,6 +24,8 @@ pub struct Doubt {
     reports: [Option<Report>; SERVERS_MAX],
     /// The highest that was reported.
     pub term: u8,
+    /// The term in which it has restarted, if it has lost nothing but entries.
+    pub kept_term: Option<u8>,
     /// The best log of the last round that was believed.
     pub goal: Option<End>,
 }
@@ -75,7 +77,10 @@ impl Doubt {
         let (others, has_reported) = (self.voters().without(me), |server: usize| self.reports[server].is_some());
         let have_all = others.iter().all(has_reported);
         if self.voters().has(me) {
+            let kept_term = self.kept_term.map(|term| if broken == Some(Broken::AnyLeaderTrusted) { 0 } else { term });
+            let mut led = others.iter().filter_map(|server| self.reports[server]?.leads);
             match broken {
+                _ if kept_term.is_some_and(|kept| led.any(|term| term >= kept)) => true,
                 Some(Broken::LearnersNotAsked) => have_all,
                 Some(Broken::MajorityOfReports) => others.iter().any(has_reported),
                 _ => self.standing(self.member_in).without(me).iter().all(has_reported),

@@ -70,7 +70,7 @@ pub enum Step {
         asker: usize,
         other: usize,
     },
-    /// A restart after which a server has so many entries, and neither a later term nor a vote.
+    /// A restart after which a server has so many entries, and neither a later term nor a vote unless it is in memory.
     Lose {
         server: usize,
         kept: usize,
@@ -185,7 +185,7 @@ impl Bounds {
             |server: usize| state.members().voters.has(server) && state.replicas[server].log.starts_with(committed);
         let is_covered = state.losses == 0 || others.iter().any(has_all);
         if state.losses < self.losses && is_covered && (!self.only_learner_loses || me == self.voters) {
-            steps.extend((0..=replica.log.len()).map(|kept| Step::Lose { server: me, kept }));
+            steps.extend((0..=if self.memory { 0 } else { replica.log.len() }).map(|kept| Step::Lose { server: me, kept }));
         }
     }
 
@@ -283,6 +283,11 @@ impl Bounds {
                 let learned = if kept == 0 && self.learner { Members::default() } else { self.first_members() };
                 let (mut replica, mut doubt) =
                     (Replica { term: log.end().0, log, learned, ..Replica::default() }, Doubt::default());
+                if self.memory {
+                    let Replica { term, has_voted, learned, doubt: earlier, .. } = replicas[server];
+                    replica = Replica { term, has_voted, learned, ..replica };
+                    doubt.kept_term = earlier.is_none().then_some(term);
+                }
                 doubt.learn_members(replica.members());
                 replica.doubt = Some(doubt);
                 replicas[server] = replica;

@@ -37,6 +37,9 @@ struct Bounds {
     /// Restarts with a cut or wiped log
     #[arg(long, default_value_t = 2)]
     losses: u8,
+    /// A loss takes all entries, and leaves term and vote
+    #[arg(long)]
+    memory: bool,
     /// Leaves out a rule, to show what it is for
     #[arg(long)]
     broken: Option<Broken>,
@@ -44,6 +47,7 @@ struct Bounds {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Broken {
+    AnyLeaderTrusted,
     ChangeBehindOpenEntries,
     LearnersNotAsked,
     MajorityOfReports,
@@ -88,6 +92,7 @@ mod tests {
             "--voters 3 --campaigns 2 --losses 1",
             "--voters 2 --learner --changes 1 --losses 1",
             "--voters 3 --changes 1 --losses 1",
+            "--voters 3 --memory --campaigns 2",
         ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
         }
@@ -96,6 +101,7 @@ mod tests {
     #[test]
     fn broken_rules_are_noticed() {
         for (flags, flaw) in [
+            ("--broken any-leader-trusted --memory --campaigns 2", "a leader lacks"),
             ("--broken majority-of-reports", "a leader lacks"),
             ("--broken proposed-members-trusted --changes 1", "a leader lacks"),
             ("--broken vote-not-spent --campaigns 2", "two leaders"),

@@ -10,6 +10,8 @@
 //! - **In doubt** it records that first, and needs the reports of all other members, since any of them may be the only
 //!   one that remembers: also a learner, whose promotion this replica may have forgotten. The signs: the store says that it
 //!   may have lost something, the replica was created later than its group, or a leader knows more of its log than it has.
+//! - **In memory** it has lost its entries, but neither its term nor its vote. The report of one voter is enough then, if
+//!   that has led in this term or a later one and has run since: it has every entry that the replica has helped to commit.
 //!
 //! Its members are all that it or a report names, but for those of a version before one that is known to be committed: a
 //! server that was removed need not answer.
@@ -60,6 +62,8 @@ pub(super) struct Doubt {
     certain: u64,
     /// The latest version of members in which this replica is a voter.
     voter_in: Option<u64>,
+    /// The term in which it has restarted, if it has lost nothing but entries in memory.
+    kept_term: Option<u64>,
     /// What this replica itself knows to be committed.
     committed: EntryId,
     /// The end of all caution, unless the replica is in doubt.
@@ -82,7 +86,7 @@ struct Asked {
 struct Report {
     last: EntryId,
     committed: EntryId,
-    /// The term that its sender leads.
+    /// The term of its sender, if that leads it or has led it.
     leads: Option<u64>,
 }
 
@@ -131,7 +135,9 @@ impl Doubt {
 
     fn has_enough_reports(&self) -> bool {
         if self.stands(self.voter_in) {
-            return self.servers.iter().all(|asked| !self.stands(asked.member_in) || asked.report.is_some());
+            let led = |asked: &Asked| asked.report.filter(|_| self.stands(asked.voter_in))?.leads;
+            return self.servers.iter().all(|asked| !self.stands(asked.member_in) || asked.report.is_some())
+                || self.kept_term.is_some() && self.servers.iter().any(|asked| led(asked) >= self.kept_term);
         }
         let voters = self.servers.iter().filter(|asked| self.stands(asked.voter_in));
         let (count, answered) = (voters.clone().count(), voters.filter(|asked| asked.report.is_some()).count());
@@ -184,6 +190,7 @@ impl Group {
             term: 0,
             certain: 0,
             voter_in: None,
+            kept_term: None,
             committed: self.known_commit(cx),
             until: cx.now + CAUTION_NS,
             ask_at: cx.now,
@@ -222,6 +229,13 @@ impl Group {
 
     pub(super) fn record_doubt(&mut self) {
         self.is_state_changed |= !std::mem::replace(&mut self.state.is_in_doubt, true);
+    }
+
+    /// A replica in memory has been opened.
+    pub(super) fn doubt_entries(&mut self) {
+        let kept_term = (!self.state.is_in_doubt).then_some(self.node.term());
+        self.doubt.iter_mut().for_each(|doubt| doubt.kept_term = kept_term);
+        self.record_doubt();
     }
 
     pub(super) fn is_waiting_for_reports(&self) -> bool {
@@ -267,7 +281,7 @@ impl Group {
         }
         let last = self.reported_last(cx);
         let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
-        let (committed, is_leader) = (self.known_commit(cx), self.node.is_leader());
+        let (committed, is_leader) = (self.known_commit(cx), self.led_term == self.node.term());
         let lineage = self.whole_lineage(cx);
         self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members, lineage });
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {

@@ -120,6 +120,8 @@ pub(super) struct Group {
     is_superseded: bool,
     /// The leader that the users were told of, and since when.
     leader: Option<(ServerId, Time)>,
+    /// The last term that it has led since its log began, or 0.
+    led_term: u64,
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
@@ -205,6 +207,9 @@ impl Group {
         }
         group.is_incomplete = replica.is_incomplete();
         group.begin_doubt(cx, &[]);
+        if group.is_memory(cx) {
+            group.doubt_entries();
+        }
         Some(group)
     }
 
@@ -225,6 +230,7 @@ impl Group {
             is_damaged: false,
             is_superseded: false,
             leader: None,
+            led_term: 0,
             following: Following::new(now),
             leading: None,
             doubt: None,
@@ -435,6 +441,7 @@ impl Group {
         self.end_lost_lead(cx);
         if self.node.is_leader() && self.leading.is_none() {
             self.leading = Some(Box::new(Leading::new(self.node.term())));
+            self.led_term = self.node.term();
             cx.common.elections.won += 1;
         }
         if self.node.leader() != self.leader() {
@@ -506,6 +513,7 @@ impl Group {
         self.node = node_of(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
         (self.told, self.is_incomplete, self.held) =
             (replica.applied().index, replica.is_incomplete(), Held::default());
+        self.led_term = 0;
         self.note_role(cx);
     }
 

@@ -395,9 +395,9 @@ impl StreamSlot {
     pub(in crate::storage::store) fn replica_opened(&mut self, has_loss: bool) {
         let Some(replica) = &mut self.replica else { return };
         let placed = replica.unapplied.iter().take_while(|unapplied| unapplied.runs.is_some()).count();
-        replica.may_have_lost = has_loss || placed < replica.unapplied.len() || self.stream.config().is_memory();
+        replica.may_have_lost = has_loss || placed < replica.unapplied.len();
         replica.unapplied.truncate(if broken(Rule::UnappliedForgotten) { 0 } else { placed });
-        replica.has_stray_runs |= replica.may_have_lost;
+        replica.has_stray_runs |= replica.may_have_lost || self.stream.config().is_memory();
         replica.commit = replica.applied.index;
         replica.awaits_transfer.take_if(|_| broken(Rule::PartialTransferTrusted));
     }
