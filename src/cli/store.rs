@@ -59,6 +59,9 @@ pub(crate) enum StoreCommand {
         /// Directory of the store, which may be there already (also -sd)
         #[arg(long = "store_dir", alias = "store-dir", value_name = "STORE")]
         store_dir: PathBuf,
+        /// Make a new store for the server that takes this node's place in its cluster
+        #[arg(long)]
+        cluster: bool,
     },
 }
 
@@ -129,9 +132,12 @@ mod tests {
             ),
             (
                 "store import /data -sd /new",
-                StoreCommand::Import { directory: directory.clone(), store_dir: "/new".into() },
+                StoreCommand::Import { directory: directory.clone(), store_dir: "/new".into(), cluster: false },
             ),
-            ("store import --store_dir=/new /data", StoreCommand::Import { directory, store_dir: "/new".into() }),
+            (
+                "store import --store_dir=/new --cluster /data",
+                StoreCommand::Import { directory, store_dir: "/new".into(), cluster: true },
+            ),
         ];
         for (line, command) in cases {
             assert_eq!(run(line), Ok(Command::Store(command)), "{line}");

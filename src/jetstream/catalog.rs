@@ -142,6 +142,14 @@ pub(super) enum Command {
         name: String,
         number: u64,
     },
+    /// In a cluster: the candidate with this salt is not chosen.
+    Disown {
+        account: String,
+        name: String,
+        salt: u64,
+        /// The cluster has a stream of its name.
+        is_listed: bool,
+    },
     /// In a cluster: another server is to lead the stream with this number.
     HandOver {
         account: String,
@@ -165,6 +173,7 @@ impl Command {
             | Self::Withdraw { .. }
             | Self::Release { .. }
             | Self::Unlist { .. }
+            | Self::Disown { .. }
             | Self::HandOver { .. } => return None,
         })
     }
@@ -176,6 +185,7 @@ impl Command {
             Self::Withdraw { account, name, .. }
             | Self::Release { account, name, .. }
             | Self::Unlist { account, name, .. }
+            | Self::Disown { account, name, .. }
             | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");

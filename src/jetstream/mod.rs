@@ -66,6 +66,7 @@ mod channels;
 pub(crate) mod cluster;
 mod config_growth;
 mod home;
+pub(crate) mod legacy;
 mod listening;
 mod peers;
 mod records;

@@ -27,6 +27,9 @@ pub(crate) struct StreamRecord<'a> {
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restoring: bool,
+    /// It is not served unless its cluster chooses it: see [`super::legacy`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_candidate: bool,
     /// The number that a cluster has given it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) number: Option<u64>,
@@ -45,6 +48,8 @@ pub(crate) struct KnownStream {
     pub(crate) restored: Option<Time>,
     #[serde(default)]
     pub(crate) is_restoring: bool,
+    #[serde(default)]
+    pub(crate) is_candidate: bool,
     pub(crate) number: Option<u64>,
     pub(crate) revision: Option<u64>,
     /// It is a channel of NATS Streaming, see [`super::channels`].
@@ -73,7 +78,17 @@ pub(crate) struct KnownConsumer {
 
 impl<'a> StreamRecord<'a> {
     pub(crate) fn new(account: &'a str, created: Time, config: &'a StreamConfig) -> Self {
-        Self { account, created, config, salt: None, restored: None, is_restoring: false, number: None, revision: None }
+        Self {
+            account,
+            created,
+            config,
+            salt: None,
+            restored: None,
+            is_restoring: false,
+            is_candidate: false,
+            number: None,
+            revision: None,
+        }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

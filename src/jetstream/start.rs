@@ -63,6 +63,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
                 salt: None,
                 restored: None,
                 is_restoring: false,
+                is_candidate: false,
                 number: None,
                 revision: None,
                 is_channel: true,

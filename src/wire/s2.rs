@@ -168,6 +168,17 @@ pub(crate) fn unpack(frame: &[u8], data: &mut Vec<u8>) -> Result<(), Damaged> {
     Err(Damaged)
 }
 
+/// The data of a block, which is what a frame has packed in it.
+///
+/// # Errors
+/// It is damaged, or has more than `bytes_max`.
+pub(crate) fn unpack_block(block: &[u8], bytes_max: usize) -> Result<Vec<u8>, Damaged> {
+    let (bytes, _) = s2::decode_len(block).ok().filter(|(bytes, _)| *bytes <= bytes_max).ok_or(Damaged)?;
+    let mut data = vec![0; bytes];
+    s2::decode_into(&mut data, block).map_err(|_| Damaged)?;
+    Ok(data)
+}
+
 /// Whether a frame is of a kind that has data, and long enough for some.
 pub(crate) fn has_data(frame: &[u8]) -> bool {
     frame.len() > HEAD_BYTES + CHECKSUM_BYTES && matches!(frame[0], PACKED | PLAIN)

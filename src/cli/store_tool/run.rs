@@ -55,8 +55,8 @@ fn carry_out(command: &StoreCommand, out: &mut impl Write) -> Result<Exit, Failu
             }
             Ok(Exit::Sound)
         }
-        StoreCommand::Import { directory, store_dir } => {
-            Ok(if import(directory, store_dir, out)? { Exit::Sound } else { Exit::Damaged })
+        StoreCommand::Import { directory, store_dir, cluster } => {
+            Ok(if import(directory, store_dir, *cluster, out)? { Exit::Sound } else { Exit::Damaged })
         }
         StoreCommand::Verify { directory } => verify_and_tell(directory, out),
         StoreCommand::Dump { directory, stream, log, from, to } => {

@@ -54,6 +54,8 @@ pub struct Options {
     /// The server only takes imported streams: it stores no publish, copies nothing, fires no schedule, deletes no idle
     /// consumer, and waits for the data of a restore for any time.
     pub(crate) is_importing: bool,
+    /// They are of one node of a cluster, and not to be served before that has chosen among those of all nodes.
+    pub(crate) imports_candidates: bool,
     /// Channels of NATS Streaming are served as streams.
     pub(crate) serves_channels: bool,
     /// What is stored is encrypted with this key.

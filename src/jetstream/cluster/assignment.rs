@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Inheritance;
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::{Placement, StreamConfig};
@@ -25,6 +26,9 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) members_version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) relocation: Option<Box<Relocation>>,
+    /// Until its heir has flushed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::jetstream) inheritance: Option<Box<Inheritance>>,
 }
 
 /// A change of the servers of a stream that is under way. Its group's goal has the number of the assignment's revision.
@@ -48,7 +52,18 @@ impl Assignment {
         servers: Vec<ServerId>,
         origin: Origin,
     ) -> Self {
-        Self { account, config, created, number: 0, revision: 0, servers, origin, members_version: 0, relocation: None }
+        Self {
+            account,
+            config,
+            created,
+            number: 0,
+            revision: 0,
+            servers,
+            origin,
+            members_version: 0,
+            relocation: None,
+            inheritance: None,
+        }
     }
 
     /// Tells the later of two assignments of one stream.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Assignment;
+use super::succession::Phase;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 
@@ -24,6 +25,8 @@ pub(super) enum Key {
     Stream(u64),
     /// That of the cluster.
     Version,
+    /// How far the cluster has taken over from one of nats-server.
+    Succession,
 }
 
 impl Key {
@@ -33,6 +36,7 @@ impl Key {
             Self::Server(id) => (1, id.get()),
             Self::Stream(number) => (2, number),
             Self::Version => (3, 0),
+            Self::Succession => (4, 0),
         };
         let mut key = [kind; 9];
         key[1..].copy_from_slice(&number.to_be_bytes());
@@ -47,6 +51,7 @@ impl Key {
             1 => ServerId::new(number).map(Self::Server),
             2 => Some(Self::Stream(number)),
             3 => Some(Self::Version),
+            4 => Some(Self::Succession),
             _ => None,
         }
     }
@@ -132,6 +137,8 @@ pub(super) struct Load {
 pub(super) struct Directory {
     pub(super) version: ClusterVersion,
     pub(super) last_number: u64,
+    pub(super) has_had_streams: bool,
+    pub(super) succession: Phase,
     pub(super) servers: BTreeMap<ServerId, ServerRecord>,
     streams: BTreeMap<u64, Arc<StreamRecord>>,
     numbers: HashMap<StreamName, u64>,

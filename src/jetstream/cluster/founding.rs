@@ -126,6 +126,14 @@ impl Founding {
         }
     }
 
+    /// For a store with streams that others may have a better copy of.
+    pub(super) fn never_serve_alone(&mut self) {
+        if let Standing::Outside { may_serve_alone, .. } = &mut self.standing {
+            *may_serve_alone = false;
+        }
+        (self.is_standalone, self.has_explained) = (Some(false), true);
+    }
+
     /// Whether the configuration names other servers that may have JetStream.
     pub(super) fn awaits_servers(options: &Options) -> bool {
         options.awaits_servers || options.is_clustered && options.is_standalone == Some(false)

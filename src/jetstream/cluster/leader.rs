@@ -226,11 +226,12 @@ impl Session<'_, '_> {
     }
 
     /// Records a new stream, and returns the number that it gets.
-    fn assign(&mut self, mut assignment: Assignment) -> u64 {
+    pub(super) fn assign(&mut self, mut assignment: Assignment) -> u64 {
         let first = self.peers.cluster.map_or(0, |cluster| GroupId::meta(cluster).number);
         let floor = first.saturating_add(self.desk.now.time().unsigned_abs() / 1_000_000);
         let number = successor(self.draft.directory.last_number, floor);
         self.draft.directory.last_number = number;
+        self.draft.directory.has_had_streams = true;
         self.put(Key::LastNumber, Some(&number));
         assignment.number = number;
         let boots = assignment.servers.iter().filter_map(|id| Some(self.peers.hello(*id)?.boot)).collect();

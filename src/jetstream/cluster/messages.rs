@@ -15,6 +15,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Figures;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::catalog::CATALOG;
+use crate::jetstream::legacy::Legacy;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{FRAME_BYTES_MAX, Outbox, Source};
 
@@ -60,6 +61,10 @@ pub(super) enum Message {
     Offer(Box<Offer>),
     /// Back to who has offered a stream.
     Declined { account: String, name: String, reason: String },
+    /// To the meta leader.
+    Legacy(Box<Legacy>),
+    /// To the meta leader: the sender has flushed what it has inherited of this stream.
+    Inherited(u64),
 }
 
 /// What a server says of itself.
@@ -86,6 +91,9 @@ pub(super) struct Hello {
     pub(super) has_left: bool,
     /// It may have streams from before the cluster that the meta leader has neither taken nor declined.
     pub(super) has_offers: bool,
+    /// It has imported a node of a cluster of nats-server, and not yet heard what becomes of that.
+    #[serde(default)]
+    pub(super) has_legacy: bool,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

@@ -23,6 +23,7 @@
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
 //! | `recovery.rs` | going on without a majority, when an operator says so |
+//! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
@@ -51,6 +52,7 @@ mod replicas;
 mod requests;
 mod servers;
 mod snapshot;
+mod succession;
 mod system;
 mod unserved;
 mod usage;
@@ -80,6 +82,8 @@ pub(super) use self::replicas::is_question;
 use self::replicas::{Replicas, Trust};
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
+use self::succession::Succession;
+pub(super) use self::succession::{Inheritance, InheritedConsumer};
 use self::unserved::Unserved;
 use self::usage::Reporter;
 use super::api::answers;
@@ -114,6 +118,7 @@ pub(super) enum HomeReport {
     RestoreEnded { number: u64, is_complete: bool },
     Relocated(Arrival),
     Lagging(Lag),
+    Inherited(u64),
     Offer(Box<Offer>),
     AllOffered,
     UsageChanged,
@@ -145,6 +150,11 @@ pub(super) fn lagging(out: &mut Outbox, lag: Lag) {
     report(out, HomeReport::Lagging(lag));
 }
 
+/// Has the meta leader record that a stream has all of its [`Inheritance`].
+pub(super) fn inherited(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::Inherited(number));
+}
+
 /// Offers the cluster those of a shard's streams that are from before.
 pub(super) fn offer<'a>(out: &mut Outbox, streams: impl Iterator<Item = &'a KnownStream>) {
     streams.filter_map(offer_of).for_each(|offer| report(out, HomeReport::Offer(Box::new(offer))));
@@ -152,7 +162,7 @@ pub(super) fn offer<'a>(out: &mut Outbox, streams: impl Iterator<Item = &'a Know
 }
 
 fn offer_of(stream: &KnownStream) -> Option<Offer> {
-    let is_own = stream.number.is_none() && !stream.is_channel;
+    let is_own = stream.number.is_none() && !stream.is_channel && !stream.is_candidate;
     is_own.then(|| Offer { account: stream.account.clone(), config: stream.config.clone(), created: stream.created })
 }
 
@@ -240,6 +250,7 @@ pub(super) struct Cluster {
     fence: Fence,
     errands: Errands,
     replicas: Replicas,
+    succession: Succession,
     unserved: Unserved,
     balance: Balance,
     mirrors: Mirrors,
@@ -259,13 +270,19 @@ impl Cluster {
         let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
         let (replica, cluster) = meta.unzip();
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
-        let founding = Founding::open(&log.store, cluster, !offers.is_empty(), options);
+        let mut founding = Founding::open(&log.store, cluster, !offers.is_empty(), options);
+        // The server of an import has to serve the candidates that it is making.
+        let succession =
+            if options.is_importing { Succession::default() } else { Succession::open(&log.store, streams.clone()) };
+        if succession.needs_cluster() {
+            founding.never_serve_alone();
+        }
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
         let trust = if log.store.was_damaged() { Trust::None } else { Trust::Replicated };
         Self {
             boot: fastrand::u64(1..),
-            is_active: Founding::awaits_servers(options) || replica.is_some(),
+            is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),
             fault: None,
             confirmation: Confirmation::default(),
             calendar: Calendar::default(),
@@ -289,6 +306,7 @@ impl Cluster {
             errands: Errands::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
+            succession,
             unserved: Unserved::default(),
             balance: Balance::default(),
             mirrors: Mirrors::default(),
@@ -491,6 +509,12 @@ impl Cluster {
                     self.peers.send(from, &Message::Declined { account, name, reason }, desk.out);
                 }
             }
+            Message::Legacy(legacy) => self.succession.hear(&self.peers, from, legacy),
+            Message::Inherited(number) => {
+                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.inherited(number));
+                // The stream may lack servers, and can get them now.
+                self.is_stirred = true;
+            }
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
     }
@@ -545,6 +569,7 @@ impl Cluster {
             }
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
+            HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
@@ -588,6 +613,7 @@ impl Cluster {
             self.replicas.trust_fully(desk, (self.peers.me, self.boot), &self.directory);
         }
         let confirmation = self.await_confirmation(desk);
+        let succession = self.succeed(desk);
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
@@ -623,7 +649,7 @@ impl Cluster {
         let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
         deadlines
             .into_iter()
-            .chain([confirmation, questions, handover, balance, self.founding.deadline()])
+            .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
             .flatten()
             .min()
     }
@@ -657,7 +683,10 @@ impl Cluster {
     fn follow_value(&mut self, desk: &mut Desk<'_>, of: Incarnation, key: Key) -> serde_json::Result<()> {
         let value = desk.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
         match key {
-            Key::LastNumber => self.directory.last_number = serde_json::from_slice(value)?,
+            Key::LastNumber => {
+                (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true)
+            }
+            Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
             Key::Version => {
                 self.directory.version = serde_json::from_slice(value)?;
                 tracing::info!("JetStream cluster version is now {}", self.directory.version);
@@ -685,6 +714,7 @@ impl Cluster {
                     |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
                 self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
+                self.succession.follow(self.peers.me, number, assignment);
                 self.is_stirred |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 let is_moving = |record: &Option<Arc<StreamRecord>>| {
                     record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
@@ -844,6 +874,7 @@ impl Cluster {
             is_leaving,
             has_left,
             has_offers,
+            has_legacy: self.succession.has_legacy(),
             accounts,
         };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
@@ -863,6 +894,7 @@ impl Cluster {
             if !self.briefed.contains(&leader) {
                 self.briefed.push(leader);
                 self.replicas.brief(&self.peers, leader, desk.out);
+                self.succession.brief(&self.peers, leader, desk.out);
             }
         }
     }

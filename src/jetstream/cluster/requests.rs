@@ -11,6 +11,7 @@
 //! A change that is [older than its leader](super::fences) is refused by that leader's server, with 10008 too.
 //!
 //! While a server is bringing streams along, the meta leader puts off what is for its catalog, and calls no stream absent.
+//! Before a [succession](super::succession) is settled, which may take any time, it refuses that with 10008.
 
 use std::collections::BTreeMap;
 
@@ -130,7 +131,10 @@ impl Cluster {
         };
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
-        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && !awaits_offers && !is_late) else {
+        let is_ready =
+            |leader: &&mut Leader| !awaits_offers && !self.succession.is_open(&leader.draft.directory, &self.peers);
+        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && is_ready(leader) && !is_late)
+        else {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             // The server that will lead a stream has dropped the requests about it.
             let is_put_off = awaits_offers && call.at_home_of().is_none() && !is_late;

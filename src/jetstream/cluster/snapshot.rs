@@ -24,9 +24,9 @@ const UNCONNECTED: &str = "JetStream serves no replicated streams: its store is 
     configuration has no cluster block; add that again, or name the other servers as lost to $JS.API.META.RECOVER";
 
 impl Cluster {
-    /// Why this server can never be current, if it cannot.
+    /// Why this server can never be current, if it cannot; or what its succession waits for.
     pub(in crate::jetstream) fn fault(&self) -> Option<&str> {
-        self.fault.as_deref()
+        self.fault.as_deref().or(self.succession.obstacle())
     }
 
     pub(super) fn find_fault(&self, desk: &Desk<'_>) -> Option<String> {

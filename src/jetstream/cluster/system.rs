@@ -140,6 +140,7 @@ impl Cluster {
             // At once: no confirmation of this leadership may come any more.
             return self.step_down(desk, body).map(|()| post(desk.out, asker.account, &asker.reply, 0, &done));
         }
+        let is_given_up = matches!(request, Request::RemoveServer) && self.give_up_node(desk, body);
         let mut names = call.rsplit('.');
         let (stream, account) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
         let (catalog, mut session) = self.leader.as_mut().expect("the caller leads").split(desk, &self.peers);
@@ -149,6 +150,7 @@ impl Cluster {
                 return session.change_peers(catalog, PeerAction::CancelMove, (account, stream), asker, body);
             }
             Request::EvacuateServer => session.evacuate_server(body)?,
+            Request::RemoveServer if is_given_up => {}
             Request::RemoveServer => session.remove_server(body)?,
             Request::StepDown | Request::Recover => unreachable!("it is done"),
         }

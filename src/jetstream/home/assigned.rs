@@ -34,11 +34,20 @@ pub(super) struct Assigned {
     pub(super) held: Held,
     /// While it is about to become a replica: its notes.
     pub(super) conversion: Option<Set>,
+    /// What commits its inheritance, if it has got one since the start.
+    pub(super) inherited: Pending,
 }
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self { number, assignment: None, is_unlisted: false, held: Held::default(), conversion: None }
+        Self {
+            number,
+            assignment: None,
+            is_unlisted: false,
+            held: Held::default(),
+            conversion: None,
+            inherited: Pending::NONE,
+        }
     }
 }
 
@@ -53,6 +62,9 @@ impl Home {
         asker: Option<Asker>,
     ) -> Pending {
         let number = assignment.number;
+        if !self.inherit(context, &assignment) {
+            return Pending::NONE;
+        }
         self.set_aside_if_outgrown(context, &assignment);
         let (of, pending) = match self.numbers.get(&number) {
             Some(of) => (*of, Pending::NONE),
@@ -88,7 +100,11 @@ impl Home {
         }
         let (of, entry) = self.streams.iter_mut().find(|(_, entry)| {
             let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
-            is_named && entry.created == assignment.created && entry.number.is_none() && !entry.is_channel
+            is_named
+                && entry.created == assignment.created
+                && entry.number.is_none()
+                && !entry.is_channel
+                && !entry.is_candidate
         })?;
         if assignment.voters() != [ServerId::of(&context.server.name)] {
             // The volume was set back to a time before the cluster.

@@ -39,6 +39,7 @@ mod backup;
 mod batches;
 mod channels;
 mod consumers;
+mod inheritance;
 mod leadership;
 mod messages;
 mod notes;
@@ -70,6 +71,7 @@ pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
+use self::inheritance::Preparation;
 use self::messages::Get;
 use self::notes::Notes;
 pub(super) use self::operations::StoreView;
@@ -184,6 +186,7 @@ struct StreamEntry {
     is_channel: bool,
     /// As in its record.
     is_restoring: bool,
+    is_candidate: bool,
     number: Option<u64>,
     revision: Option<u64>,
     /// It is the leading replica of a group.
@@ -268,6 +271,8 @@ enum Task {
     ReportRestore(Incarnation, Pending),
     /// A stream becomes a replica when it is at rest.
     Convert(Incarnation),
+    /// A candidate that is chosen has to be read.
+    Prepare(Incarnation),
 }
 
 /// When something is due.
@@ -321,7 +326,9 @@ impl Task {
             Self::CreateConsumer(creation) => creation.of,
             Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
             Self::Reset(reset) => reset.key.stream,
-            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) | Self::Convert(_) => return None,
+            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) | Self::Convert(_) | Self::Prepare(_) => {
+                return None;
+            }
         })
     }
 }
@@ -341,6 +348,7 @@ pub(crate) struct Home {
     /// The streams of the cluster, followers among them, and the same by their numbers.
     assigned: HashMap<Incarnation, Assigned, RandomState>,
     numbers: HashMap<u64, Incarnation, RandomState>,
+    preparations: HashMap<Incarnation, Preparation, RandomState>,
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
@@ -582,6 +590,8 @@ impl Home {
             Task::Restore(of) => self.go_on_restoring(context, of),
             Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
             Task::Convert(of) => self.go_on_converting(context, of),
+            Task::Prepare(of) if self.prepare(context, of) => {}
+            Task::Prepare(_) => self.leader.tasks.push(task),
         }
     }
 

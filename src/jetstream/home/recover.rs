@@ -58,6 +58,7 @@ impl Home {
             consumers: Default::default(),
             assigned: numbers.iter().map(|(number, of)| (*of, Assigned::new(*number))).collect(),
             numbers,
+            preparations: Default::default(),
             schedule_notes,
             positions: Positions::open(store),
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),

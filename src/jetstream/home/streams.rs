@@ -74,6 +74,7 @@ impl StreamEntry {
             restored: None,
             is_channel: false,
             is_restoring: false,
+            is_candidate: false,
             number: None,
             revision: None,
             is_replica: false,
@@ -94,9 +95,11 @@ impl StreamEntry {
 
     /// A stream that the store has. It is not served yet.
     pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
-        let KnownStream { account, created, config, salt, restored, is_restoring, number, revision, .. } = known;
+        let KnownStream {
+            account, created, config, salt, restored, is_restoring, is_candidate, number, revision, ..
+        } = known;
         let mut entry = Self::new(None, account.into(), config, created, domain);
-        (entry.salt, entry.restored) = (salt, restored);
+        (entry.salt, entry.restored, entry.is_candidate) = (salt, restored, is_candidate);
         (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
         entry
     }
@@ -104,7 +107,18 @@ impl StreamEntry {
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
         let Self { ref account_name, created, ref config, salt, restored, is_restoring, number, revision, .. } = *self;
-        StreamRecord { account: account_name, created, config, salt, restored, is_restoring, number, revision }
+        let is_candidate = self.is_candidate;
+        StreamRecord {
+            account: account_name,
+            created,
+            config,
+            salt,
+            restored,
+            is_restoring,
+            is_candidate,
+            number,
+            revision,
+        }
     }
 
     /// Makes ready what the configuration says of messages that come.
@@ -134,6 +148,10 @@ impl Home {
                 Command::Release { number, members_version, .. } => self.release(context, number, members_version),
                 Command::Unlist { number, .. } => {
                     self.unlist(context, number);
+                    Pending::NONE
+                }
+                Command::Disown { account, name, salt, is_listed } => {
+                    self.disown(context, (&account, &name), salt, is_listed);
                     Pending::NONE
                 }
                 Command::HandOver { number, successor, .. } => {
@@ -166,6 +184,7 @@ impl Home {
             | Command::Withdraw { .. }
             | Command::Release { .. }
             | Command::Unlist { .. }
+            | Command::Disown { .. }
             | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")
             }

@@ -56,6 +56,7 @@ fn options(to: &Destination, access: Access) -> Options {
         // What a later version has written may have members that are not known here.
         is_lenient: true,
         is_importing: true,
+        imports_candidates: to.is_for_cluster,
         default_max_consumers: Some(-1),
         ..jetstream::Options::default()
     };

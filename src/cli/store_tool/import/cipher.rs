@@ -55,7 +55,12 @@ enum Cipher {
 
 impl Keyring {
     pub(super) fn of(found: &Found) -> Self {
-        Self { account: found.account.clone(), keys: found.keys.clone() }
+        Self::new(&found.account, &found.keys)
+    }
+
+    /// The log of a Raft group has the name of that in the place of an account's.
+    pub(super) fn new(account: &str, keys: &[Secret]) -> Self {
+        Self { account: account.to_owned(), keys: keys.to_vec() }
     }
 
     /// Opens the key file of what has this name; `None` if there is none, and so nothing is encrypted.

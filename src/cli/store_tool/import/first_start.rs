@@ -6,6 +6,8 @@
 //! | a store with the record of its import | is refused if those files have changed since, see [`survey`] |
 //! | a store without such a record | goes on: whatever lies beside the store is not its business |
 //!
+//! A server with routes or gateways takes the place of a node in its cluster, see [`super::node`].
+//!
 //! Nobody watches a start. So where `leat store import` goes on and says what is missing, a start is refused, and names
 //! that command: an application that does not find its stream would create an empty one.
 
@@ -82,9 +84,11 @@ impl FirstStart {
         from.set_stream_keys(keys.key.iter().chain(&keys.previous).cloned().collect());
         let streaming = options.streaming.as_ref();
         from.channel_key = streaming.and_then(|options| options.key(key_in_environment(KEY_OF_STREAMING)).ok()?);
-        check_importable(&from)?;
+        let is_for_cluster = succeeds_node(&from, options);
+        check_importable(&from, is_for_cluster)?;
+        let command = command(directory, is_for_cluster);
         let survey = Survey::of(directory, &from.streams)?;
-        let message_bytes = message_bytes(&from).map_err(|why| left_out(why, directory))?;
+        let message_bytes = message_bytes(&from).map_err(|why| left_out(why, &command))?;
         let overhead = message_bytes / OVERHEAD_SHARE + options.cores.len() as u64 * LOG_BYTES;
         let store_bytes = message_bytes.saturating_add(overhead);
         let staging = Staging::lock(directory, &survey)?;
@@ -92,7 +96,7 @@ impl FirstStart {
         if !is_resumed {
             staging.discard()?;
         }
-        check_space(directory, store_bytes.saturating_sub(staging::bytes_in(&staging.path)))?;
+        check_space(directory, store_bytes.saturating_sub(staging::bytes_in(&staging.path)), is_for_cluster)?;
         if !is_resumed {
             staging.begin()?;
         }
@@ -100,7 +104,7 @@ impl FirstStart {
         tracing::info!("{label}: {how} {from} in {} ({})", directory.display(), HumanBytes(message_bytes));
         tell_of_unserved_accounts(&from.streams, options);
         let progress = Some(staging.progress());
-        let to = Destination { path: staging.path.clone(), keys, server: options.clone(), progress };
+        let to = Destination { path: staging.path.clone(), keys, server: options.clone(), progress, is_for_cluster };
         Ok(Some(Self { label, from, to, staging, store_bytes }))
     }
 
@@ -133,7 +137,7 @@ impl FirstStart {
 
     fn import(self) -> Result<(), String> {
         let Self { label, from, to, staging, .. } = self;
-        let taken = from.import(&to, &mut Logged { label, directory: &from.directory });
+        let taken = from.import(&to, &mut Logged { label, command: command(&from.directory, to.is_for_cluster) });
         let outcome = taken.map_err(|failure| failure.to_string()).and_then(|()| staging.commit());
         // The other server may have to come back, and needs the space then.
         if outcome.is_err()
@@ -158,10 +162,15 @@ fn served_of(directory: &Path, options: &Options) -> Result<Option<OldStore>, St
     let serves_channels = options.streaming.as_ref().is_some_and(|streaming| streaming.store == StoreType::File);
     // Opening the store is refused then, with what to do.
     let is_foreign = old.has_channels && !serves_channels;
-    Ok((!old.is_empty() && !is_foreign).then_some(old))
+    // A node without streams may be the one that knows which there are.
+    Ok(((!old.is_empty() || succeeds_node(&old, options)) && !is_foreign).then_some(old))
 }
 
-fn check_importable(from: &OldStore) -> Result<(), String> {
+fn succeeds_node(old: &OldStore, options: &Options) -> bool {
+    options.jetstream.is_some() && options.is_clustered() && old.is_of_cluster()
+}
+
+fn check_importable(from: &OldStore, is_for_cluster: bool) -> Result<(), String> {
     let directory = &from.directory;
     let record = directory.join(IMPORTED);
     if record.exists() {
@@ -173,10 +182,11 @@ fn check_importable(from: &OldStore) -> Result<(), String> {
     }
     // The other server may be on its way out.
     tried_while(UNTIL_DRAINED, |_| true, || lock::check(directory))?;
-    if let Some(caveat) = from.cluster_caveat() {
-        let command = command(directory);
+    if let Some(caveat) = from.cluster_caveat(is_for_cluster) {
+        let command = command(directory, is_for_cluster);
+        let join = if from.has_channels { "" } else { "start all nodes with their cluster blocks, or " };
         return Err(format!(
-            "{caveat}; give this server another directory, or import this one as it is with: {command}"
+            "{caveat}; {join}give this server another directory, or import this one for a server alone with: {command}"
         ));
     }
     from.streams.iter().try_for_each(|found| stream::check_key(found).map_err(|why| format!("{found}: {why}")))
@@ -202,16 +212,17 @@ fn message_bytes(from: &OldStore) -> Result<u64, String> {
     Ok(sum)
 }
 
-fn check_space(directory: &Path, needed: u64) -> Result<(), String> {
+fn check_space(directory: &Path, needed: u64, is_for_cluster: bool) -> Result<(), String> {
     match free_bytes(directory).filter(|free| *free < needed) {
         None => Ok(()),
         Some(free) => Err(format!(
             "the import needs about {} in {}, where {} are free; make room, or import into a store on another disk \
-             with: leat store import {} --store_dir DIR",
+             with: leat store import {} --store_dir DIR{}",
             HumanBytes(needed),
             directory.display(),
             HumanBytes(free),
             shell_word(directory),
+            flag(is_for_cluster),
         )),
     }
 }
@@ -271,29 +282,34 @@ fn tell_of_default_directory(options: &Options) {
 }
 
 /// The command by which an operator takes what a start refuses.
-fn command(directory: &Path) -> String {
-    format!("leat store import {0} --store_dir {0}", shell_word(directory))
+fn command(directory: &Path, is_for_cluster: bool) -> String {
+    format!("leat store import {0} --store_dir {0}{1}", shell_word(directory), flag(is_for_cluster))
+}
+
+fn flag(is_for_cluster: bool) -> &'static str {
+    if is_for_cluster { " --cluster" } else { "" }
 }
 
 /// The refusal of a start that cannot take what `line` is about.
-fn left_out(line: impl fmt::Display, directory: &Path) -> String {
-    format!("{line}; nothing is imported; to take all the rest, run: {}", command(directory))
+fn left_out(line: impl fmt::Display, command: &str) -> String {
+    format!("{line}; nothing is imported; to take all the rest, run: {command}")
 }
 
 /// Tells the log, and ends the import when something is left out.
-struct Logged<'a> {
+struct Logged {
     label: &'static str,
-    directory: &'a Path,
+    /// By which the operator takes all the rest.
+    command: String,
 }
 
-impl Report for Logged<'_> {
+impl Report for Logged {
     fn tell(&mut self, event: Event, line: fmt::Arguments<'_>) -> Result<(), Failure> {
         let label = self.label;
         match event {
             Event::Taken => tracing::info!("{label}: Imported {line}"),
             Event::Note => tracing::warn!("{label}: {line}"),
             Event::Damage => tracing::error!("{label}: Damage found by the import: {line}"),
-            Event::Omission | Event::LeftOut => return Err(left_out(line, self.directory).into()),
+            Event::Omission | Event::LeftOut => return Err(left_out(line, &self.command).into()),
         }
         Ok(())
     }

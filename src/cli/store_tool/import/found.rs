@@ -95,10 +95,10 @@ pub(super) fn has_content(file: &Path) -> bool {
     fs::metadata(file).map_or_else(|error| error.kind() != io::ErrorKind::NotFound, |found| found.len() > 0)
 }
 
-/// Whether the nats-server of a directory was a node of a cluster.
-pub(super) fn is_of_cluster(directory: &Path) -> bool {
+/// The folders with Raft logs: one, if the nats-server of a directory was a node of a cluster.
+pub(super) fn raft_groups(directory: &Path) -> Vec<PathBuf> {
     let accounts = folders(&accounts_folder(directory)).unwrap_or_default();
-    accounts.iter().any(|(_, path)| path.join(RAFT_GROUPS).is_dir())
+    accounts.iter().map(|(_, path)| path.join(RAFT_GROUPS)).filter(|path| path.is_dir()).collect()
 }
 
 fn accounts_folder(directory: &Path) -> PathBuf {

@@ -13,7 +13,7 @@
 //! So a stream comes in as it does from a client with a snapshot, and is checked in the same way. No file of the other
 //! server is ever written, and none is read while it runs ([`lock`]). What is damaged there is told with its place
 //! ([`report`]), and the rest is taken. A store that is made beside those files appears whole or not at all
-//! ([`staging`]), and remembers them ([`survey`]).
+//! ([`staging`]), and remembers them ([`survey`]). The streams of a cluster need more ([`node`]).
 
 mod batch;
 mod blocks;
@@ -28,17 +28,21 @@ mod found;
 #[cfg(test)]
 mod fuzz;
 mod lock;
+mod node;
 mod packed;
 mod report;
 mod schedules;
 mod staging;
 mod stream;
 mod survey;
+mod tail;
 #[cfg(test)]
 mod tests;
 
 use std::fmt;
+use std::fs::DirBuilder;
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
@@ -52,6 +56,7 @@ use self::broker::Broker;
 use self::client::Client;
 use self::consumers::Consumer;
 use self::found::Found;
+use self::node::Node;
 use self::report::{Event, Printed, Report};
 use self::staging::{Progress, Staging};
 use self::stream::{Damages, Stored};
@@ -63,6 +68,7 @@ use crate::host;
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::store_directory;
 use crate::jetstream::api::config::stream_rules::is_valid_name;
+use crate::jetstream::legacy::StreamCopy;
 use crate::server::persistence::{KEY_OF_STREAMING, key_in_environment, store_of_reference};
 
 /// Chunks that wait for their way.
@@ -73,10 +79,10 @@ const CHUNKS_WAITING: usize = 16;
 ///
 /// # Errors
 /// There are no streams, or no store; or `out` cannot be written.
-pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<bool, Failure> {
+pub(super) fn import(from: &Path, to: &Path, is_for_cluster: bool, out: &mut impl Write) -> Result<bool, Failure> {
     staging::finish(to)?;
     let mut old = OldStore::find(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
-    if old.is_empty() {
+    if old.is_empty() && !is_for_cluster {
         return Err(Failure::Other(format!(
             "{}: there are no streams of nats-server and no channels of nats-streaming-server in this directory",
             from.display()
@@ -89,14 +95,21 @@ pub(super) fn import(from: &Path, to: &Path, out: &mut impl Write) -> Result<boo
     }
     lock::check(from)?;
     let mut report = Printed::new(out);
-    if let Some(caveat) = old.cluster_caveat() {
+    if let Some(caveat) = old.cluster_caveat(is_for_cluster) {
         report.tell(Event::Note, format_args!("{caveat}"))?;
     }
-    let mut destination = Destination::of_command(to);
+    let has_store = store_directory::StoreDirectory::exists(to);
+    if is_for_cluster && has_store {
+        return Err(format!("{} has a store already, and --cluster makes a new one", to.display()).into());
+    }
+    let mut destination = Destination { is_for_cluster, ..Destination::of_command(to) };
     // A new store gets as many logs as a server would give it here.
     host::prepare(&mut destination.server).map_err(|problem| problem.to_string())?;
-    if lock::is_same(from, to) && !store_directory::StoreDirectory::exists(to) {
-        let staging = Staging::lock(to, &Survey::of(from, &old.streams)?)?;
+    let is_beside = lock::is_same(from, to);
+    // The cluster would take half a store for all that this node had.
+    if (is_beside || is_for_cluster) && !has_store {
+        DirBuilder::new().recursive(true).mode(store_directory::DIRECTORY_MODE).create(to).map_err(path_error(to))?;
+        let staging = Staging::lock(to, &Survey::of(to, if is_beside { &old.streams } else { &[] })?)?;
         staging.begin()?;
         destination.path.clone_from(&staging.path);
         let outcome = old.import(&destination, &mut report).and_then(|()| Ok(staging.commit()?));
@@ -112,6 +125,8 @@ struct OldStore {
     directory: PathBuf,
     /// In the order of their import.
     streams: Vec<Found>,
+    /// The keys that they may be encrypted with.
+    stream_keys: Vec<Secret>,
     has_channels: bool,
     /// The key of the payloads in channels.
     channel_key: Option<Secret>,
@@ -125,12 +140,20 @@ struct Destination {
     server: Options,
     /// If there is this, all that the store has comes from an interrupted import of the same files.
     progress: Option<Progress>,
+    /// That server takes the place of a node in its cluster.
+    is_for_cluster: bool,
 }
 
 impl Destination {
     fn of_command(path: &Path) -> Self {
         let server = Options { io: Some(IoMethod::Epoll), ..Options::default() };
-        Self { path: path.to_owned(), keys: Keys { key: key_for(path), previous: None }, server, progress: None }
+        Self {
+            path: path.to_owned(),
+            keys: Keys { key: key_for(path), previous: None },
+            server,
+            progress: None,
+            is_for_cluster: false,
+        }
     }
 }
 
@@ -138,7 +161,8 @@ impl fmt::Display for OldStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let channels = self.has_channels.then(|| "the channels of nats-streaming-server".to_owned());
         let streams = self.streams.len() as u64;
-        let streams = (streams > 0).then(|| format!("{} of nats-server", count(streams, "stream")));
+        let streams =
+            (streams > 0 || !self.has_channels).then(|| format!("{} of nats-server", count(streams, "stream")));
         f.write_str(&channels.into_iter().chain(streams).collect::<Vec<_>>().join(" and "))
     }
 }
@@ -148,7 +172,7 @@ impl OldStore {
         let mut streams = found::streams(directory)?;
         streams.sort_by_key(|stream| stream.account != DEFAULT_ACCOUNT);
         let has_channels = store_of_reference(directory).is_some();
-        Ok(Self { directory: directory.to_owned(), streams, has_channels, channel_key: None })
+        Ok(Self { directory: directory.to_owned(), streams, stream_keys: Vec::new(), has_channels, channel_key: None })
     }
 
     fn is_empty(&self) -> bool {
@@ -158,11 +182,16 @@ impl OldStore {
     /// `keys` are tried in this order on what is encrypted.
     fn set_stream_keys(&mut self, keys: Vec<Secret>) {
         self.streams.iter_mut().for_each(|stream| stream.keys.clone_from(&keys));
+        self.stream_keys = keys;
     }
 
-    /// What the directory may lack, if it is that of one node of a cluster.
-    fn cluster_caveat(&self) -> Option<String> {
-        let lacks = if found::is_of_cluster(&self.directory) {
+    fn is_of_cluster(&self) -> bool {
+        !found::raft_groups(&self.directory).is_empty()
+    }
+
+    /// What the directory may lack, if it is that of one node of a cluster and the others do not make up for that.
+    fn cluster_caveat(&self, is_for_cluster: bool) -> Option<String> {
+        let lacks = if self.is_of_cluster() && !is_for_cluster {
             "it lacks the streams and consumers that only other nodes have, and may lack the latest messages, \
              acknowledgements and deletions"
         } else if channel_files::server_info(&self.directory).is_ok_and(|info| !info.node_id.is_empty()) {
@@ -177,7 +206,14 @@ impl OldStore {
         if self.has_channels {
             channels::import(&self.directory, self.channel_key.as_ref(), to, report)?;
         }
+        let mut damages = Damages::default();
+        let node =
+            to.is_for_cluster.then(|| Node::open(&self.directory, &self.stream_keys, &mut damages)).transpose()?;
+        report.damages(&damages)?;
         let mut complete = to.progress.as_ref().map_or(0, Progress::read).min(self.streams.len());
+        let earlier =
+            node.iter().flat_map(|node| self.streams[..complete].iter().map(|stream| look_again(node, stream)));
+        let mut copies = earlier.collect::<Result<Vec<_>, _>>()?;
         // The default account has streams only where there is no other one.
         let is_default = |stream: &Found| stream.account == DEFAULT_ACCOUNT;
         for streams in self.streams[complete..].chunk_by(|one, other| is_default(one) == is_default(other)) {
@@ -186,13 +222,24 @@ impl OldStore {
                 if to.progress.is_some() {
                     forget(&broker, stream).map_err(|error| lost(&error))?;
                 }
-                tell(&take(&broker, stream), stream, report)?;
+                let taken = take(&broker, stream, node.as_ref());
+                tell(&taken, stream, report)?;
+                copies.extend(taken.copy.filter(|_| taken.outcome.is_ok()));
                 complete += 1;
                 to.progress.iter().try_for_each(|progress| progress.write(complete))?;
             }
         }
-        Ok(())
+        Ok(node.map_or(Ok(()), |node| node.leave(copies, to))?)
     }
+}
+
+/// What is to be said of a candidate that an interrupted import has taken.
+fn look_again(node: &Node, found: &Found) -> Result<StreamCopy, String> {
+    let (stored, mut copy) = node.candidate(found, &mut Damages::default())?;
+    let mut damages = Damages::default();
+    stored.archive(&mut damages, &mut |_| true);
+    copy.is_damaged |= damages.count() > 0;
+    Ok(copy)
 }
 
 /// Deletes a stream that an interrupted import may have left without some of its consumers.
@@ -254,10 +301,12 @@ struct Taken {
     damages: Damages,
     /// How many the stream had.
     replicas: i64,
+    /// If it is a candidate.
+    copy: Option<StreamCopy>,
 }
 
 fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Failure> {
-    let Taken { outcome, sent, damages, replicas } = taken;
+    let Taken { outcome, sent, damages, replicas, copy } = taken;
     report.damages(damages)?;
     match outcome {
         Ok((messages, consumers)) => {
@@ -265,25 +314,32 @@ fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Fa
                 0 => String::new(),
                 gone => format!("; {gone} more had expired or were beyond its limits"),
             };
-            let (messages, consumers) = (count(*messages, "message"), count(*consumers, "consumer"));
+            let consumers = copy.as_ref().map_or(*consumers, |copy| copy.consumers.len() as u64);
+            let (messages, consumers) = (count(*messages, "message"), count(consumers, "consumer"));
             report.tell(Event::Taken, format_args!("{stream}: {messages}, {consumers}{gone}"))?;
         }
         Err(why) => report.tell(Event::LeftOut, format_args!("{stream}: left out: {why}"))?,
     }
-    if *replicas > 1 {
+    if *replicas > 1 && copy.is_none() {
         report.tell(Event::Note, format_args!("{stream}: it had {replicas} replicas, and has 1 now"))?;
     }
     Ok(())
 }
 
-fn take(broker: &Broker, found: &Found) -> Taken {
+fn take(broker: &Broker, found: &Found, node: Option<&Node>) -> Taken {
     let mut damages = Damages::default();
-    let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), replicas: 1 };
-    taken.outcome = Stored::open(found, &mut damages).and_then(|stored| {
-        taken.replicas = stored.replicas;
+    let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), replicas: 1, copy: None };
+    let opened = match node {
+        Some(node) => node.candidate(found, &mut damages).map(|(stored, copy)| (stored, Some(copy))),
+        None => Stored::open(found, &mut damages).map(|stored| (stored, None)),
+    };
+    taken.outcome = opened.and_then(|(stored, copy)| {
+        (taken.replicas, taken.copy) = (stored.replicas, copy);
+        let before = damages.count();
         let mut client = broker.connect(&found.account).map_err(|error| lost(&error))?;
         let (outcome, sent) = send(&mut client, &stored, &mut damages);
         taken.sent = sent;
+        taken.copy.iter_mut().for_each(|copy| copy.is_damaged |= damages.count() > before);
         let (messages, mut consumers) = outcome?;
         for consumer in stored.new_consumers() {
             match begin(&mut client, &stored.config.name, consumer) {

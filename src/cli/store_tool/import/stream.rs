@@ -16,6 +16,7 @@ use super::found::{Found, META};
 use super::packed::Content;
 use super::report::Event;
 use super::schedules;
+use super::tail::{Message, Tail};
 use crate::base::clock::Time;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, SCHEDULE, STATE};
@@ -24,6 +25,7 @@ use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::jetstream::api::filestore::index::{self, Index};
 use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
 use crate::jetstream::api::filestore::sources::Sources;
+use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
 use crate::jetstream::api::time::WireTime;
 use crate::storage::log::format::varint::ReadError;
 use crate::wire::headers::header_value;
@@ -69,7 +71,7 @@ impl Damages {
         }
     }
 
-    fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.lines.len() + self.more
     }
 
@@ -147,6 +149,9 @@ pub(super) struct Stored {
     live: Live,
     /// The last number that was given, and when.
     last: (u64, Time),
+    /// The same without what only an earlier index knows of.
+    last_in_blocks: (u64, Time),
+    tail: Tail,
 }
 
 impl Stored {
@@ -155,6 +160,16 @@ impl Stored {
     /// # Errors
     /// Why the stream cannot be taken.
     pub(super) fn open(found: &Found, damages: &mut Damages) -> Result<Self, String> {
+        let mut stored = Self::without_consumers(found, damages)?;
+        let before = damages.count();
+        stored.consumers = consumers::read(&stored.config, &found.path, &stored.keyring, stored.last.0, damages);
+        stored.has_all_consumers = damages.count() == before;
+        Ok(stored)
+    }
+
+    /// # Errors
+    /// As [`Stored::open`].
+    pub(super) fn without_consumers(found: &Found, damages: &mut Damages) -> Result<Self, String> {
         let (keyring, key) = (Keyring::of(found), key_of_stream(found)?);
         let mut config = meta(&found.path, &found.name, key.as_ref(), damages)?;
         let created = config.remove("Created").unwrap_or_default();
@@ -180,6 +195,8 @@ impl Stored {
             blocks,
             live,
             last: (0, 0),
+            last_in_blocks: (0, 0),
+            tail: Tail::default(),
         };
         let mut index = stored.index(key.as_ref(), damages);
         let is_current = index.as_ref().is_some_and(|index| stored.is_current(index));
@@ -195,13 +212,62 @@ impl Stored {
         // However old it is: a number that was given once is not given again.
         stored.last = index.as_ref().map_or((0, 0), |index| index.last);
         match index.take_if(|_| is_current) {
-            Some(index) => stored.live = Live::Indexed(index),
+            Some(index) => (stored.live, stored.last_in_blocks) = (Live::Indexed(index), stored.last),
             None => stored.find_deletions(index, damages),
         }
-        let before = damages.count();
-        stored.consumers = consumers::read(&stored.config, &found.path, &stored.keyring, stored.last.0, damages);
-        stored.has_all_consumers = damages.count() == before;
         Ok(stored)
+    }
+
+    /// 0 if that is not known.
+    pub(super) fn created(&self) -> Time {
+        serde_json::from_value::<WireTime>(self.created.clone()).ok().and_then(|time| time.0).unwrap_or(0)
+    }
+
+    pub(super) fn last(&self) -> (u64, Time) {
+        self.last
+    }
+
+    pub(super) fn last_in_blocks(&self) -> (u64, Time) {
+        self.last_in_blocks
+    }
+
+    pub(super) fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    /// Adds what the stream's Raft log has.
+    pub(super) fn extend(&mut self, mut tail: Tail) {
+        // Of the removals by a roll-up, only the last may have a record. Copies have the headers of their origins.
+        let rolls_up = self.config.allow_rollup_hdrs && self.config.origins().next().is_none();
+        if rolls_up && matches!(self.live, Live::AllBut(..)) {
+            self.visit_messages(|_, seq, subject, headers| match PublishHeaders::parse(headers).rollup() {
+                Ok(Some(RollupWish::Subject)) => tail.roll_up(seq, vec![subject]),
+                Ok(Some(RollupWish::All)) => tail.purge("", seq, 0),
+                Ok(None) | Err(_) => {}
+            });
+        }
+        tail.complete(|note| {
+            self.visit_messages(|block, seq, subject, _| {
+                if self.is_live(block, seq) {
+                    note(seq, subject);
+                }
+            });
+        });
+        (self.last, self.tail) = (self.last.max(tail.last), tail);
+    }
+
+    /// Tells block, number, subject and headers of each, also of removed ones. What is damaged is told with the archive.
+    fn visit_messages(&self, mut visit: impl FnMut(u32, u64, &[u8], &[u8])) {
+        for block in &self.blocks.numbers {
+            let Ok(content) = self.blocks.read(*block) else { continue };
+            for record in self.blocks.records(*block, &content) {
+                if let Record::Message { seq, subject, headers, .. } = record
+                    && is_stored_subject(subject)
+                {
+                    visit(*block, seq, subject, headers);
+                }
+            }
+        }
     }
 
     /// Consumers that are not in the archive: they begin when the messages are there.
@@ -223,7 +289,7 @@ impl Stored {
     /// Without an index the blocks have to tell which messages are gone, and how far the numbers went. What an `index` of
     /// before has behind the end of a block is lost, unless it may have been removed since.
     fn find_deletions(&mut self, index: Option<Index>, damages: &mut Damages) {
-        let (mut deleted, mut last) = (RoaringTreemap::new(), self.last);
+        let (mut deleted, mut last) = (RoaringTreemap::new(), (0, 0));
         let (mut end, mut ends) = (0, Vec::new());
         for block in &self.blocks.numbers {
             // What is damaged is told when the messages are read.
@@ -260,7 +326,7 @@ impl Stored {
             }
         }
         let earlier = index.filter(|index| end >= index.last.0);
-        (self.live, self.last) = (Live::AllBut(deleted, earlier), last);
+        (self.live, self.last, self.last_in_blocks) = (Live::AllBut(deleted, earlier), self.last.max(last), last);
     }
 
     fn report_cut(&self, block: u32, end: u64, lost: u64, damages: &mut Damages) {
@@ -288,7 +354,10 @@ impl Stored {
         let sources = side_file(&self.path.join(SOURCES), Sources::read, damages);
         let mut sources = sources.filter(|sources| !sources.is_ahead_of(self.last.0)).unwrap_or_default();
         let last_headers = self.add_messages(&mut output, &mut sources, damages);
-        self.add_rest_of_batch(&mut output, &last_headers, damages);
+        if self.tail.messages.is_empty() {
+            self.add_rest_of_batch(&mut output, &last_headers, damages);
+        }
+        self.add_tail(&mut output, &mut sources);
         sources.entries().for_each(|entry| output.add(&entry));
         output.writer.finish();
         output.hand_on(1);
@@ -333,7 +402,9 @@ impl Stored {
                 last = seq;
                 if !is_stored_subject(subject) {
                     damages.add(&path, format_args!("message {seq} has no valid subject"));
-                } else if !interest.as_ref().is_some_and(|interest| interest.is_over(seq, subject)) {
+                } else if !self.tail.removes(seq, subject)
+                    && !interest.as_ref().is_some_and(|interest| interest.is_over(seq, subject))
+                {
                     output.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
                     if let Some(&time) = schedules.get(&seq) {
                         output.add(&ArchiveEntry { name: SCHEDULE, time, payload: subject, ..ArchiveEntry::default() });
@@ -349,6 +420,17 @@ impl Stored {
             self.tell_damage(*block, &content, &records.damaged, last, damages);
         }
         last_headers
+    }
+
+    fn add_tail(&self, output: &mut Output<'_>, sources: &mut Sources) {
+        for &Message { seq, time, ref subject, ref headers, ref payload } in &self.tail.messages {
+            if !self.config.sources.is_empty() {
+                sources.note(seq, headers);
+            }
+            if is_stored_subject(subject) && !self.tail.removes(seq, subject) {
+                output.add(&ArchiveEntry { name: subject, time, seq, headers, payload });
+            }
+        }
     }
 
     fn add_rest_of_batch(&self, output: &mut Output<'_>, last_headers: &[u8], damages: &mut Damages) {

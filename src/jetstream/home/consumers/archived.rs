@@ -62,7 +62,7 @@ impl ConsumerState {
         }
     }
 
-    fn progress(&self, engine: &consumer::Config) -> Progress {
+    pub(in crate::jetstream::home) fn progress(&self, engine: &consumer::Config) -> Progress {
         let pending = self.pending.iter().map(|(seq, held)| {
             let again = self.redelivered.get(seq).copied().unwrap_or(0);
             let deliveries = u32::try_from(again).unwrap_or(u32::MAX).saturating_add(1);

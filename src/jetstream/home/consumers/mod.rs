@@ -322,7 +322,8 @@ impl Home {
         if !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
-        let Some(origin) = origin(context, &mut creation) else {
+        let Creation { of, config, searched, barrier, .. } = &mut *creation;
+        let Some(origin) = origin(context, *of, config, searched, barrier) else {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
@@ -744,26 +745,31 @@ pub(super) fn info_of<'a, 'c: 'a>(
 }
 
 /// Where a new consumer begins; `None` if something has to be read first.
-fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> {
-    let Creation { of, config, searched, barrier, .. } = creation;
+pub(super) fn origin(
+    context: &mut Context<'_>,
+    of: Incarnation,
+    config: &ConsumerConfig,
+    searched: &mut [Backwards],
+    barrier: &mut Barrier,
+) -> Option<Origin> {
     let store = &mut context.store;
-    if !store.is_current(*of, barrier) {
+    if !store.is_current(of, barrier) {
         return None;
     }
-    let stream = store.stream(*of)?;
+    let stream = store.stream(of)?;
     // What is not committed yet comes as what is new.
     let (first, next) = (stream.first_seq(), stream.last_seq() + 1);
     Some(match config.deliver_policy {
         DeliverPolicy::All => Origin::at(first),
-        DeliverPolicy::New => Origin::at(store.draft(*of)?.last_seq() + 1),
+        DeliverPolicy::New => Origin::at(store.draft(of)?.last_seq() + 1),
         DeliverPolicy::ByStartSequence => Origin::at(config.opt_start_seq.max(first)),
-        DeliverPolicy::ByStartTime => Origin::at(store.first_since(*of, config.opt_start_time.0.unwrap_or(0))?),
+        DeliverPolicy::ByStartTime => Origin::at(store.first_since(of, config.opt_start_time.0.unwrap_or(0))?),
         // What is new comes, too, if the last message has been removed.
         DeliverPolicy::Last if searched.is_empty() => Origin::at(stream.last_seq().max(first)),
         DeliverPolicy::Last => {
             let mut last = None;
             for (filter, search) in config.filters().zip(searched) {
-                match store.newest_match(*of, filter.as_bytes(), search) {
+                match store.newest_match(of, filter.as_bytes(), search) {
                     // An older message must not pass for the last one.
                     Search::Found(seq) | Search::Failed(ReadError::Damaged(seq)) => last = last.max(Some(seq)),
                     Search::Nothing => {}
@@ -780,7 +786,7 @@ fn origin(context: &mut Context<'_>, creation: &mut Creation) -> Option<Origin> 
                     true
                 });
                 if visited.is_none() {
-                    store.wake_stream(*of);
+                    store.wake_stream(of);
                     return None;
                 }
             }

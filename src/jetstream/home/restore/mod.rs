@@ -161,7 +161,7 @@ impl Home {
         };
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
         (entry.created, entry.restored) = (created, Some(context.now.time()));
-        entry.salt = Some(context.random.u64(..));
+        (entry.salt, entry.is_candidate) = (Some(context.random.u64(..)), context.server.options.imports_candidates);
         (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
         let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);
