@@ -18,7 +18,7 @@ use super::{Client, Msg, Server, ServerBuilder, free_port, wait_for, wait_until}
 pub(crate) const ELECTION: Duration = Duration::from_secs(45);
 
 /// How long [`Caller::insist`] waits for an answer before it asks again.
-const ATTEMPT: Duration = Duration::from_secs(2);
+pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
 
 const ACCOUNTS: &str = "accounts {
   A { jetstream: enabled, users: [{user: A, password: x}] }

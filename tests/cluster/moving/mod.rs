@@ -1,6 +1,7 @@
 //! Changing the binary is enough: started on the directory of a real nats-server, Leat serves what that server had, or
 //! does not start and says why. The old files stay as they are.
 
+mod clusters;
 mod interruptions;
 mod manual;
 mod refusals;
