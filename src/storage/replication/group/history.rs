@@ -41,17 +41,20 @@ impl Group {
         false
     }
 
-    /// The entries up to `index` are about to be applied. Returns whether they have a term that is to be recorded.
-    pub(super) fn extend_lineage(&mut self, cx: &Context<'_>, index: u64) -> bool {
+    /// The entries up to `index` are about to be applied. Their terms are recorded before their commit, and with as
+    /// little haste: on slow disks a flush after each election would make the leader unfit.
+    pub(super) fn extend_lineage(&mut self, cx: &mut Context<'_>, index: u64) {
         let entries = self.node.entries();
         if !entries.id(index).is_some_and(|id| self.state.lineage.is_before(id)) {
-            return false;
+            return;
         }
         self.state.lineage.extend(entries.after(self.told).map(|entry| entry.id).take_while(|id| id.index <= index));
         if self.node.members().all().all(|member| self.is_reachable(&cx.common.links, member)) {
             self.state.lineage.shorten();
         }
-        self.records_lineage(cx)
+        if self.records_lineage(cx) {
+            cx.store.note_replica_state(cx.clock, self.of, &self.state.encode(true));
+        }
     }
 
     pub(super) fn records_lineage(&self, cx: &Context<'_>) -> bool {

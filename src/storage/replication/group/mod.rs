@@ -569,7 +569,8 @@ impl Group {
         let index = self.node.applicable();
         if index > self.told && !self.is_incomplete && self.receiving.is_none() {
             // Applied entries are not read again, so their members and terms are recorded first.
-            if self.node.commit_members(index) | self.extend_lineage(cx, index) {
+            self.extend_lineage(cx, index);
+            if self.node.commit_members(index) {
                 self.is_state_changed = true;
                 self.write(cx);
             }

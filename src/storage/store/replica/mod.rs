@@ -419,6 +419,12 @@ impl Store {
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
     }
 
+    /// The same where nothing waits for it.
+    pub(crate) fn note_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) {
+        self.replica_mut(of).state = state.into();
+        self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::RideAlong);
+    }
+
     /// Whether a stream has ever had a message, if only in an entry that is not applied.
     #[must_use]
     pub fn has_stored(&self, of: Incarnation) -> bool {
