@@ -8,7 +8,7 @@ use super::leader::Leader;
 use super::links::{Hello, Links, hello_subject, link_subject};
 use super::{Context, HELLO, LINK, Notice};
 use crate::auth::AccountNo;
-use crate::base::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Clustering, Options, is_node_id};
 use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscription};
@@ -56,6 +56,8 @@ pub(in crate::streaming) struct Node {
     rival: Option<Founding>,
     /// Likewise the last process whose version is too early.
     outdated: Option<u64>,
+    /// When this process has set its directory aside.
+    superseded: Option<Time>,
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
     creation: Pending,
@@ -103,6 +105,7 @@ impl Node {
             halt: None,
             rival: None,
             outdated: None,
+            superseded: None,
             replica,
             creation: Pending::NONE,
             nodes: Nodes::default(),
@@ -281,6 +284,7 @@ impl Node {
 
         (self.watch, self.channels, self.unconfirmed) = Default::default();
 
+        self.superseded = Some(context.now.time());
         Notice::Superseded.send(None, context.out);
     }
 
@@ -449,9 +453,9 @@ impl Node {
         };
         let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
         // What is set aside may have been a replica of it.
-        let birth = match entry.voters.contains(&self.me) && context.log.groups.aside().is_empty() {
-            true if entry.boots.contains(&self.hello.boot) => Birth::Fresh,
-            true if entry.eras.contains(&self.hello.era) => Birth::Delayed,
+        let birth = match entry.voters.contains(&self.me) {
+            true if entry.boots.contains(&self.hello.boot) && self.superseded < Some(entry.created) => Birth::Fresh,
+            true if entry.eras.contains(&self.hello.era) && context.log.groups.aside().is_empty() => Birth::Delayed,
             _ => Birth::Late,
         };
         let servers = match birth {
