@@ -282,7 +282,10 @@ impl Links {
     fn check(&self, Applicant { server_id: id, port, request, .. }: &Applicant) -> Result<Candidate, Failure> {
         let Some(candidate) = self.candidate(id).filter(|candidate| candidate.port == *port) else {
             let way = if *port == Port::Routes { "route from" } else { "gateway to" };
-            return Err(Failure::violation(format!("A replication link needs a {way} a server that replicates")));
+            let failure = Failure::violation(format!("A replication link needs a {way} a server that replicates"));
+            // An earlier Leat does not know that it is refused, and dials each second. The log has told why when it joined.
+            let is_known = self.node.overview().jetstream_members.iter().any(|member| member.server_id == *id);
+            return Err(if is_known { Failure::silent("Protocol Violation").telling(failure.text()) } else { failure });
         };
         let gathered = &self.linking.borrow()[id];
         if request.number != 0 && (request.attempt, request.number) != (gathered.attempt, gathered.connections.len()) {
