@@ -129,12 +129,12 @@ pub(super) enum Command {
         name: String,
         number: u64,
     },
-    /// In a cluster: the stream with this number goes on without this server, as of that version of its members.
+    /// In a cluster: the stream with this number goes on without this server.
     Release {
         account: String,
         name: String,
         number: u64,
-        members_version: u64,
+        departure: Departure,
     },
     /// In a cluster: the directory knows nothing of the stream with this number.
     Unlist {
@@ -157,6 +157,17 @@ pub(super) enum Command {
         number: u64,
         successor: ServerId,
     },
+}
+
+/// How a stream has come to go on without this server.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Departure {
+    /// Of the members that lack it; the greatest one if the stream is deleted.
+    pub(super) members_version: u64,
+    /// When those had all of it.
+    pub(super) arrived: Option<Time>,
+    /// The directory has been current, so it is not just behind the store.
+    pub(super) is_current: bool,
 }
 
 impl Command {

@@ -24,6 +24,9 @@ pub(in crate::jetstream) struct Assignment {
     /// That of the members of its group when the last relocation ended.
     #[serde(default)]
     pub(in crate::jetstream) members_version: u64,
+    /// When that was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::jetstream) arrived: Option<Time>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) relocation: Option<Box<Relocation>>,
     /// Until its heir has flushed it.
@@ -41,6 +44,9 @@ pub(in crate::jetstream) struct Relocation {
     /// What the configuration had before.
     pub(in crate::jetstream) num_replicas: i64,
     pub(in crate::jetstream) placement: Option<Placement>,
+    /// The stream only shrinks, and nobody has asked for certain servers.
+    #[serde(default)]
+    pub(in crate::jetstream) may_keep_any: bool,
 }
 
 impl Assignment {
@@ -61,8 +67,23 @@ impl Assignment {
             servers,
             origin,
             members_version: 0,
+            arrived: None,
             relocation: None,
             inheritance: None,
+        }
+    }
+
+    /// # Panics
+    /// If it names a server twice, or one that is to vote and holds no replica.
+    pub(super) fn assert_sound(&self) {
+        let is_first = |(place, server)| !self.servers[..place].contains(server);
+        assert!(self.servers.iter().enumerate().all(is_first), "{:?} are not distinct", self.servers);
+        for voters in [self.voters(), self.destination()] {
+            assert!(
+                !voters.is_empty() && voters.iter().all(|it| self.servers.contains(it)),
+                "{voters:?} of {:?}",
+                self.servers
+            );
         }
     }
 

@@ -16,7 +16,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::rules::{Rule, broken};
 
 /// Calendars agree that differ by no more.
-const TOLERANCE_NS: u64 = 2_000_000_000;
+pub(in crate::jetstream) const TOLERANCE_NS: u64 = 2_000_000_000;
 /// An answer that takes longer says too little, and is asked for again.
 const ROUND_TRIP_NS_MAX: i64 = 1_000_000_000;
 /// The own calendar counts as set when it has moved by more. A thread may be held up between its two readings.
@@ -75,6 +75,8 @@ impl Calendar {
         if self.was_set(desk.now) {
             self.own = None;
             peers.broadcast(&Message::Time(TimeMessage::WasSet), desk.out);
+            // It may be the monotonic clock that has stood still or drifted, and their offsets with it.
+            Vec::from_iter(self.others.keys().copied()).into_iter().for_each(|server| self.ask(desk, peers, server));
         }
         let own = *self.own.get_or_insert(desk.now.local_offset());
         let present = *self.steering.get_or_insert(Steering { offset: own, begins_anew: false });

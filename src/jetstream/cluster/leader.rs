@@ -205,6 +205,18 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn record(&mut self, number: u64, record: Option<StreamRecord>) {
+        if let Some(assignment) = record.as_ref().and_then(StreamRecord::assignment) {
+            assignment.assert_sound();
+            assert!(
+                assignment.number == number && number <= self.draft.directory.last_number,
+                "{number} was not given"
+            );
+            let former = self.draft.directory.assignment(number);
+            assert!(
+                former.is_none_or(|former| former.revision <= assignment.revision),
+                "the revision of {number} falls"
+            );
+        }
         self.put(Key::Stream(number), record.as_ref());
         self.draft.directory.set_stream(number, record.map(Arc::new));
     }

@@ -58,6 +58,8 @@ pub(super) enum Message {
     /// To the meta leader.
     Lagging(Lag),
     /// To the meta leader.
+    Overtaken(Overtaking),
+    /// To the meta leader.
     Offer(Box<Offer>),
     /// Back to who has offered a stream.
     Declined { account: String, name: String, reason: String },
@@ -122,6 +124,14 @@ pub(in crate::jetstream) struct Lag {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) revision: u64,
     pub(in crate::jetstream) current: Vec<ServerId>,
+}
+
+/// The group of a stream has later members than its assignment.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Overtaking {
+    pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) members_version: u64,
+    pub(in crate::jetstream) voters: Vec<ServerId>,
 }
 
 /// A stream that a server has from before it joined.

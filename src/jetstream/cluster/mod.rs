@@ -66,6 +66,7 @@ pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
 use self::calendar::Calendar;
+pub(super) use self::calendar::TOLERANCE_NS as CLOCK_TOLERANCE_NS;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
@@ -74,7 +75,7 @@ pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
-pub(super) use self::messages::{Arrival, Lag, pass_on};
+pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::peers::Peers;
@@ -118,6 +119,7 @@ pub(super) enum HomeReport {
     RestoreEnded { number: u64, is_complete: bool },
     Relocated(Arrival),
     Lagging(Lag),
+    Overtaken(Overtaking),
     Inherited(u64),
     Offer(Box<Offer>),
     AllOffered,
@@ -153,6 +155,11 @@ pub(super) fn lagging(out: &mut Outbox, lag: Lag) {
 /// Has the meta leader record that a stream has all of its [`Inheritance`].
 pub(super) fn inherited(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Inherited(number));
+}
+
+/// Has the meta leader record members that its directory has lost.
+pub(super) fn overtaken(out: &mut Outbox, overtaking: Overtaking) {
+    report(out, HomeReport::Overtaken(overtaking));
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -502,6 +509,11 @@ impl Cluster {
             Message::Lagging(lag) => {
                 self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.keep_current(&lag))
             }
+            Message::Overtaken(overtaking) => {
+                if let Some(leader) = &mut self.leader {
+                    leader.split(desk, &self.peers).1.overtaken(overtaking);
+                }
+            }
             Message::Offer(offer) => {
                 let (account, name) = (offer.account.clone(), offer.config.name.clone());
                 if let Some(Err(error)) = self.leader.as_mut().map(|it| it.adopt(desk, &self.peers, from, *offer)) {
@@ -570,6 +582,7 @@ impl Cluster {
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),
+            HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),

@@ -9,7 +9,7 @@ use super::directory::{StreamRecord, successor};
 use super::errands::{Purpose, unreachable};
 use super::leader::Session;
 use super::placement::Site;
-use super::{Arrival, Assignment, Lag, Origin};
+use super::{Arrival, Assignment, Lag, Origin, Overtaking};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -27,17 +27,27 @@ impl Session<'_, '_> {
         let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
         let destination = assignment.destination();
         if servers.len() != destination.len() || servers.iter().any(|server| !destination.contains(server)) {
+            let is_update = config.is_some();
             let Assignment { account, config, servers: holders, relocation, .. } = &mut **assignment;
+            let only_shrinks =
+                is_update && relocation.is_none() && servers.iter().all(|server| holders.contains(server));
             let name_of = |id| self.draft.directory.servers.get(id).map(|record| &*record.name).unwrap_or_default();
             let names = Vec::from_iter(servers.iter().map(name_of));
             tracing::info!("JetStream stream '{account} > {}' is moving to {names:?}", config.name);
             let relocation = relocation.get_or_insert_with(|| {
                 let (num_replicas, placement) = (config.num_replicas, config.placement.clone());
                 let began = self.desk.now.time();
-                Box::new(Relocation { from: holders.clone(), to: Vec::new(), began, num_replicas, placement })
+                Box::new(Relocation {
+                    from: holders.clone(),
+                    to: Vec::new(),
+                    began,
+                    num_replicas,
+                    placement,
+                    may_keep_any: false,
+                })
             });
             holders.extend(Vec::from_iter(servers.iter().filter(|server| !holders.contains(server))));
-            relocation.to = servers;
+            (relocation.to, relocation.may_keep_any) = (servers, only_shrinks);
             // A server that comes back to a stream is no founder.
             boots.clear();
         }
@@ -53,15 +63,29 @@ impl Session<'_, '_> {
             && let Some(relocation) = assignment.relocation.take().filter(|_| assignment.revision == revision)
         {
             (assignment.servers, assignment.members_version) = (relocation.to, members_version);
+            assignment.arrived = Some(self.desk.now.time());
             self.record(number, record);
+        }
+    }
+
+    /// Takes over the members of a group that are later than its assignment, and moves it back: the relocation that has made
+    /// them was of a directory which is lost.
+    pub(super) fn overtaken(&mut self, Overtaking { number, members_version, voters }: Overtaking) {
+        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
+        let Some(StreamRecord::Assigned { assignment, boots }) = &mut record else { return };
+        if assignment.relocation.is_none() && assignment.members_version < members_version && !voters.is_empty() {
+            let servers = std::mem::replace(&mut assignment.servers, voters);
+            (assignment.members_version, assignment.arrived) = (members_version, None);
+            boots.clear();
+            self.record(number, record);
+            self.revise(number, None, servers);
         }
     }
 
     /// Has a stream whose update has asked for fewer replicas keep current ones, if enough of them fit.
     pub(super) fn keep_current(&mut self, Lag { number, revision, current }: &Lag) {
         let assignment = self.draft.directory.assignment(*number).filter(|it| it.revision == *revision);
-        let shrinks =
-            |it: &&Assignment| it.relocation.as_ref().is_some_and(|from| it.config.num_replicas < from.num_replicas);
+        let shrinks = |it: &&Assignment| it.relocation.as_ref().is_some_and(|it| it.may_keep_any);
         let Some(assignment) = assignment.filter(shrinks) else { return };
         let kept = Vec::from_iter(self.peers.leaders(assignment).chain(current.iter().copied()));
         let site = Site::Only(self.home_of(assignment));

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, StreamName, StreamRecord};
-use super::messages::{Arrival, Message, Offer, Question};
+use super::messages::{Arrival, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
 use super::{Assignment, Desk, Fence, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
 use crate::jetstream::audit;
-use crate::jetstream::catalog::{CATALOG, Command};
+use crate::jetstream::catalog::{CATALOG, Command, Departure};
 use crate::jetstream::home::Asker;
 use crate::jetstream::uncommitted::Change;
 use crate::shard::service::{Interest, Outbox};
@@ -72,6 +72,8 @@ pub(super) struct Replicas {
     pub(super) unseen_after: Option<u64>,
     /// Relocations that have ended here, until that is recorded, or their streams are led elsewhere.
     arrivals: BTreeMap<u64, Arrival>,
+    /// Groups that are ahead of their assignments, until those change.
+    overtakings: BTreeMap<u64, Overtaking>,
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
@@ -107,16 +109,20 @@ impl Replicas {
     ) {
         let is_named = |record: &&StreamRecord| record.servers().contains(&me);
         let was_deferred = self.deferred.remove(&number);
+        self.overtakings.remove(&number);
         let (old, is_found) = (old.filter(is_named), self.found.contains_key(&number));
         if new.and_then(StreamRecord::assignment).is_none_or(|assignment| assignment.relocation.is_none()) {
             self.arrivals.remove(&number);
         }
-        if let Some(record) = new.filter(|new| !is_named(new) && (old.is_some() || is_found)) {
+        if let Some(record) = new.filter(|new| !is_named(new) && (old.is_some() || is_found || was_deferred)) {
             self.missing.remove(&number);
             let (account, name) = record.name();
             // A deletion counts whatever the members are.
             let members_version = record.assignment().map_or(u64::MAX, |assignment| assignment.members_version);
-            return desk.command(None, Command::Release { account, name, number, members_version });
+            let (arrived, is_current) = (record.assignment().and_then(|it| it.arrived), self.has_been_current());
+            self.deferred.extend((!is_current).then_some(number));
+            let departure = Departure { members_version, arrived, is_current };
+            return desk.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
             (_, Some(record @ StreamRecord::Assigned { assignment, boots })) => {
@@ -207,6 +213,11 @@ impl Replicas {
         peers.tell_meta_leader(&Message::Relocated(arrival), out);
     }
 
+    pub(super) fn overtaken(&mut self, peers: &Peers, overtaking: Overtaking, out: &mut Outbox) {
+        peers.tell_meta_leader(&Message::Overtaken(overtaking.clone()), out);
+        self.overtakings.insert(overtaking.number, overtaking);
+    }
+
     /// A home has flushed the deletion of a stream.
     pub(super) fn withdrawn(&mut self, directory: &Directory, number: u64) {
         if directory.record(number).is_some() && self.withdrawn.insert(number) {
@@ -257,6 +268,7 @@ impl Replicas {
             peers.send(leader, &Message::RestoreEnded { number, is_complete }, out);
         }
         self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(*arrival), out));
+        self.overtakings.values().for_each(|it| peers.send(leader, &Message::Overtaken(it.clone()), out));
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }
 

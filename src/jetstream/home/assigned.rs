@@ -82,6 +82,7 @@ impl Home {
             *known = Some(assignment);
         }
         self.follow_relocation(context, of);
+        self.report_later_members(context, of);
         if !self.streams.contains_key(&of) {
             return pending;
         }

@@ -32,6 +32,7 @@ impl Home {
                 assigned.held.release(context.server);
                 self.open_assigned(context, of);
                 self.take_up(context, of);
+                self.report_later_members(context, of);
                 cluster::leads(context.out, number, true);
                 announce_leadership(context, of, true);
             }

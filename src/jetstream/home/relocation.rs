@@ -5,8 +5,8 @@ use super::operations::Operation;
 use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
-use crate::jetstream::catalog::place_key;
-use crate::jetstream::cluster::{self, Assignment, Lag};
+use crate::jetstream::catalog::{Departure, place_key};
+use crate::jetstream::cluster::{self, Assignment, CLOCK_TOLERANCE_NS, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, Members};
 use crate::storage::shared::describe_superseded;
@@ -84,26 +84,49 @@ impl Home {
             let members =
                 context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
             let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
-            if relocation.to.iter().any(|id| !current.contains(id)) && relocation.to.len() < relocation.from.len() {
+            if relocation.may_keep_any && relocation.to.iter().any(|id| !current.contains(id)) {
                 cluster::lagging(context.out, Lag { number: *number, revision: *revision, current });
             }
         }
     }
 
-    /// Deletes a replica that its group lacks as of that version of the members. A crash may have set the directory back,
-    /// so the replica stays if it knows later ones.
-    pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, members_version: u64) -> Pending {
+    /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the
+    /// directory back, so a replica that knows later members stays until that is current.
+    pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, departure: Departure) -> Pending {
+        let Departure { members_version, arrived, is_current } = departure;
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         let own_version = context.groups.seat(of).map(|seat| seat.members_version);
-        let is_left_out = own_version.is_none_or(|own| own <= members_version);
-        // Only a replica of this server and this epoch has given its messages to the others.
-        let has_handed_over = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
-        match is_left_out {
-            true if has_handed_over || members_version == u64::MAX => return self.discard(context, of),
-            true => self.supersede(context, of),
-            false => {}
+        let is_ahead = own_version > Some(members_version);
+        let is_of_epoch = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
+        // A volume from before the move may have taken messages after it.
+        let last_time = context.store.stream(of).and_then(|stream| stream.last_time());
+        let has_gone_on = last_time
+            .zip(arrived)
+            .is_some_and(|(last, arrived)| last > arrived.saturating_add_unsigned(CLOCK_TOLERANCE_NS));
+        if members_version == u64::MAX || is_of_epoch && !is_ahead && !has_gone_on {
+            return self.discard(context, of);
+        }
+        if is_current || !is_ahead {
+            self.supersede(context, of);
         }
         Pending::NONE
+    }
+
+    /// Tells the meta leader if a group has later members than an assignment that wants no change, as after volumes were set
+    /// back. That is for its leader to say, unless the assignment's other servers cannot elect one.
+    pub(super) fn report_later_members(&self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(assignment) = self.assignment(of).filter(|it| it.relocation.is_none()) else { return };
+        let is_later = context.groups.seat(of).is_some_and(|seat| seat.members_version > assignment.members_version);
+        if is_later
+            && (self.streams.contains_key(&of) || assignment.servers.len() <= 2)
+            && let Some(status) = context.groups.status(context.now, &context.store, of)
+        {
+            let voters = status.members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
+            cluster::overtaken(
+                context.out,
+                Overtaking { number: assignment.number, members_version: status.members_version, voters },
+            );
+        }
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.

@@ -145,7 +145,7 @@ impl Home {
             return match command {
                 Command::Assign { assignment, birth, asker } => self.assign(context, assignment, birth, asker),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
-                Command::Release { number, members_version, .. } => self.release(context, number, members_version),
+                Command::Release { number, departure, .. } => self.release(context, number, departure),
                 Command::Unlist { number, .. } => {
                     self.unlist(context, number);
                     Pending::NONE

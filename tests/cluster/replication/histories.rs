@@ -110,6 +110,30 @@ fn a_volume_from_before_the_cluster_waits_for_it_and_gives_way() {
 }
 
 #[test]
+fn a_stream_that_has_grown_in_a_lost_directory_goes_on() {
+    skip_on_peer(ON_PEER);
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
+    let holder = await_servers(&mut cluster.caller(0), "S", 1)[0];
+    let others = cluster.others(holder);
+    let snapshots = Vec::from_iter(others.iter().map(|server| cluster.snapshot(*server)));
+    others.iter().for_each(|server| cluster.restart(*server));
+    cluster.await_healthy();
+    update(&mut cluster.caller(holder), "S", &json!({"num_replicas": 3}));
+    await_servers(&mut cluster.caller(holder), "S", 3);
+    fill(&mut cluster.caller(holder), "S", 1..=2);
+    cluster.stop(holder, libc::SIGINT);
+    others.iter().zip(&snapshots).for_each(|(server, snapshot)| cluster.restore(*server, snapshot));
+    others.iter().for_each(|server| cluster.restart(*server));
+    cluster.await_meta_leader();
+
+    cluster.restart(holder);
+    fill(&mut cluster.caller(holder), "S", 3..=3);
+    assert_eq!(await_servers(&mut cluster.caller(holder), "S", 1), [holder]);
+    assert_eq!(contents(&mut cluster.caller(holder), "S"), texts(1..=3));
+}
+
+#[test]
 fn a_server_on_a_copy_of_a_volume_stays_out_until_it_hears_the_original() {
     skip_on_peer(ON_PEER);
     let mut cluster = Cluster::start(&[1, 1, 1]);

@@ -256,7 +256,7 @@ fn a_node_with_another_history_sets_it_aside() {
     let snapshots = [0, 1].map(|place| Snapshot::of(&store(&cluster, place)));
     (0..3).for_each(|place| cluster.node_mut(place).restart_same_port());
     let mut client = cluster.connect(cluster.leader(), "second");
-    ["orders", "later"].into_iter().for_each(|channel| client.publish(channel, b"given up".to_vec()));
+    ["orders", "later"].into_iter().for_each(|channel| client.publish(channel, "given up"));
     cluster.await_channel(2, "orders", |it| it["last_seq"] == 3);
     cluster.await_health();
     (0..3).for_each(|place| cluster.node_mut(place).kill());
