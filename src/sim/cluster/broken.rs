@@ -40,7 +40,7 @@ fn applied_before_commit() {
 
 #[test]
 fn vote_for_worse_log() {
-    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], "and another term", 3);
+    is_caught(Rule::VoteForWorseLog, &[Isolation, Kill], "and another term", 36);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn progress_outlives_restart() {
 
 #[test]
 fn replaced_runs_indexed() {
-    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 423);
+    is_caught(Rule::ReplacedRunsIndexed, &[Isolation], "two payloads", 699);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn unapplied_forgotten() {
 
 #[test]
 fn partial_transfer_trusted() {
-    is_caught(Rule::PartialTransferTrusted, &[Kill], "differs at", 61);
+    is_caught(Rule::PartialTransferTrusted, &[Kill], "differs at", 84);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn ids_not_transferred() {
 
 #[test]
 fn erasure_not_transferred() {
-    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 115);
+    is_caught(Rule::ErasureNotTransferred, &[Kill], "erased messages", 131);
 }
 
 #[test]
@@ -100,5 +100,5 @@ fn damage_replicated() {
 
 #[test]
 fn shrunk_unverified() {
-    is_caught_in(Rule::ShrunkUnverified, shrink_damaged, "a write succeeds", 32);
+    is_caught_in(Rule::ShrunkUnverified, shrink_damaged, "a write succeeds", 42);
 }

@@ -495,7 +495,7 @@ pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
     world.run_for(SECOND);
     let publish = (format!("{}.0", world.streams[stream].name), String::new(), Vec::new());
     let answer = world.exchange((server, APP), &[publish]).remove(0).map(|reply| reply.json());
-    assert!(answer.is_none_or(|answer| answer["seq"].is_null()), "an old copy acknowledges");
+    assert!(answer.as_ref().is_none_or(|answer| answer["seq"].is_null()), "an old copy acknowledges: {answer:?}");
     world.heal();
     world.check_streams();
     world.delete_stream(stream);
