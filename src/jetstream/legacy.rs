@@ -37,7 +37,7 @@ pub(crate) struct LogPosition {
 /// Tells a stream or consumer from earlier and later ones of its name. nats-server changes one of these at a time: the
 /// group with the number of replicas, and the time when a client creates what there is already.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Lineage {
+pub(crate) struct FormerIdentity {
     pub(crate) created: Time,
     pub(crate) group: String,
     /// The subject on which the replicas of a stream catch up.
@@ -47,7 +47,7 @@ pub(crate) struct Lineage {
 /// What the meta group has said of a stream or consumer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Definition<C> {
-    pub(crate) lineage: Lineage,
+    pub(crate) identity: FormerIdentity,
     /// During a move, those that it is to have in the end come last.
     pub(crate) servers: Vec<ServerId>,
     pub(crate) config: C,
@@ -63,7 +63,7 @@ pub(crate) struct FormerStream {
 /// What the files of a stream or consumer are a replica of, and how far that has come.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Provenance {
-    pub(crate) lineage: Lineage,
+    pub(crate) identity: FormerIdentity,
     /// When the files were made, if the node's log of the meta group does not tell for certain what they belong to.
     pub(crate) made: Option<Time>,
     pub(crate) position: LogPosition,
@@ -119,8 +119,8 @@ fn set_in(store: &Store) -> Option<Incarnation> {
 
 impl Provenance {
     /// Whether the files are of that stream or consumer, and not of another one with its name.
-    pub(super) fn is_of(&self, other: &Lineage) -> bool {
-        let Lineage { created, group, sync } = &self.lineage;
+    pub(super) fn is_of(&self, other: &FormerIdentity) -> bool {
+        let FormerIdentity { created, group, sync } = &self.identity;
         let is_same = |one: &str, other: &str| !one.is_empty() && one == other;
         *created == other.created
             || is_same(group, &other.group)
@@ -129,7 +129,7 @@ impl Provenance {
     }
 
     /// Positions in the logs of different groups say nothing about each other.
-    pub(super) fn position_in(&self, lineage: &Lineage) -> LogPosition {
-        if self.lineage.group == lineage.group { self.position } else { LogPosition::default() }
+    pub(super) fn position_in(&self, identity: &FormerIdentity) -> LogPosition {
+        if self.identity.group == identity.group { self.position } else { LogPosition::default() }
     }
 }

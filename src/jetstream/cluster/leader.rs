@@ -39,6 +39,8 @@ pub(super) struct Leader {
     pub(super) draft: Draft,
     /// Since when requests have waited for the offers of each server.
     offers_awaited: HashMap<ServerId, Tick>,
+    /// Those that have come, and wait for a [succession](super::succession): its streams come first.
+    pub(super) offers: Vec<(ServerId, Offer)>,
 }
 
 /// The directory as it will be when all is committed, and what waits for that.
@@ -82,6 +84,7 @@ impl Leader {
             catalog,
             draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, unborn, errands },
             offers_awaited: HashMap::new(),
+            offers: Vec::new(),
         }
     }
 

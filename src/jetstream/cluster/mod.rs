@@ -515,11 +515,10 @@ impl Cluster {
                 }
             }
             Message::Offer(offer) => {
-                let (account, name) = (offer.account.clone(), offer.config.name.clone());
-                if let Some(Err(error)) = self.leader.as_mut().map(|it| it.adopt(desk, &self.peers, from, *offer)) {
-                    let reason = error.description.into_owned();
-                    self.peers.send(from, &Message::Declined { account, name, reason }, desk.out);
+                if let Some(leader) = &mut self.leader {
+                    leader.offers.push((from, *offer));
                 }
+                self.adopt_offers(desk);
             }
             Message::Legacy(legacy) => self.succession.hear(&self.peers, from, legacy),
             Message::Inherited(number) => {
@@ -528,6 +527,19 @@ impl Cluster {
                 self.is_stirred = true;
             }
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
+        }
+    }
+
+    fn adopt_offers(&mut self, desk: &mut Desk<'_>) {
+        let is_due =
+            |it: &&mut Leader| !it.offers.is_empty() && !self.succession.is_open(&it.draft.directory, &self.peers);
+        let Some(leader) = self.leader.as_mut().filter(is_due) else { return };
+        for (from, offer) in std::mem::take(&mut leader.offers) {
+            let (account, name) = (offer.account.clone(), offer.config.name.clone());
+            if let Err(error) = leader.adopt(desk, &self.peers, from, offer) {
+                let reason = error.description.into_owned();
+                self.peers.send(from, &Message::Declined { account, name, reason }, desk.out);
+            }
         }
     }
 
@@ -627,6 +639,7 @@ impl Cluster {
         }
         let confirmation = self.await_confirmation(desk);
         let succession = self.succeed(desk);
+        self.adopt_offers(desk);
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));

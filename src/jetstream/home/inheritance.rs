@@ -89,8 +89,12 @@ impl Home {
         is_listed: bool,
     ) {
         let Some((of, _)) = self.candidate(account, name).filter(|(_, own)| *own == salt) else { return };
-        let why = if is_listed { "the cluster has another" } else { "the cluster does not have the stream" };
-        tracing::info!("JetStream stream '{account} > {name}': the copy that was imported here is dropped, as {why}");
+        let dropped = format!("JetStream stream '{account} > {name}': the copy that was imported here is dropped");
+        if is_listed {
+            tracing::info!("{dropped}, as the cluster has another");
+        } else {
+            tracing::warn!("{dropped}, as the cluster does not have the stream");
+        }
         self.preparations.remove(&of);
         self.remove_stream(context, of);
     }

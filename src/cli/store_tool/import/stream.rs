@@ -240,14 +240,14 @@ impl Stored {
         // Of the removals by a roll-up, only the last may have a record. Copies have the headers of their origins.
         let rolls_up = self.config.allow_rollup_hdrs && self.config.origins().next().is_none();
         if rolls_up && matches!(self.live, Live::AllBut(..)) {
-            self.visit_messages(|_, seq, subject, headers| match PublishHeaders::parse(headers).rollup() {
+            self.visit_messages(|_, seq, [subject, headers, _]| match PublishHeaders::parse(headers).rollup() {
                 Ok(Some(RollupWish::Subject)) => tail.roll_up(seq, vec![subject]),
                 Ok(Some(RollupWish::All)) => tail.purge("", seq, 0),
                 Ok(None) | Err(_) => {}
             });
         }
         tail.complete(|note| {
-            self.visit_messages(|block, seq, subject, _| {
+            self.visit_messages(|block, seq, [subject, ..]| {
                 if self.is_live(block, seq) {
                     note(seq, subject);
                 }
@@ -256,15 +256,24 @@ impl Stored {
         (self.last, self.tail) = (self.last.max(tail.last), tail);
     }
 
-    /// Tells block, number, subject and headers of each, also of removed ones. What is damaged is told with the archive.
-    fn visit_messages(&self, mut visit: impl FnMut(u32, u64, &[u8], &[u8])) {
+    /// Tells subject, headers and payload of each message in the blocks.
+    pub(super) fn visit_live(&self, mut visit: impl FnMut([&[u8]; 3])) {
+        self.visit_messages(|block, seq, parts| {
+            if self.is_live(block, seq) {
+                visit(parts);
+            }
+        });
+    }
+
+    /// Tells block, number, subject, headers and payload of each, also of removed ones. What is damaged is told with the archive.
+    fn visit_messages(&self, mut visit: impl FnMut(u32, u64, [&[u8]; 3])) {
         for block in &self.blocks.numbers {
             let Ok(content) = self.blocks.read(*block) else { continue };
             for record in self.blocks.records(*block, &content) {
-                if let Record::Message { seq, subject, headers, .. } = record
+                if let Record::Message { seq, subject, headers, payload, .. } = record
                     && is_stored_subject(subject)
                 {
-                    visit(*block, seq, subject, headers);
+                    visit(*block, seq, [subject, headers, payload]);
                 }
             }
         }

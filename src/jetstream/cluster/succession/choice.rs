@@ -40,7 +40,7 @@ pub(super) fn choose<'a>(legacies: &Legacies<'a>) -> Vec<Choice<'a>> {
             let copies = consumers.get(&(account, name, &definition.config.name));
             let best = copies.and_then(|copies| best_of_consumer(definition, copies));
             let state = best.zip(copy).map(|(best, (_, copy))| within(&best.state, copy.last.0));
-            InheritedConsumer { created: definition.lineage.created, config: definition.config.clone(), state }
+            InheritedConsumer { created: definition.identity.created, config: definition.config.clone(), state }
         });
         Choice { stream, copy, consumers: consumers.collect() }
     };
@@ -53,7 +53,7 @@ fn eligible<'a, C, T>(
     copies: &[(ServerId, &'a T)],
     provenance: impl Fn(&T) -> &Provenance,
 ) -> Vec<(ServerId, &'a T)> {
-    let own = copies.iter().copied().filter(|(_, copy)| provenance(copy).is_of(&definition.lineage));
+    let own = copies.iter().copied().filter(|(_, copy)| provenance(copy).is_of(&definition.identity));
     let (of_members, others): (Vec<_>, Vec<_>) = own.partition(|(server, _)| definition.servers.contains(server));
     if of_members.is_empty() { others } else { of_members }
 }
@@ -69,7 +69,7 @@ fn best_of_stream<'a, C>(
     let committed = copies.iter().map(|(_, copy)| copy.applied).max()?;
     let rank = |(server, copy): &(ServerId, &StreamCopy)| {
         let place = definition.servers.iter().position(|other| other == server);
-        (copy.provenance.position_in(&definition.lineage), copy.last.0, copy.provenance.leader == Some(*server), place)
+        (copy.provenance.position_in(&definition.identity), copy.last.0, copy.provenance.leader == Some(*server), place)
     };
     let best = copies.iter().copied().filter(|(_, copy)| copy.last.0 >= committed).max_by_key(rank)?;
     let sound = copies.into_iter().filter(|(_, copy)| !copy.is_damaged && copy.last == best.1.last).max_by_key(rank);
@@ -83,7 +83,7 @@ fn best_of_consumer<'a, C>(
     let copies = eligible(definition, copies, |copy| &copy.provenance).into_iter().map(|(_, copy)| copy);
     copies.max_by_key(|ConsumerCopy { provenance, state, .. }| {
         let delivered = (state.delivered.consumer_seq, state.delivered.stream_seq);
-        (provenance.position_in(&definition.lineage), delivered, Reverse(state.pending.len()))
+        (provenance.position_in(&definition.identity), delivered, Reverse(state.pending.len()))
     })
 }
 
@@ -99,16 +99,16 @@ fn within(state: &ConsumerState, last: u64) -> ConsumerState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jetstream::legacy::{Lineage, LogPosition};
+    use crate::jetstream::legacy::{FormerIdentity, LogPosition};
 
-    fn lineage(name: &str) -> Lineage {
-        Lineage { created: name.len() as i64, group: name.to_owned(), sync: String::new() }
+    fn identity(name: &str) -> FormerIdentity {
+        FormerIdentity { created: name.len() as i64, group: name.to_owned(), sync: String::new() }
     }
 
     /// Whose log ends at `(term, index)`, and which has applied and logged messages up to these.
     fn copy((term, index): (u64, u64), applied: u64, last: u64) -> StreamCopy {
         let provenance =
-            Provenance { lineage: lineage("group"), position: LogPosition { term, index }, ..Provenance::default() };
+            Provenance { identity: identity("group"), position: LogPosition { term, index }, ..Provenance::default() };
         StreamCopy { provenance, applied, last: (last, 0), ..StreamCopy::default() }
     }
 
@@ -116,7 +116,7 @@ mod tests {
     fn winner(copies: &[StreamCopy]) -> Option<&'static str> {
         let names = ["a", "b", "gone"];
         let servers = names[..2].iter().map(|name| ServerId::of(name)).collect();
-        let definition = Definition { lineage: lineage("group"), servers, config: () };
+        let definition = Definition { identity: identity("group"), servers, config: () };
         let copies = Vec::from_iter(names.map(ServerId::of).into_iter().zip(copies));
         let (server, _) = best_of_stream(&definition, &copies)?;
         names.into_iter().find(|name| ServerId::of(name) == server)
@@ -128,7 +128,7 @@ mod tests {
             change(&mut copy);
             copy
         };
-        let earlier = || changed(copy((9, 99), 99, 99), |it| it.provenance.lineage = lineage("earlier group"));
+        let earlier = || changed(copy((9, 99), 99, 99), |it| it.provenance.identity = identity("earlier group"));
         let damaged = || changed(copy((1, 9), 7, 7), |it| it.is_damaged = true);
         let leading = changed(copy((1, 9), 7, 7), |it| it.provenance.leader = Some(ServerId::of("a")));
         let cases = [

@@ -208,9 +208,21 @@ impl Cluster {
         if leader.draft.directory.version < ClusterVersion::HISTORIES {
             return;
         }
+        // A node that was imported as a single server offers its streams, and may have the only copy of one.
+        let has_offered = |id| leader.offers.iter().any(|(from, _)| *from == id);
+        if self.peers.hellos().any(|(id, hello)| hello.has_offers && self.peers.is_online(id) && !has_offered(id)) {
+            return;
+        }
+        let offered =
+            BTreeSet::from_iter(leader.offers.iter().map(|(_, it)| (it.account.clone(), it.config.name.clone())));
+        let is_offered = |Choice { stream, .. }: &Choice<'_>| {
+            offered.contains(&(stream.account.clone(), stream.definition.config.name.clone()))
+        };
+        let choices =
+            choice::choose(&legacies).into_iter().filter(|choice| choice.copy.is_some() || !is_offered(choice));
         let (catalog, mut session) = leader.split(desk, &self.peers);
         session.enter(Phase::Choosing);
-        choice::choose(&legacies).into_iter().for_each(|choice| session.bequeath(catalog, choice, &legacies));
+        choices.for_each(|choice| session.bequeath(catalog, choice, &legacies));
         session.enter(Phase::Settled);
     }
 
@@ -305,9 +317,9 @@ impl Session<'_, '_> {
     /// Records a stream of the former cluster, unless an earlier leader has.
     fn bequeath(&mut self, catalog: &mut Catalog, choice: Choice<'_>, legacies: &Legacies<'_>) {
         let Choice { stream, copy, consumers } = choice;
-        let (account, Definition { lineage, servers, config }) = (&stream.account, &stream.definition);
+        let (account, Definition { identity, servers, config }) = (&stream.account, &stream.definition);
         let (name, directory) = (&config.name, &self.draft.directory);
-        if directory.find(account, name).is_some_and(|known| known.created == lineage.created) {
+        if directory.find(account, name).is_some_and(|known| known.created == identity.created) {
             return;
         }
         if let Err(error) = catalog.adopt(account, config.clone()) {
@@ -330,7 +342,7 @@ impl Session<'_, '_> {
         }
         let salt = copy.and_then(|(_, copy)| copy.salt).unwrap_or_else(|| fastrand::u64(..));
         let mut assignment =
-            Assignment::new(account.clone(), config.clone(), lineage.created, vec![heir], Origin::Adopted);
+            Assignment::new(account.clone(), config.clone(), identity.created, vec![heir], Origin::Adopted);
         assignment.inheritance = Some(Box::new(Inheritance { heir, salt, is_empty: copy.is_none(), consumers }));
         let number = self.assign(assignment);
         // Servers that are lacking are replaced when the stream has a leader.

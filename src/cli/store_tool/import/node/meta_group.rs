@@ -12,7 +12,7 @@ use super::raft_log::{Entry, Receipt, server_id};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::legacy::{Definition, Lineage};
+use crate::jetstream::legacy::{Definition, FormerIdentity};
 use crate::wire::s2;
 
 const ASSIGN_STREAM: u8 = 0;
@@ -106,7 +106,7 @@ impl MetaGroup {
             REMOVE_CONSUMER => {
                 // The removal of an idle consumer may come when another one has its name.
                 let group = assigned.group.unwrap_or_default().name;
-                let is_meant = |lives: &&mut Lives| lives.current().is_some_and(|it| it.lineage.group == group);
+                let is_meant = |lives: &&mut Lives| lives.current().is_some_and(|it| it.identity.group == group);
                 named
                     .consumers
                     .get_mut(&assigned.name)
@@ -146,7 +146,7 @@ impl Lives {
     /// there. Otherwise it is by the node's clock, as are the times of its log.
     pub(super) fn owner_of_files(&self, made: Time) -> Option<&Definition<Value>> {
         let lives = &self.0[self.0.iter().rposition(|life| life.is_restored).unwrap_or(0)..];
-        let exact = lives.iter().rfind(|life| life.definition.lineage.created == made);
+        let exact = lives.iter().rfind(|life| life.definition.identity.created == made);
         let first_to_outlast = || lives.iter().find(|life| life.ended.is_none_or(|ended| made < ended));
         exact.or_else(first_to_outlast).map(|life| &life.definition)
     }
@@ -155,8 +155,8 @@ impl Lives {
         let Assigned { created, stream, consumer, group, sync, restore_state, state, .. } = assigned;
         let group = group.unwrap_or_default();
         let servers = group.servers();
-        let lineage = Lineage { created: created.0.unwrap_or(0), group: group.name, sync };
-        let definition = Definition { lineage, servers, config: if consumer.is_null() { stream } else { consumer } };
+        let identity = FormerIdentity { created: created.0.unwrap_or(0), group: group.name, sync };
+        let definition = Definition { identity, servers, config: if consumer.is_null() { stream } else { consumer } };
         let updated = self.0.pop_if(|life| life.ended.is_none());
         let is_restored = !restore_state.is_null() || !state.is_null() || updated.is_some_and(|life| life.is_restored);
         self.0.push(Life { definition, is_restored, ended: None });
@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn owner(lives: &Lives, second: i64) -> Option<&str> {
-        lives.owner_of_files(second * 1_000_000_000).map(|definition| &*definition.lineage.sync)
+        lives.owner_of_files(second * 1_000_000_000).map(|definition| &*definition.identity.sync)
     }
 
     #[test]

@@ -7,6 +7,7 @@
 mod consumer_log;
 mod meta_group;
 mod raft_log;
+mod room;
 mod stream_log;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 use self::meta_group::{Lives, MetaGroup, Named};
 use self::raft_log::{Entry, RaftLog, Receipt};
+use self::room::Room;
 use self::stream_log::StreamLog;
 use super::Destination;
 use super::consumers::{self, Consumer};
@@ -90,9 +92,17 @@ impl Node {
         let is_damaged = damages.count() > before;
         let named = self.meta.0.get(&(found.account.clone(), found.name.clone()));
         let (lives, made, applied) = (named.map(|named| &named.stream), stored.created(), stored.last().0);
-        let is_since_2_12 = lives.and_then(|it| it.owner_of_files(made)).is_some_and(|it| it.lineage.created == made);
-        let mut log = StreamLog::new(&stored.config, stored.last_in_blocks(), is_since_2_12);
+        let is_since_2_12 = lives.and_then(|it| it.owner_of_files(made)).is_some_and(|it| it.identity.created == made);
+        // An earlier version has made the stream, and may have written its log.
+        let mut room = Room::of(&stored.config).filter(|_| !is_since_2_12);
+        if let Some(room) = &mut room {
+            stored.visit_live(|[subject, headers, payload]| _ = room.take(subject, headers, payload));
+        }
+        let mut log = StreamLog::new(&stored.config, stored.last_in_blocks(), room);
         let provenance = self.replay(lives, made, damages, &mut |entry, receipt| log.apply(entry, receipt));
+        if let Some(seq) = log.first_left_out {
+            damages.omit(&found.path, format_args!("messages from {seq} on are in the Raft log alone and pass the limits of the stream, so they count as refused"));
+        }
         let tail = log.tail;
         stored.extend(tail);
         // A consumer may be further than this copy of its stream.
@@ -124,20 +134,20 @@ impl Node {
         damages: &mut Damages,
         apply: &mut dyn FnMut(Entry<'_>, Receipt) -> Result<(), ReadError>,
     ) -> Provenance {
-        let Some(Definition { lineage, servers, .. }) = lives.and_then(|lives| lives.owner_of_files(made)) else {
+        let Some(Definition { identity, servers, .. }) = lives.and_then(|lives| lives.owner_of_files(made)) else {
             return Provenance { made: Some(made), ..Provenance::default() };
         };
-        let mut log = RaftLog::new(&self.groups, &lineage.group, &self.keys);
+        let mut log = RaftLog::new(&self.groups, &identity.group, &self.keys);
         // One replica has no log, or one from the time when there were more. The name becomes part of a path.
         if servers.len() > 1
-            && is_valid_name(&lineage.group)
+            && is_valid_name(&identity.group)
             && let Err(why) =
                 log.replay(&mut |entry, receipt| apply(entry, receipt).map_err(|_| "it makes no sense".to_owned()))
         {
             damages.add(&log.path, format_args!("the log is read only in part: {why}"));
         }
         let made = Some(made).filter(|_| !self.is_whole);
-        Provenance { lineage: lineage.clone(), made, position: log.position, leader: log.leader }
+        Provenance { identity: identity.clone(), made, position: log.position, leader: log.leader }
     }
 
     /// Completes a store that has these candidates.
@@ -157,18 +167,18 @@ impl Node {
 
 /// The stream that has a name now, with configurations as this server checks them. `omit` is told of those that fail.
 fn former_stream(account: &str, named: &Named, omit: &mut dyn FnMut(String)) -> Option<FormerStream> {
-    let Definition { lineage, servers, config } = named.stream.current()?.clone();
+    let Definition { identity, servers, config } = named.stream.current()?.clone();
     let config = serde_json::from_value::<StreamConfig>(config).map_err(|error| error.to_string());
     let config = config.and_then(|config| config.checked(None).map_err(|error| error.description.into_owned()));
     let config = config.map_err(|why| omit(format!("{why}; the stream is left out"))).ok()?;
     let consumers = named.consumers.iter().filter_map(|(name, lives)| {
-        let Definition { lineage, servers, config: of_consumer } = lives.current()?.clone();
+        let Definition { identity, servers, config: of_consumer } = lives.current()?.clone();
         let checked = consumer_config(name, of_consumer, &config);
         let config = checked.map_err(|why| omit(format!("consumer {name} is left out: {why}"))).ok()??;
-        Some(Definition { lineage, servers, config })
+        Some(Definition { identity, servers, config })
     });
     let consumers = consumers.collect();
-    Some(FormerStream { account: account.to_owned(), definition: Definition { lineage, servers, config }, consumers })
+    Some(FormerStream { account: account.to_owned(), definition: Definition { identity, servers, config }, consumers })
 }
 
 /// `None` for a consumer that [`consumers::read`] passes over too.

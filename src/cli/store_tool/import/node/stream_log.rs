@@ -10,10 +10,11 @@
 use serde::Deserialize;
 
 use super::raft_log::{Entry, Receipt};
+use super::room::Room;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::Time;
 use crate::cli::store_tool::import::tail::{Message, Tail};
-use crate::jetstream::api::config::stream::{DiscardPolicy, StreamConfig};
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::headers::{PublishHeaders, RollupWish, without_field};
 use crate::storage::log::format::varint::{ReadError, Reader};
 use crate::wire::s2;
@@ -36,8 +37,9 @@ const FLOW_CONTROL: &[u8] = b"NATS/1.0 100 ";
 pub(super) struct StreamLog<'a> {
     config: &'a StreamConfig,
     mappings: Mappings,
-    /// Limits may have refused what is in the log, as they do in 2.11.
-    is_unchecked: bool,
+    /// Where limits may have refused what is in the log, and the first message that does not fit.
+    room: Option<Room>,
+    pub(super) first_left_out: Option<u64>,
     /// The last message of the blocks, and whether the log has come to it.
     applied: (u64, Time),
     has_met_applied: bool,
@@ -92,12 +94,12 @@ struct Skip {
 
 impl<'a> StreamLog<'a> {
     /// For a stream whose blocks end with `applied`.
-    pub(super) fn new(config: &'a StreamConfig, applied: (u64, Time), is_since_2_12: bool) -> Self {
-        let has_limit = config.max_msgs > 0 || config.max_bytes > 0 || config.discard_new_per_subject;
+    pub(super) fn new(config: &'a StreamConfig, applied: (u64, Time), room: Option<Room>) -> Self {
         Self {
             config,
             mappings: config.subject_mappings(),
-            is_unchecked: !is_since_2_12 && config.discard == DiscardPolicy::New && has_limit,
+            room,
+            first_left_out: None,
             applied,
             has_met_applied: false,
             refused: 0,
@@ -184,7 +186,7 @@ impl<'a> StreamLog<'a> {
         let is_applied = !self.has_met_applied && time == self.applied.1 && time != 0;
         let is_applied = is_applied && place.saturating_sub(self.refused) >= self.applied.0;
         if is_applied {
-            (self.has_met_applied, self.refused) = (true, place - self.applied.0);
+            (self.has_met_applied, self.refused, self.first_left_out) = (true, place - self.applied.0, None);
             self.tail.end_with(self.applied);
         }
         let seq = place.saturating_sub(self.refused);
@@ -194,7 +196,10 @@ impl<'a> StreamLog<'a> {
         }
         (self.last_seq, self.last_id) = (seq, Some(said.id.unwrap_or_default().to_vec()));
         // Behind a gap the node was still fetching messages from another one.
-        let is_next = seq == self.next_seq() && receipt.is_since_2_11 && !self.is_unchecked;
+        let mut is_next = seq == self.next_seq() && receipt.is_since_2_11;
+        if is_next && self.room.as_mut().is_some_and(|room| !room.take(subject, headers, payload)) {
+            (is_next, self.first_left_out) = (false, Some(seq));
+        }
         if is_next && subject.is_empty() {
             self.tail.last.0 = seq;
         } else if is_next || is_applied {
@@ -278,7 +283,7 @@ mod tests {
 
     fn tail(applied: (u64, Time), is_since_2_11: bool, entries: &[(u8, Vec<u8>)]) -> Tail {
         let config = StreamConfig::default();
-        let mut log = StreamLog::new(&config, applied, is_since_2_11);
+        let mut log = StreamLog::new(&config, applied, None);
         for (operation, content) in entries {
             log.apply(Entry::Operation(*operation, content), Receipt { time: 0, is_since_2_11 }).unwrap();
         }
@@ -306,6 +311,17 @@ mod tests {
         assert_eq!(messages(&tail((2, 30), true, &log)), [(3, 60), (4, 70), (5, 80)]);
         assert_eq!(messages(&tail((2, 30), false, &log[..6])), []);
         assert_eq!(messages(&tail((1, 10), true, &[message(3, "")])), []);
+    }
+
+    #[test]
+    fn a_stream_that_refuses_at_its_limits_gets_the_messages_that_fit() {
+        let discard = crate::jetstream::api::config::stream::DiscardPolicy::New;
+        let config = StreamConfig { discard, max_msgs: 2, ..StreamConfig::default() };
+        let mut log = StreamLog::new(&config, (0, 0), Room::of(&config));
+        for (operation, content) in (1..=4).map(|place| message(place, "")) {
+            log.apply(Entry::Operation(operation, &content), Receipt { time: 0, is_since_2_11: true }).unwrap();
+        }
+        assert_eq!((messages(&log.tail), log.first_left_out), (vec![(1, 10), (2, 20)], Some(3)));
     }
 
     #[test]
