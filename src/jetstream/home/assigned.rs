@@ -77,6 +77,7 @@ impl Home {
             }
         };
         let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
+        let is_revised = known.as_ref().is_some_and(|known| known.revision < assignment.revision);
         if known.as_ref().is_none_or(|known| known.version() <= assignment.version()) {
             context.store.set_compression(of, assignment.config.is_compressed());
             *known = Some(assignment);
@@ -87,6 +88,9 @@ impl Home {
             return pending;
         }
         self.take_up(context, of);
+        if is_revised {
+            self.report_lag(context, of);
+        }
         match asker {
             Some(asker) => self.answer_assigned(context, asker, of, number),
             None => cluster::leads(context.out, number, true),

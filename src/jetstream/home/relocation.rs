@@ -78,15 +78,21 @@ impl Home {
 
     /// Has a group that is led here change its members, if its stream is to move.
     pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: Incarnation) {
-        if let Some(Assignment { number, revision, relocation: Some(relocation), .. }) = self.assignment(of) {
+        if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of) {
             context.groups.set_goal(of, *revision, &relocation.to);
-            // Only the leader knows which replicas are the ones to keep.
-            let members =
-                context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
-            let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
-            if relocation.may_keep_any && relocation.to.iter().any(|id| !current.contains(id)) {
-                cluster::lagging(context.out, Lag { number: *number, revision: *revision, current });
-            }
+        }
+    }
+
+    /// Tells the meta leader if a stream that is to shrink would keep a replica that lags. Only a leader knows that, and a
+    /// new one does not yet.
+    pub(super) fn report_lag(&self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(Assignment { number, revision, relocation: Some(relocation), .. }) = self.assignment(of) else {
+            return;
+        };
+        let members = context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
+        let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
+        if relocation.may_keep_any && relocation.to.iter().any(|id| !current.contains(id)) {
+            cluster::lagging(context.out, Lag { number: *number, revision: *revision, current });
         }
     }
 
