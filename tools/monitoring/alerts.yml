@@ -48,8 +48,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged messages; check its disk"
-      - alert: LeatStreamsSetAside
-        expr: sum without (log) (leat_streams_set_aside) > 0
+      - alert: LeatCopiesSetAside
+        expr: sum without (log) (leat_copies_set_aside) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps copies of another history; its /healthz names them"

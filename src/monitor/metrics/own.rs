@@ -48,7 +48,7 @@ const LOG_GAUGES: &[Column<LogReport>] = &[
     ("leat_cache_bytes", "What the cache holds.", |it| it.cache.bytes as u64),
     ("leat_cache_limit_bytes", "What the cache may hold at the moment.", |it| it.cache.limit as u64),
     ("leat_cleaning_holds_publishers", "1 while publishers wait for cleaning.", |it| it.awaits_cleaning.into()),
-    ("leat_streams_set_aside", "Copies of streams that are kept and not served.", |it| it.set_aside),
+    ("leat_copies_set_aside", "Copies of streams that are kept and not served.", |it| it.set_aside),
     ("leat_damaged_messages", "Messages of replicas that are unreadable and wait for repair.", |it| it.repairs.damaged),
 ];
 

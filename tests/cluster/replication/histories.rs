@@ -47,7 +47,7 @@ fn the_history_of_a_restored_majority_goes_on_and_the_other_can_be_read() {
     cluster.await_healthy();
     assert_each_replica_has(&cluster, "S", &texts(1..=6));
     assert_eq!(cluster.caller(2).expect("STREAM.NAMES", &Value::Null)["streams"], json!(["S"]));
-    assert!(cluster[2].get("/metrics").body.contains("leat_streams_set_aside{log=\"0\"} 2"));
+    assert!(cluster[2].get("/metrics").body.contains("leat_copies_set_aside{log=\"0\"} 2"));
     cluster.stop(2, libc::SIGINT);
     let dumped = dump(&cluster[2], &number);
     assert!(dumped.contains("given up") || dumped.contains("Z2l2ZW4gdXA="), "{dumped}");
