@@ -88,7 +88,7 @@ fn a_report_has_its_charts_and_every_round_and_can_be_published() {
 fn a_row_that_fails_has_its_reason_and_the_others_are_measured() {
     let (a, b, out) = (with_jetstream().start(), Server::builder().option("max_payload", "512").start(), folder());
     fs::write(out.path().join("cpu.svg"), "of an earlier report").expect("the folder is writable");
-    let output = report(out.path(), [a.url(), b.url()], "2ms", &["1:1 1 KiB", "reply 1 ", "JetStream"])
+    let output = report(out.path(), [a.url(), b.url()], "100ms", &["1:1 1 KiB", "reply 1 ", "JetStream"])
         .args(["--rounds", "1", "--label", "wide", "--compare-label", "narrow"])
         .output();
     assert_ends(&output.expect("leat-bench should start"), 1, "1:1 1 KiB: narrow: ");
