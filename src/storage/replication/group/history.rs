@@ -11,7 +11,7 @@
 //!
 //! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
 //! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
-//! is told the members. If it is none of them, it is superseded.
+//! is told the members. Unless it votes among them, it is superseded, also if it has been taken in again as a learner.
 
 use super::{Context, Group};
 use crate::base::cluster_version::ClusterVersion;

@@ -79,7 +79,8 @@ impl Group {
             return false;
         }
         let is_forced = members.epoch() > self.node.committed_members().epoch();
-        if is_forced && !members.has(self.state.me) && !self.is_memory(cx) && self.node.entries().last() != ORIGIN {
+        if is_forced && !members.is_voter(self.state.me) && !self.is_memory(cx) && self.node.entries().last() != ORIGIN
+        {
             self.give_way(cx);
             return false;
         }
