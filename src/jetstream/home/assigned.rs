@@ -136,8 +136,13 @@ impl Home {
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
         if assignment.has_group() {
             // What is damaged or set aside may have been a replica of it.
-            let may_have_lost = context.store.was_damaged() || !context.groups.aside().is_empty();
-            let birth = if birth == Birth::Delayed && may_have_lost { Birth::Late } else { birth };
+            let mut aside = context
+                .groups
+                .aside()
+                .iter()
+                .filter_map(|of| KnownStream::decode(context.store.meta_before_aside(*of)?));
+            let mut may_have_lost = || context.store.was_damaged() || aside.any(|known| known.number == Some(number));
+            let birth = if birth == Birth::Delayed && may_have_lost() { Birth::Late } else { birth };
             let group = (group_of(context, assignment), &servers[..], birth);
             let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
             return (of, context.store.log().pending());
