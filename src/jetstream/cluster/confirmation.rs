@@ -45,7 +45,6 @@ impl Cluster {
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
         {
             tracing::warn!("JetStream store is a copy of that of a server which runs, and is set aside");
-
             self.replace_directory(desk, of, cluster);
             self.is_stirred = true;
         }
