@@ -185,7 +185,9 @@ impl Bounds {
             |server: usize| state.members().voters.has(server) && state.replicas[server].log.starts_with(committed);
         let is_covered = state.losses == 0 || others.iter().any(has_all);
         if state.losses < self.losses && is_covered && (!self.only_learner_loses || me == self.voters) {
-            steps.extend((0..=if self.memory { 0 } else { replica.log.len() }).map(|kept| Step::Lose { server: me, kept }));
+            steps.extend(
+                (0..=if self.memory { 0 } else { replica.log.len() }).map(|kept| Step::Lose { server: me, kept }),
+            );
         }
     }
 
