@@ -68,12 +68,18 @@ pub(crate) fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut(
 /// A port of 127.0.0.1 that has to be known before its server starts. It stays bound, without listening, until the tests
 /// end: so the kernel gives it to nobody else, also while that server is down.
 pub(crate) fn free_port() -> u16 {
+    let (socket, port) = reserve_port();
+    std::mem::forget(socket);
+    port
+}
+
+/// As [`free_port`], as long as the socket lives.
+fn reserve_port() -> (socket2::Socket, u16) {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
     socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into()).expect("a free port");
     socket.set_reuse_address(true).expect("SO_REUSEADDR should be settable");
     let address = socket.local_addr().ok().and_then(|address| address.as_socket()).expect("it is bound");
-    std::mem::forget(socket);
-    address.port()
+    (socket, address.port())
 }
 
 /// Runs cases that mostly wait at the same time, each on a thread that is named after it.

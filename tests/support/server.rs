@@ -221,8 +221,10 @@ impl ServerBuilder {
 
     fn start_alone(self) -> Server {
         let dir = TempDir::new().expect("a temporary directory should be creatable");
+        let [(clients, port), (monitoring, monitor_port)] = [(); 2].map(|()| super::reserve_port());
         let mut server = Server {
-            child: self.spawn(dir.path(), "-1", "-1"),
+            child: self.spawn(dir.path(), &port.to_string(), &monitor_port.to_string()),
+            _reservations: [clients, monitoring],
             settings: self,
             dir,
             addr: unknown_addr(),
@@ -329,6 +331,8 @@ impl ServerBuilder {
 /// A running server. It is killed and its directory removed when this is dropped.
 pub(crate) struct Server {
     child: Child,
+    /// They keep other sockets from its ports while it is down.
+    _reservations: [socket2::Socket; 2],
     settings: ServerBuilder,
     dir: TempDir,
     addr: SocketAddr,
