@@ -60,8 +60,12 @@ fn are_online(peers: &Peers, servers: &[ServerId]) -> bool {
     peers.online(servers) == servers.len()
 }
 
+/// A leader does not resign the moment that it loses its majority, so having one is not enough to go on.
 fn is_stranded(assignment: &Assignment, peers: &Peers, lost: &[ServerId]) -> bool {
-    assignment.servers.iter().any(|server| lost.contains(server)) && peers.leaders(assignment).next().is_none()
+    let keeps_majority = |voters: &[ServerId]| 2 * remaining(voters, lost).len() > voters.len();
+    let goes_on = peers.leaders(assignment).next().is_some()
+        && (keeps_majority(assignment.voters()) || keeps_majority(assignment.destination()));
+    assignment.servers.iter().any(|server| lost.contains(server)) && !goes_on
 }
 
 impl Cluster {

@@ -443,7 +443,7 @@ pub(super) fn force_recovery_and_return(world: &mut World) {
     lost.iter().for_each(|server| world.crash(*server, Crash::Kill));
     world.allow_loss(|stream| stream.servers.iter().any(|server| lost.contains(server)));
     let body = json!({ "lost": Vec::from_iter(lost.iter().map(|server| world.name_of(*server))), "force": true });
-    world.run_for(6 * SECOND);
+    world.run_a_while(6 * SECOND);
     world.insist("a recovery", |world| world.ask(ADMIN, "META.RECOVER", &body));
     world.run_for(8 * SECOND);
     let remaining = world.running();
