@@ -291,7 +291,7 @@ impl Bounds {
                     doubt.kept_term = earlier.is_none().then_some(term);
                 }
                 doubt.learn_members(replica.members());
-                replica.doubt = Some(doubt);
+                replica.doubt = Some(doubt).filter(|_| kept > 0 || self.broken != Some(Broken::LossTakenForDelay));
                 replicas[server] = replica;
             }
         }
@@ -303,13 +303,18 @@ impl Model for Bounds {
     type State = State;
     type Action = Step;
 
-    /// The first server leads the first term, and all have its first entry.
+    /// The first server leads the first term, and all have its first entry but one that is delayed.
     fn init_states(&self) -> Vec<State> {
         let (mut state, mut log) = (State::default(), Log::default());
         let learned = self.first_members();
         log.push(Entry { term: 1, members: Some(learned), ..Entry::default() });
         state.replicas[..self.servers()].fill(Replica { term: 1, has_voted: true, log, learned, ..Replica::default() });
         state.replicas[0].role = Role::Leader { election: 0, matched: [1; SERVERS_MAX] };
+        if self.delayed {
+            let (mut matched, late) = ([1; SERVERS_MAX], self.voters - 1);
+            (matched[late], state.replicas[late]) = (0, Replica { learned, ..Replica::default() });
+            state.replicas[0].role = Role::Leader { election: 0, matched };
+        }
         state.committed = (log, 1);
         vec![state]
     }

@@ -40,6 +40,9 @@ struct Bounds {
     /// A loss takes all entries, and leaves term and vote
     #[arg(long)]
     memory: bool,
+    /// The last voter is created late, on a store that has lost nothing: it is empty, and not in doubt
+    #[arg(long)]
+    delayed: bool,
     /// Leaves out a rule, to show what it is for
     #[arg(long)]
     broken: Option<Broken>,
@@ -50,6 +53,7 @@ enum Broken {
     AnyLeaderTrusted,
     ChangeBehindOpenEntries,
     LearnersNotAsked,
+    LossTakenForDelay,
     MajorityOfReports,
     NoLeadersReport,
     ProposedMembersTrusted,
@@ -93,6 +97,7 @@ mod tests {
             "--voters 2 --learner --changes 1 --losses 1",
             "--voters 3 --changes 1 --losses 1",
             "--voters 3 --memory --campaigns 2",
+            "--voters 3 --delayed --campaigns 2 --losses 1",
         ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
         }
@@ -102,6 +107,7 @@ mod tests {
     fn broken_rules_are_noticed() {
         for (flags, flaw) in [
             ("--broken any-leader-trusted --memory --campaigns 2", "a leader lacks"),
+            ("--broken loss-taken-for-delay --delayed", "a leader lacks"),
             ("--broken majority-of-reports", "a leader lacks"),
             ("--broken proposed-members-trusted --changes 1", "a leader lacks"),
             ("--broken vote-not-spent --campaigns 2", "two leaders"),
