@@ -167,6 +167,23 @@ mod tests {
     use crate::storage::log::StoreId;
     use crate::storage::store::Store;
 
+    /// They are stored and sent as part of the ids of groups. Each length takes another way through the function.
+    #[test]
+    fn hashes_never_change() {
+        let hashes = [1, 4, 8, 17, 129, 300].map(|bytes| Places::hash(&b"$G\0Orders.".repeat(30)[..bytes]));
+        assert_eq!(
+            hashes,
+            [
+                11617958625515903903,
+                18065807032782532125,
+                2187473870611288802,
+                6921464145483187445,
+                12454887247252993885,
+                4246793309553089389
+            ]
+        );
+    }
+
     #[test]
     fn channels_are_spread_and_stay() {
         let none = std::iter::empty;
