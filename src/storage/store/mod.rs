@@ -485,9 +485,9 @@ impl Store {
         self.streams.len()
     }
 
-    /// As [`Store::streams`], without the replicas that are set aside.
+    /// As [`Store::streams`], without those that are set aside.
     pub(crate) fn streams_not_set_aside(&self) -> impl Iterator<Item = Incarnation> {
-        self.streams().filter(|of| self.replica(*of).is_none_or(|replica| !replica.is_set_aside()))
+        self.streams().filter(|of| !self.is_set_aside(*of))
     }
 
     /// All streams, in the order of their numbers.

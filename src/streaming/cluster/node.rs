@@ -452,10 +452,10 @@ impl Node {
             return;
         };
         let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
-        // What is set aside may have been a replica of it.
+
         let birth = match entry.voters.contains(&self.me) {
             true if entry.boots.contains(&self.hello.boot) && self.superseded < Some(entry.created) => Birth::Fresh,
-            true if entry.eras.contains(&self.hello.era) && context.log.groups.aside().is_empty() => Birth::Delayed,
+            true if entry.eras.contains(&self.hello.era) => Birth::Delayed,
             _ => Birth::Late,
         };
         let servers = match birth {

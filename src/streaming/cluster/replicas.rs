@@ -106,6 +106,10 @@ impl Replicas {
         if self.converting.iter().all(|(_, converted)| converted.number != entry.number) {
             debug_assert!(known.is_none_or(|known| known.number != entry.number), "a replica is created once");
             let (config, meta) = Home::new_replica(&entry.name, entry.created, options);
+            // What is set aside may have been a replica of it.
+            let mut aside = log.groups.aside().iter().filter_map(|of| channel_of(log.store.meta_before_aside(*of)?));
+            let birth =
+                if birth == Birth::Delayed && aside.any(|name| name == entry.name) { Birth::Late } else { birth };
             log.groups.create(now, &mut log.store, entry.group(), servers, birth, config, &meta);
         }
         None
