@@ -132,6 +132,8 @@ pub(super) struct Group {
     abstention: Option<Blockage>,
     /// The last entry whose consumers have found no room here, and since when.
     refused: Option<(EntryId, Tick)>,
+    /// The operator was told of an entry that it does not understand.
+    has_met_unknown: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -238,6 +240,7 @@ impl Group {
             declined: 0,
             abstention: None,
             refused: None,
+            has_met_unknown: false,
         }
     }
 
@@ -598,6 +601,16 @@ impl Group {
         has_advanced
     }
 
+    /// The replica stays before an entry that it does not understand.
+    fn refuse_unknown(&mut self, cx: &Context<'_>, entry: EntryId) {
+        if !std::mem::replace(&mut self.has_met_unknown, true) {
+            let (log, of, index) = (cx.store.log().id().0, self.of.get(), entry.index);
+            tracing::error!(
+                "JetStream: log {log}: stream {of} stops here: entry {index} makes no sense to this version"
+            );
+        }
+    }
+
     /// Takes an append or a heartbeat.
     fn take_from_leader(&mut self, cx: &mut Context<'_>, from: ServerId, mut message: Message) {
         if message.term < self.node.term() {
@@ -617,8 +630,8 @@ impl Group {
             Body::Append { previous, commit, shared, entries } => {
                 // Appends and chunks keep their order, so the leader has given the transfer up.
                 (self.shared, self.receiving) = (*shared, None);
-                if !entries.iter().all(is_sound) {
-                    return;
+                if let Some(entry) = entries.iter().find(|entry| !is_sound(entry)) {
+                    return self.refuse_unknown(cx, entry.id);
                 }
                 if self.is_contradicted(cx, entries.iter().map(|entry| entry.id).chain([*previous])) {
                     return self.give_way(cx);
