@@ -9,10 +9,12 @@
 
 A scenario is a test of `sim::storage`, `sim::cluster`, `sim::servers` or `sim::jetstream::crashes` that is not ignored,
 named by any part of its path that is its own. Each seed that fails is printed with the command that runs it again, and
-the run goes on with the seeds behind it. Exits with 1 if any failed.
+the run goes on with the seeds behind it. The end says how often each rare branch (src/storage/branches.rs) was reached.
+Exits with 1 if a seed failed, or if a run of all scenarios has missed a branch.
 """
 
 import argparse
+import collections
 import json
 import os
 import pathlib
@@ -29,7 +31,7 @@ NOT_SEEDED = (
     "sim::storage::store::erased_messages_leave_the_disk",
     "sim::cluster::a_seed_repeats_exactly",
 )
-NOT_SEEDED_MODULES = ("sim::cluster::broken::", "sim::cluster::stopping::")
+NOT_SEEDED_MODULES = ("sim::cluster::broken::", "sim::cluster::stopping::", "sim::servers::broken::")
 # Simulated servers come and go all the time, and glibc would hand their memory back to the kernel each time.
 MALLOC = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.mmap_threshold=33554432:glibc.malloc.tcache_count=1000"
 
@@ -105,11 +107,14 @@ def main() -> None:
         parser.error(f"no scenario is called that: {', '.join(known)}")
     end = time.monotonic() + options.minutes * 60 if options.minutes else None
     ran, failures = dict.fromkeys(chosen, 0), []
+    branches: collections.Counter[str] = collections.Counter()
 
     def work(scenario: str, seed: int) -> None:
         last = min(seed + options.chunk, options.start + options.count)
         while seed < last and (end is None or time.monotonic() < end):
             passes, output = run(executable, scenario, seed, last - seed)
+            for line in re.findall(r"^branches:(.*)", output, re.MULTILINE):
+                branches.update({name: int(count) for name, count in re.findall(r"(\w+)=(\d+)", line)})
             failed = None if passes else first_failing(executable, scenario, seed, last - seed, output)
             if failed is None:
                 ran[scenario] += last - seed
@@ -130,7 +135,9 @@ def main() -> None:
     for scenario, count in ran.items():
         failed = sum(name == scenario for name, _ in failures)
         print(f"{scenario}: {count} seeds, {failed} failed")
-    sys.exit(1 if failures else 0)
+    for name, count in branches.items():
+        print(f"{name}: reached {count} times")
+    sys.exit(1 if failures or (not options.scenario and 0 in branches.values()) else 0)
 
 
 if __name__ == "__main__":

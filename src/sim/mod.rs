@@ -35,6 +35,7 @@
 
 mod actor;
 pub(crate) mod atomic;
+mod branches;
 mod broken;
 mod check;
 mod client;

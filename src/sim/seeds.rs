@@ -84,6 +84,8 @@ impl Drop for Seeds {
         } else if self.until.is_some() {
             let ran = self.ran.iter().map(|ran| format!("{} to {}", ran.start, ran.end.saturating_sub(1)));
             eprintln!("{test}: seeds {}", ran.collect::<Vec<_>>().join(", "));
+        } else {
+            eprintln!("{}", super::branches::tally());
         }
     }
 }

@@ -12,6 +12,7 @@
 //!
 //! Their requests for files are carried out by [`crate::io::disk`], or by the simulator.
 
+pub(crate) mod branches;
 pub mod consumer;
 pub mod log;
 pub(crate) mod replication;

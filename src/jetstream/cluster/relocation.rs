@@ -19,6 +19,7 @@ use crate::jetstream::api::requests::{self, MoveRequest, PeerRequest};
 use crate::jetstream::api::subjects::PeerAction;
 use crate::jetstream::catalog::{Catalog, Executive as _};
 use crate::jetstream::home::Asker;
+use crate::storage::branches::{Branch, reach};
 
 impl Session<'_, '_> {
     /// Records the next revision of an assignment. It is relocated if it does not have these `servers` in the end.
@@ -74,6 +75,7 @@ impl Session<'_, '_> {
         let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
         let Some(StreamRecord::Assigned { assignment, boots }) = &mut record else { return };
         if assignment.relocation.is_none() && assignment.members_version < members_version && !voters.is_empty() {
+            reach(Branch::AssignmentOvertaken);
             let servers = std::mem::replace(&mut assignment.servers, voters);
             (assignment.members_version, assignment.arrived) = (members_version, None);
             boots.clear();

@@ -42,8 +42,10 @@ mod world;
 use std::hash::Hasher as _;
 
 use self::world::{Fault, World};
-use super::seeds::{are_fixed, seeds};
+use super::branches::reaches;
+use super::seeds::seeds;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::Branch;
 
 const MS: i64 = 1_000_000;
 const SECOND: i64 = 1_000 * MS;
@@ -65,43 +67,32 @@ fn simulate(seed: u64, faults: &[Fault]) -> u64 {
     world.shared.trace.finish()
 }
 
-/// The `rare` seeds reach what only one in thousands does, as long as the timing of the engine stays the same.
-fn seeds_with(rare: &[u64]) -> impl Iterator<Item = u64> {
-    rare.iter().copied().filter(|_| are_fixed()).chain(seeds(3))
-}
-
-fn withstands(faults: &[&[Fault]], rare: &[u64]) {
-    seeds_with(rare).for_each(|seed| _ = simulate(seed, &faults.concat()));
+fn withstands(faults: &[&[Fault]], branches: &[Branch]) {
+    let scenario = |seed| _ = simulate(seed, &faults.concat());
+    seeds(3).for_each(scenario);
+    reaches(branches, scenario);
 }
 
 #[test]
 fn partitions() {
-    // An erased message in a checkpoint that is flushed late.
-    withstands(&[OF_NETWORK, OF_OPERATORS], &[1_124_872]);
+    withstands(&[OF_NETWORK, OF_OPERATORS], &[]);
 }
 
 #[test]
 fn crashes() {
-    // A file that is half filled with zeros; a transfer in memory that outlasts its history; a subject with too many
-    // messages, all of which expire.
-    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES], &[1_001_668, 1_002_760, 8_008_081]);
+    withstands(&[OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_PROCESSES], &[Branch::OfferRepeated]);
 }
 
 #[test]
 fn failing_disks() {
-    // Offers of transfers to a follower that takes no part yet; a vote that is flushed after a long failure; an index of a
-    // segment that the log has left and goes on in; two elections whose votes are flushed after one stall.
     let faults = [OF_NETWORK, OF_OPERATORS, OF_PROCESSES, OF_DISKS, OF_DISKS, &[Fault::Wipe; 3]];
-    withstands(&faults, &[1_003_182, 1_012_321, 1_012_542, 1_119_212]);
+    withstands(&faults, &[Branch::VoteFlushedLate]);
 }
 
 #[test]
 fn damaged_disks() {
-    // Moved messages without their originals; damage that a transfer meets, and a restart; the runs of an entry
-    // behind damage, with numbers that are given again; an entry that makes no sense to a follower that sleeps;
-    // entries of a term whose record is damaged.
     let faults = [OF_NETWORK, OF_PROCESSES, &[Fault::Wipe], &[Fault::CutLog; 3], &[Fault::FlippedBits; 3]];
-    withstands(&faults, &[1_001_693, 1_007_963, 1_012_131, 1_016_665, 1_112_944, 7_002_131]);
+    withstands(&faults, &[Branch::EntryStranded]);
 }
 
 /// A cluster at rest, in which each group may have only one sound replica left.
@@ -116,8 +107,7 @@ fn mostly_damaged(seed: u64) -> World {
 
 #[test]
 fn damage_on_a_majority() {
-    // Two followers with later entries find that they owe an account which their former leader did not.
-    for mut world in seeds_with(&[9_107_185]).map(mostly_damaged) {
+    for mut world in seeds(3).map(mostly_damaged) {
         world.suffer(&[Fault::StepDown, Fault::Cleaning, Fault::Isolation]);
         world.recover();
     }
@@ -125,8 +115,7 @@ fn damage_on_a_majority() {
 
 #[test]
 fn replacing_damaged_files() {
-    // A segment that is compressed before its damage is found; a moved run behind damage that lacks a message.
-    for mut world in seeds_with(&[7_000_070, 8_010_823]).map(mostly_damaged) {
+    for mut world in seeds(3).map(mostly_damaged) {
         // Longer than any scrub pauses.
         world.run_for(25 * SECOND);
         world.await_that(30, "damaged files are replaced", |world| {
@@ -147,16 +136,15 @@ fn shrink_damaged(seed: u64) {
 
 #[test]
 fn shrinking_after_damage() {
-    // A group in memory whose last voter has no sound checkpoint; an older checkpoint with messages that a moved run lacks.
-    seeds_with(&[8_001_196, 9_101_309]).for_each(shrink_damaged);
+    seeds(3).for_each(shrink_damaged);
+    reaches(&[Branch::GroupInMemoryVerified], shrink_damaged);
 }
 
 #[test]
 fn changing_members() {
     let faults =
         [&[Fault::ChangedMembers; 12], OF_NETWORK, OF_PROCESSES, &[Fault::StalledDisk, Fault::Wipe, Fault::Wipe]];
-    // A wiped leader, and a server that it was removing; replicas in memory that return to a group which has begun anew.
-    withstands(&faults, &[2_584, 7_000_080, 7_000_099]);
+    withstands(&faults, &[Branch::ReturnToNewHistory]);
 }
 
 #[test]

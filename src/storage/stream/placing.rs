@@ -4,6 +4,7 @@ use super::index::places;
 use super::index::space::Share;
 use super::index::subjects::Subjects;
 use super::*;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::PlacedRun;
 
 /// A further piece of a message that lies in several batches.
@@ -129,6 +130,7 @@ impl Stream {
     /// Gives up its share of a segment if no needed message lies there: one that a read has missed keeps it otherwise.
     pub(crate) fn leave_if_unneeded(&mut self, segment: SegmentNo, observer: &mut impl Observer) {
         if self.occupies(segment) && self.next_in(segment, 0).is_none() {
+            reach(Branch::SegmentLeft);
             observer.dead(segment, self.space.take(segment, u64::MAX, 0));
         }
     }

@@ -46,6 +46,7 @@ use super::log::{Log, Options, RecoveredLog};
 use super::message::Message;
 use super::request::DiskFault;
 use super::segments::{Segment, Segments, Spare};
+use crate::storage::branches::{Branch, reach};
 
 /// So many numbers are left to the streams that were created in missing files, which may be put back.
 const INCARNATIONS_FOR_MISSING: u64 = 10_000_000;
@@ -298,8 +299,10 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
             content.is_some_and(|content| is_before(content) && !content.lists(segment))
         };
         for (segment, found) in &self.segments {
-            if let Some(flaw) = found.flaw.filter(|_| !is_given_up(*segment)) {
-                self.repairs.push(Repair::DamagedHead { slot: found.slot, segment: *segment, flaw });
+            match found.flaw {
+                Some(_) if is_given_up(*segment) => reach(Branch::ZeroedSegmentFound),
+                Some(flaw) => self.repairs.push(Repair::DamagedHead { slot: found.slot, segment: *segment, flaw }),
+                None => {}
             }
         }
     }

@@ -40,6 +40,7 @@
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
@@ -325,6 +326,7 @@ impl Group {
             return last;
         }
         if self.receiving.is_none() {
+            reach(Branch::TransferInMemoryDropped);
             self.empty(cx);
         }
         ORIGIN

@@ -12,6 +12,7 @@
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Event;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::message::{Body, Campaign, Message};
@@ -83,6 +84,9 @@ impl Following {
     /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step,
     /// one for each campaign.
     pub(super) fn await_votes(&mut self, cx: &mut Context<'_>, flush_ns: i64) {
+        if flush_ns > self.flush_ns_max {
+            reach(Branch::VoteFlushedLate);
+        }
         let flush_ns = flush_ns.min(self.flush_ns_max);
         self.next_flush_ns_max = self.next_flush_ns_max.max(2 * flush_ns);
         let wait_ns = ELECTION_NS + cx.common.random.i64(0..ELECTION_NS) + 2 * flush_ns;

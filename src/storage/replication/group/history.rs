@@ -16,6 +16,7 @@
 use super::{Context, Group};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Event;
 use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Address, Body};
@@ -129,6 +130,7 @@ impl Group {
         }
         self.node.forget_leader();
         self.note_role(cx);
+        reach(Branch::ReplicaSuperseded);
         self.is_superseded = true;
         cx.common.events.push_back(Event::Superseded(self.of));
     }

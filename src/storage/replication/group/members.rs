@@ -17,6 +17,7 @@
 
 use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Event;
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN};
 use crate::storage::replication::timing::{ELECTION_NS, HEARTBEAT_NS, RETRY_NS};
@@ -107,6 +108,9 @@ impl Group {
             wants.wake_at(cx.now + RETRY_NS);
         }
         let next = self.next_move(cx);
+        if matches!(next, Move::Verify) && self.is_memory(cx) {
+            reach(Branch::GroupInMemoryVerified);
+        }
         let Some(leading) = &mut self.leading else { return };
         let mut proposals = Vec::new();
         match next {

@@ -36,6 +36,7 @@ use super::{Birth, Elections, Event, GroupId, Limits, MemberStatus, Role, Seat, 
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Fitting, Lack, RECORDS, RaftEntry, Replica, Store};
@@ -205,6 +206,7 @@ impl Group {
         // Damage may have taken the record of a term. Others ignore a message that names an entry beyond its own term.
         let term = group.node.entries().last().term.max(group.state.committed.term);
         if term > group.node.term() {
+            reach(Branch::TermLost);
             group.node.spend_vote(term);
         }
         group.is_incomplete = replica.is_incomplete();
@@ -590,6 +592,7 @@ impl Group {
         if let Some(leader) =
             self.leader().filter(|_| self.is_incomplete && !was_incomplete && self.following.is_asleep())
         {
+            reach(Branch::SleepingFollowerIncomplete);
             self.ask_for_transfer(cx, leader);
         }
         let has_advanced = applied > self.node.entries().applied();

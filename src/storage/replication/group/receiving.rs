@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::sending::CHUNK_WEIGHT;
 use super::{Context, Group, Wants, node_of};
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::Pending;
 use crate::storage::replication::entries::Entries;
 use crate::storage::replication::lineage::Lineage;
@@ -73,6 +74,7 @@ impl Group {
             return self.give_way(cx);
         }
         if self.may_have_other_history(cx, at, &members) {
+            reach(Branch::ReturnToNewHistory);
             return self.begin_anew(cx);
         }
         if !self.is_incomplete && (self.node.commit_to(at) || at.index <= self.node.commit()) {

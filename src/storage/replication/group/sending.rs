@@ -25,6 +25,7 @@ use std::collections::VecDeque;
 use super::{Context, Group, Wants};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::message::{Body, Step};
 use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SUCCESSION_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
@@ -181,6 +182,7 @@ impl Group {
     pub(super) fn offer_again(&mut self, now: Tick, id: ServerId) {
         let Some(follower) = self.leading.as_mut().and_then(|leading| leading.follower_mut(id)) else { return };
         if let Some(sending) = follower.transfer.as_deref_mut().filter(|it| matches!(it.phase, Phase::Offered)) {
+            reach(Branch::OfferRepeated);
             (*sending, follower.offered_removals) = (Sending::new(now, Phase::Waiting), None);
         }
     }

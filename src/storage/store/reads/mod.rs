@@ -15,6 +15,7 @@ use self::indexed::Indexed;
 use super::recording::StreamRecorder;
 use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
 use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
 
@@ -589,6 +590,7 @@ impl Store {
                     let lacking = run
                         .gaps_after(seq)
                         .find_map(|gap| stream.next_needed(*gap.start()).filter(|needed| gap.contains(needed)));
+                    lacking.into_iter().for_each(|_| reach(Branch::MessageLeftOutOfRun));
                     gathering.from = lacking.unwrap_or(run.last_seq.max(seq) + 1);
                     gathering.runs.push((seq..gathering.from, run));
                 }

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use super::entry::{Body, Control, Summary};
 use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
 use crate::storage::rules::{Rule, broken};
@@ -227,6 +228,7 @@ impl Store {
     pub(crate) fn settle_by_transfer(&mut self, of: Incarnation, leader_term: u64) {
         let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
         if replica.committed.owes_more && replica.applied.term == leader_term && !replica.is_incomplete() {
+            reach(Branch::AccountsSettledByTransfer);
             replica.awaits_transfer = Some(replica.applied.index);
         }
     }

@@ -24,6 +24,7 @@ use super::applying::replay_changes;
 use super::entry::{Body, BodyBuilder, EntryId, RaftEntry};
 use super::stranded::Stranded;
 use super::{Committed, Replica, Unapplied};
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 use crate::storage::log::recovery::Effect;
 use crate::storage::log::{Incarnation, Kind, Message, PlacedRun, Position};
@@ -368,6 +369,7 @@ impl Recovery {
         } else {
             replica.has_stray_runs = true;
             if is_new && effect == Effect::Whole {
+                reach(Branch::EntryStranded);
                 self.stranded.insert(of, term_before, RaftEntry { id, data });
             }
         }

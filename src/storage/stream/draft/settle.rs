@@ -2,6 +2,7 @@
 
 use super::removing::Details;
 use super::*;
+use crate::storage::branches::{Branch, reach};
 use crate::storage::log::Detail;
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::learning::Reading;
@@ -178,7 +179,11 @@ impl Decider<'_> {
         if matches!(self.draft.lag, Lag::None | Lag::Endless) {
             more_expire = self.expire(now, &mut budget, recorder);
             self.record(&[], Urgency::Now, recorder);
+            let before = self.draft.messages();
             unknown_age = self.age(now, &mut budget, recorder);
+            if self.draft.messages() < before && !self.draft.crowded.is_empty() {
+                reach(Branch::CrowdedSubjectExpired);
+            }
             // A steady stream ages all the time, and that must not double its flushes.
             self.record_lazily(recorder);
             // That may have relieved the subject that is to be read for next, or have emptied it.
