@@ -17,7 +17,26 @@ impl ClusterVersion {
     pub(crate) const FIRST: Self = Self(1);
     /// Replicas compare their histories.
     pub(crate) const HISTORIES: Self = Self(2);
-    pub(crate) const LATEST: Self = Self::HISTORIES;
+    /// The meta group keeps the definitions of consumers in memory.
+    pub(crate) const DEFINITIONS: Self = Self(2);
+    pub(crate) const LATEST: Self = Self::DEFINITIONS;
+
+    /// The one that this server tells the others.
+    #[cfg(not(test))]
+    pub(crate) fn own() -> Self {
+        Self::LATEST
+    }
+
+    /// The one that the simulated server at work on this thread tells the others.
+    #[cfg(test)]
+    pub(crate) fn own() -> Self {
+        OWN.get()
+    }
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static OWN: std::cell::Cell<ClusterVersion> = const { std::cell::Cell::new(ClusterVersion::LATEST) };
 }
 
 impl Default for ClusterVersion {

@@ -150,6 +150,12 @@ pub(super) enum Command {
         /// The cluster has a stream of its name.
         is_listed: bool,
     },
+    /// In a cluster: what the meta leader says of the consumers of a stream in memory.
+    Definitions {
+        account: String,
+        name: String,
+        reply: super::cluster::definitions::Reply,
+    },
     /// In a cluster: another server is to lead the stream with this number.
     HandOver {
         account: String,
@@ -185,6 +191,7 @@ impl Command {
             | Self::Release { .. }
             | Self::Unlist { .. }
             | Self::Disown { .. }
+            | Self::Definitions { .. }
             | Self::HandOver { .. } => return None,
         })
     }
@@ -197,6 +204,7 @@ impl Command {
             | Self::Release { account, name, .. }
             | Self::Unlist { account, name, .. }
             | Self::Disown { account, name, .. }
+            | Self::Definitions { account, name, .. }
             | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");

@@ -16,6 +16,7 @@ use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
+use crate::base::cluster_version::ClusterVersion;
 use crate::shard;
 use crate::shard::memory::Figures;
 use crate::shard::service::{
@@ -227,6 +228,11 @@ impl JetStream {
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);
+        }
+        if former.version < ClusterVersion::DEFINITIONS && version >= ClusterVersion::DEFINITIONS {
+            for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
+                home.read_all_definitions(context!(self, now, log, out));
+            }
         }
         if mode == Mode::Clustered && former.mode != mode {
             cluster::offer(out, known_streams(&self.server.options, logs).iter().map(|known| &known.stream));

@@ -29,6 +29,13 @@ fn skipped_jobs_stay(shards: usize) {
     worker.across_restarts(|worker| assert_eq!(worker.messages(), 5));
 }
 
+/// The configuration of a consumer that ends with the process.
+fn in_memory(mut config: Value) -> Value {
+    (config["durable_name"], config["mem_storage"]) = ("".into(), true.into());
+    config["inactive_threshold"] = 600_000_000_000_u64.into();
+    config
+}
+
 fn acknowledged_jobs_go_whatever_follows(shards: usize) {
     let mut worker = Worker::start(shards, "workqueue");
     let update = r#"{"stream_name":"S","config":{"durable_name":"C","ack_policy":"explicit","filter_subject":"s.b"}}"#;
@@ -36,7 +43,7 @@ fn acknowledged_jobs_go_whatever_follows(shards: usize) {
         [("RESET", r#"{"seq":1}"#, false), ("CREATE", update, false), ("DELETE", "", false), ("INFO", "", true)]
     {
         worker.api.store("s.a", 1);
-        worker.consumer("C", &json!({"mem_storage": is_memory}));
+        worker.consumer("C", &if is_memory { in_memory(json!({})) } else { Value::Null });
         let ack = request(&worker.fetch("C"), "+ACK");
         worker.api.0.send(ack + &request(&format!("$JS.API.CONSUMER.{call}.S.C"), body));
         assert!(worker.api.0.next_msgs(2).iter().all(|answer| !answer.text().contains("error")), "{call}");
@@ -99,7 +106,7 @@ fn many_consumers_keep_their_messages(shards: usize) {
 
 fn a_lost_memory_consumer_takes_no_messages_along(shards: usize) {
     let mut worker = Worker::start(shards, "interest");
-    worker.consumer("memory", &json!({"mem_storage": true, "filter_subject": "s.a"}));
+    worker.consumer("memory", &in_memory(json!({"filter_subject": "s.a"})));
     worker.consumer("C", &json!({"filter_subject": "s.b"}));
     worker.consumer("deleted", &Value::Null);
     worker.api.store("s.a", 3);

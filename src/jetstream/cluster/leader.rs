@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::directory::{Directory, Key, ServerRecord, StreamRecord, successor};
 use super::errands::{Errand, Purpose, unreachable};
-use super::messages::Offer;
+use super::messages::{Message, Offer};
 use super::peers::Peers;
 use super::placement::{self, Candidate, Site};
 use super::{Assignment, Desk, Origin};
@@ -64,6 +64,7 @@ pub(super) struct Draft {
 enum Waiting {
     Answer(Asker, Vec<u8>),
     Errand(Errand),
+    Reply(ServerId, Message),
 }
 
 impl Waiting {
@@ -109,6 +110,7 @@ impl Leader {
         let askers = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
             Waiting::Answer(asker, _) => Some(asker),
             Waiting::Errand(errand) => errand.purpose.into_asker(),
+            Waiting::Reply(..) => None,
         });
         askers.chain(self.catalog.into_askers()).for_each(|asker| desk.refuse(&asker, &errors::UNAVAILABLE));
     }
@@ -165,7 +167,7 @@ impl Draft {
     }
 
     /// Sends the answers, and lets the errands begin, that need wait no longer.
-    pub(super) fn release(&mut self, store: &Store, out: &mut Outbox) {
+    pub(super) fn release(&mut self, store: &Store, peers: &Peers, out: &mut Outbox) {
         while self.goes_on(store)
             && let Some((_, waiting)) = self.waiting.pop_front()
         {
@@ -173,6 +175,7 @@ impl Draft {
             match waiting {
                 Waiting::Answer(asker, answer) => post(out, asker.account, &asker.reply, 0, &answer),
                 Waiting::Errand(errand) => self.errands.push(errand),
+                Waiting::Reply(to, message) => peers.send(to, &message, out),
             }
         }
     }
@@ -196,13 +199,15 @@ pub(super) struct Session<'a, 'b> {
 
 impl Session<'_, '_> {
     pub(super) fn put(&mut self, key: Key, value: Option<&impl serde::Serialize>) {
+        let value = value.map(|value| serde_json::to_vec(value).expect("plain strings and numbers always serialise"));
+        self.put_bytes(&key.encode(), value.as_deref());
+    }
+
+    pub(super) fn put_bytes(&mut self, key: &[u8], value: Option<&[u8]>) {
         let (now, store, of) = (self.desk.now, &mut self.desk.log.store, self.draft.of);
         let pending = match value {
-            Some(value) => {
-                let value = serde_json::to_vec(value).expect("plain strings and numbers always serialise");
-                store.put(now, of, &key.encode(), &value, Urgency::Now)
-            }
-            None => store.unset(now, of, &key.encode(), Urgency::Now),
+            Some(value) => store.put(now, of, key, value, Urgency::Now),
+            None => store.unset(now, of, key, Urgency::Now),
         };
         self.draft.last = pending.expect("a replica that leads has its values");
     }
@@ -240,6 +245,11 @@ impl Session<'_, '_> {
         self.wait(Waiting::Errand(self.errand(number, purpose)));
     }
 
+    /// Sends a server a message, when what was recorded so far is committed.
+    pub(super) fn reply(&mut self, to: ServerId, message: Message) {
+        self.wait(Waiting::Reply(to, message));
+    }
+
     /// Records a new stream, and returns the number that it gets.
     pub(super) fn assign(&mut self, mut assignment: Assignment) -> u64 {
         let first = self.peers.cluster.map_or(0, |cluster| GroupId::meta(cluster).number);
@@ -264,6 +274,7 @@ impl Session<'_, '_> {
             self.draft.confirmed.remove(&spare);
             self.record(spare, None);
         }
+        self.delete_definitions(number);
         self.record(number, Some(StreamRecord::Tombstone { account, name, servers }));
     }
 

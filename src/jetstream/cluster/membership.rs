@@ -32,6 +32,8 @@ pub(crate) struct Membership {
     pub(in crate::jetstream) steering: Option<Steering>,
     /// The cluster has not [confirmed](super::confirmation) in time which streams this server has.
     pub(in crate::jetstream) is_unconfirmed: bool,
+    /// Bytes by which the meta group can grow, if that is known.
+    pub(in crate::jetstream) room_to_grow: Option<u64>,
     /// This server too.
     pub(super) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.

@@ -8,7 +8,7 @@ use super::calendar::TimeMessage;
 use super::directory::ServerRecord;
 use super::founding::Standing;
 use super::recovery::Verdict;
-use super::{Assignment, Claim};
+use super::{Assignment, Claim, definitions};
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -67,6 +67,10 @@ pub(super) enum Message {
     Legacy(Box<Legacy>),
     /// To the meta leader: the sender has flushed what it has inherited of this stream.
     Inherited(u64),
+    /// To the meta leader.
+    Definitions(definitions::Request),
+    /// Back to who has sent that.
+    DefinitionsReply(definitions::Reply),
 }
 
 /// What a server says of itself.

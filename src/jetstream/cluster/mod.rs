@@ -20,6 +20,7 @@
 //! | `confirmation.rs`, `calendar.rs` | how far it believes its own store, and its own clock |
 //! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
+//! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
 //! | `recovery.rs` | going on without a majority, when an operator says so |
@@ -36,6 +37,7 @@ mod balance;
 mod calendar;
 mod claims;
 mod confirmation;
+pub(super) mod definitions;
 mod directory;
 mod errands;
 mod fences;
@@ -125,6 +127,7 @@ pub(super) enum HomeReport {
     AllOffered,
     UsageChanged,
     Claim(Fingerprint),
+    Definitions((String, String), definitions::Request),
 }
 
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
@@ -160,6 +163,11 @@ pub(super) fn inherited(out: &mut Outbox, number: u64) {
 /// Has the meta leader record members that its directory has lost.
 pub(super) fn overtaken(out: &mut Outbox, overtaking: Overtaking) {
     report(out, HomeReport::Overtaken(overtaking));
+}
+
+/// Has the meta leader read or write the definitions of the consumers of a stream, which is named with its account.
+pub(super) fn ask_for_definitions(out: &mut Outbox, stream: (String, String), request: definitions::Request) {
+    report(out, HomeReport::Definitions(stream, request));
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -257,6 +265,7 @@ pub(super) struct Cluster {
     fence: Fence,
     errands: Errands,
     replicas: Replicas,
+    definitions: definitions::Requests,
     succession: Succession,
     unserved: Unserved,
     balance: Balance,
@@ -313,6 +322,7 @@ impl Cluster {
             errands: Errands::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
+            definitions: definitions::Requests::default(),
             succession,
             unserved: Unserved::default(),
             balance: Balance::default(),
@@ -526,6 +536,12 @@ impl Cluster {
                 // The stream may lack servers, and can get them now.
                 self.is_stirred = true;
             }
+            Message::Definitions(request) => {
+                if let Some(leader) = &mut self.leader {
+                    leader.split(desk, &self.peers).1.serve_definitions(from, request);
+                }
+            }
+            Message::DefinitionsReply(reply) => self.definitions.replied(desk, reply),
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
     }
@@ -586,6 +602,9 @@ impl Cluster {
         match report {
             HomeReport::Leads { number, is_leading } => {
                 self.replicas.set_leading(number, is_leading);
+                if !is_leading {
+                    self.definitions.cancel(number);
+                }
                 self.unserved.plan(desk.now);
             }
             HomeReport::RestoreEnded { number, is_complete } => {
@@ -597,6 +616,7 @@ impl Cluster {
             HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, desk.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
+            HomeReport::Definitions(stream, request) => self.definitions.add(stream, request),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
             HomeReport::Claim(request) => {
                 let claim = self.claims.make(desk.now, request);
@@ -609,7 +629,10 @@ impl Cluster {
     pub(super) fn committed(&mut self, change: Change) {
         match change {
             Change::Assignment(number) => drop(self.replicas.missing.remove(&number)),
-            Change::Withdrawal(number) => self.replicas.withdrawn(&self.directory, number),
+            Change::Withdrawal(number) => {
+                self.definitions.cancel(number);
+                self.replicas.withdrawn(&self.directory, number);
+            }
             Change::Decision { .. } => unreachable!("only a standalone catalog waits for homes"),
         }
     }
@@ -651,7 +674,7 @@ impl Cluster {
             self.review(desk);
         }
         if let Some(leader) = &mut self.leader {
-            leader.draft.release(&desk.log.store, desk.out);
+            leader.draft.release(&desk.log.store, &self.peers, desk.out);
             for errand in std::mem::take(&mut leader.draft.errands) {
                 let unconfirmed = leader.draft.unconfirmed(errand.number).collect();
                 self.errands.begin(desk, &self.peers, errand, unconfirmed);
@@ -668,6 +691,9 @@ impl Cluster {
             }
         }
         self.replicas.tell(&self.peers, desk.out);
+        if self.replicas.has_been_current() {
+            self.definitions.send(desk, &self.peers, &self.directory);
+        }
         self.mirrors.review(desk, &self.directory, &self.peers);
         self.report_unknown_streams(desk);
         let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
@@ -848,6 +874,7 @@ impl Cluster {
             version: self.directory.version,
             steering: (mode == Mode::Clustered).then(|| self.calendar.review(desk, &self.peers, servers)),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
+            room_to_grow: self.peers.room_of_majority(servers),
             names: names.into_iter().collect(),
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
@@ -890,7 +917,7 @@ impl Cluster {
         let (has_offers, accounts) = (self.replicas.has_offers(), served.map(|it| it.name.to_string()).collect());
         let hello = Hello {
             boot: self.boot,
-            version: ClusterVersion::LATEST,
+            version: ClusterVersion::own(),
             standing,
             record,
             is_meta_leader,
@@ -921,6 +948,7 @@ impl Cluster {
                 self.briefed.push(leader);
                 self.replicas.brief(&self.peers, leader, desk.out);
                 self.succession.brief(&self.peers, leader, desk.out);
+                self.definitions.repeat();
             }
         }
     }

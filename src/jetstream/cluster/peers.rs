@@ -86,6 +86,14 @@ impl Peers {
         servers.iter().filter(|id| self.is_online(**id)).count()
     }
 
+    /// The [room to grow](Hello::room_to_grow) that a majority of so many servers has, if as many are online.
+    pub(super) fn room_of_majority(&self, servers: usize) -> Option<u64> {
+        let mut rooms =
+            Vec::from_iter(self.hellos().filter(|(id, _)| self.is_online(*id)).map(|(_, it)| it.room_to_grow));
+        rooms.sort_unstable();
+        rooms.into_iter().nth_back(servers / 2)
+    }
+
     /// Who says that it leads the meta group. For a moment after an election, that may be two.
     pub(super) fn meta_leaders(&self) -> impl Iterator<Item = ServerId> {
         self.hellos().filter(|(id, hello)| hello.is_meta_leader && self.is_online(*id)).map(|(id, _)| id)

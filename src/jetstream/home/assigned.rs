@@ -93,9 +93,16 @@ impl Home {
         }
         match asker {
             Some(asker) => self.answer_assigned(context, asker, of, number),
-            None => cluster::leads(context.out, number, true),
+            None => self.tell_lead(context, of),
         }
         pending
+    }
+
+    /// Tells the cluster that a stream is led here, unless it cannot answer yet.
+    pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: Incarnation) {
+        if !self.streams[&of].is_restoring_consumers() {
+            cluster::leads(context.out, self.assigned[&of].number, true);
+        }
     }
 
     /// Gives its number to a stream that this server had before it joined the cluster.

@@ -33,7 +33,7 @@ impl Home {
                 self.open_assigned(context, of);
                 self.take_up(context, of);
                 self.report_later_members(context, of);
-                cluster::leads(context.out, number, true);
+                self.tell_lead(context, of);
                 announce_leadership(context, of, true);
             }
             Event::Yields(_) => {

@@ -24,6 +24,7 @@
 //! | [`Positions`], [`Notes`] | [`Home`] | how far sources are copied and when schedules are due, in the store |
 //! | [`Assigned`] | [`Home`] | a stream of the cluster, whether or not this server leads it |
 //! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
+//! | [`Definitions`] | [`StreamEntry`] | what the meta group has of the consumers of a stream in memory |
 //! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
 //! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
 //! | [`Throttle`] | [`Leader`] | publishers that wait for the group of one stream |
@@ -39,6 +40,7 @@ mod backup;
 mod batches;
 mod channels;
 mod consumers;
+mod definitions;
 mod inheritance;
 mod leadership;
 mod messages;
@@ -71,6 +73,7 @@ pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 pub(super) use self::consumers::pull::{Asked, status};
+use self::definitions::{Definitions, HeldAnswer};
 use self::inheritance::Preparation;
 use self::messages::Get;
 use self::notes::Notes;
@@ -207,6 +210,7 @@ struct StreamEntry {
     mappings: Option<Box<Mappings>>,
     republisher: Option<Box<Republisher>>,
     schedules: Schedules,
+    definitions: Option<Box<Definitions>>,
     intake: Intake,
 }
 
@@ -253,6 +257,8 @@ enum Task {
     /// The answer also waits for a flush.
     ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
     ConsumerList(Asker, Incarnation, i64),
+    /// The meta group has yet to commit the change of a consumer.
+    Answer(Box<HeldAnswer>),
     /// A push consumer of a replicated stream delivers when the answer that waits for this has left.
     LetDeliver(ConsumerKey, Pending),
     /// Part of an answer that the catalog puts together.
@@ -308,6 +314,8 @@ enum Timer {
     Unclaimed(Incarnation),
     /// The group of a stream whose publishers wait may have committed nothing for long.
     Throttle(Incarnation),
+    /// An answer may have waited too long for the meta group.
+    Definition,
 }
 
 impl Task {
@@ -322,6 +330,7 @@ impl Task {
             | Self::Snapshot(_, of, _)
             | Self::Restore(of) => *of,
             Self::Get(get) => get.of,
+            Self::Answer(held) => held.of,
             Self::Batch(batch) => batch.of,
             Self::CreateConsumer(creation) => creation.of,
             Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
@@ -376,6 +385,8 @@ struct Leader {
     updates_without_room: Allowance,
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
+    /// Streams with [`Definitions`] that may have something to write.
+    redefined: BTreeSet<Incarnation>,
     /// Streams that may have atomic batches which are not complete.
     batching: BTreeSet<Incarnation>,
     /// Publishers that wait for room in the log, and those that wait until backlogs are short.
@@ -504,7 +515,7 @@ impl Home {
                 Timer::Schedules(of) => self.run_schedules(context, of),
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
-                Timer::Listener(_) | Timer::Throttle(_) => {}
+                Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
                 Timer::Restore(of) => {
@@ -523,6 +534,9 @@ impl Home {
                 Task::Get(_) if !around.may_deliver => self.leader.tasks.push(task),
                 task => self.attempt(context, task),
             }
+        }
+        for of in std::mem::take(&mut self.leader.redefined) {
+            self.write_definitions(context, of);
         }
         self.resume_getters(context);
         self.pace(context);
@@ -558,8 +572,10 @@ impl Home {
     /// Whether it has something to do although nothing happens.
     pub(super) fn goes_on(&self, store: &mut Store) -> bool {
         let has_found = store.take_found();
-        let waits =
-            !self.leader.tasks.is_empty() || !self.leader.undecided.is_empty() || self.leader.backups.is_interrupted();
+        let waits = !self.leader.tasks.is_empty()
+            || !self.leader.undecided.is_empty()
+            || !self.leader.redefined.is_empty()
+            || self.leader.backups.is_interrupted();
         let has_changed = !self.leader.inactive.is_empty()
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
@@ -581,6 +597,7 @@ impl Home {
                 self.try_consumer_info(context, asker, key, pending, barrier)
             }
             Task::ConsumerList(asker, of, offset) => self.consumer_list(context, asker, of, offset),
+            Task::Answer(held) => self.release_answer(context, held),
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
             Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => self.let_deliver(key),
             Task::LetDeliver(key, _) => self.leader.tasks.extend(self.consumers.contains_key(&key).then_some(task)),

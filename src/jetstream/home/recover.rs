@@ -94,6 +94,11 @@ impl Home {
         });
         let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
+        if account.is_some() && mode == Mode::Clustered && entry.definitions.is_none() {
+            self.read_definitions(context, of);
+        }
+        let entry = &self.streams[&of];
+        account.take_if(|_| entry.is_restoring_consumers());
         if entry.account == account {
             return;
         }

@@ -52,7 +52,7 @@ impl Home {
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
-        let conversion = Some(schedules.chain(positions).collect());
+        let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
         self.assigned.get_mut(&of).expect("it has an assignment").conversion = conversion;
         // To its clients this is an election.
         self.close(context, of);

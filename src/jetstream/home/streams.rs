@@ -87,6 +87,7 @@ impl StreamEntry {
             mappings: None,
             republisher: None,
             schedules: Default::default(),
+            definitions: None,
             intake: Default::default(),
         });
         entry.learn_config();
@@ -154,6 +155,10 @@ impl Home {
                     self.disown(context, (&account, &name), salt, is_listed);
                     Pending::NONE
                 }
+                Command::Definitions { reply, .. } => {
+                    self.take_definitions(context, reply);
+                    Pending::NONE
+                }
                 Command::HandOver { number, successor, .. } => {
                     self.hand_over(context, number, successor);
                     Pending::NONE
@@ -185,6 +190,7 @@ impl Home {
             | Command::Release { .. }
             | Command::Unlist { .. }
             | Command::Disown { .. }
+            | Command::Definitions { .. }
             | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")
             }

@@ -182,8 +182,10 @@ impl Session {
             }
             stored.insert(format!("stream {name}"), json!([config, state["last_seq"]]));
             let consumers = consumers["consumers"].as_array().expect("a list of consumers");
-            let mut on_disk =
-                consumers.iter().map(|info| &info["config"]).filter(|config| config["mem_storage"] != true);
+            let mut on_disk = consumers
+                .iter()
+                .map(|info| &info["config"])
+                .filter(|config| config["mem_storage"] != true || config["durable_name"].is_string());
             for durable in on_disk.clone().filter(|config| config["durable_name"].is_string()) {
                 stored.insert(format!("consumer {} of {name}", durable["durable_name"]), durable.clone());
             }

@@ -149,6 +149,17 @@ impl Store {
         let values = self.set(of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
         values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
     }
+
+    /// The same for those in which the rest of the key comes after `after`.
+    pub(crate) fn values_after<const N: usize>(
+        &self,
+        of: Incarnation,
+        prefix: [u8; N],
+        after: &[u8],
+    ) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.set(of).map(|set| set.range([&prefix, after, &[0]].concat()..));
+        values.into_iter().flatten().map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
+    }
 }
 
 /// The sets of a store.

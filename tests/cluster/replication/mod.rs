@@ -6,6 +6,7 @@
 mod added_cores;
 mod catalog;
 mod clients;
+mod definitions;
 mod edges;
 mod features;
 mod founding;

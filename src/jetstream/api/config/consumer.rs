@@ -256,7 +256,7 @@ impl ConsumerConfig {
             max_batch: count(self.max_batch),
             max_expires_ns: Some(self.max_expires).filter(|time| *time > 0),
             max_request_bytes: u64::try_from(self.max_bytes).ok().and_then(bytes),
-            memory: self.mem_storage || self.direct && self.sourcing,
+            memory: self.mem_storage && !self.is_durable() || self.direct && self.sourcing,
             pins: self.priority_policy == PriorityPolicy::PinnedClient,
             copies: self.copies(),
             ..defaults

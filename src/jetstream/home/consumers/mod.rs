@@ -18,12 +18,13 @@ use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
 use self::push::Push;
+use super::definitions::Answer;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::base::version;
 use crate::jetstream::advisories;
-use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Done, Page, SequencePair};
+use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
@@ -329,12 +330,13 @@ impl Home {
         let Creation { asker, of, name, config, .. } = *creation;
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
-        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes, 0) {
+        let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
+        if !has_room || !self.streams[&of].has_room_for_definition(context, &config, record.len()) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
             // What is told of it waits until its messages are counted, and its record flushed.
-            Ok((key, pending)) => self.consumer_info_after(context, asker, key, pending),
+            Ok((key, pending)) => self.answer_change(context, (of, &name), asker, pending, Answer::Info(key)),
             Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
@@ -358,6 +360,7 @@ impl Home {
         };
         self.add_consumer(context, key, name, config, created);
         self.consumers.get_mut(&key).expect("it has just been added").first_seq = first_seq;
+        self.note_definition(key, true);
         let ConsumerEntry { account, stream, .. } = &*self.consumers[&key];
         let pending = self.leader.answers.consumer_changed(*account, stream, of, pending);
         let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");
@@ -387,6 +390,7 @@ impl Home {
                 context.store.force(context.now, Operation::UpdateConsumer { key, config: engine, meta });
                 entry.config = Arc::new(config);
                 await_first_client(context, key);
+                self.note_definition(key, true);
             }
         }
     }
@@ -429,9 +433,10 @@ impl Home {
         // Pauses are changed by requests of their own.
         config.set_pause(entry.config.pause_until);
         copiers::keep_start(&mut config, &entry.config);
+        let name = entry.name.clone();
         if *entry.config == config {
             let pending = self.rewind_if_sourcing(context, key);
-            self.consumer_info_after(context, asker.clone(), key, pending);
+            self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
             return Ok(());
         }
         if action == Action::Create {
@@ -448,7 +453,10 @@ impl Home {
         let record = ConsumerRecord::new(&entry.name, entry.created, &config).encode();
         let allowance = &mut self.leader.updates_without_room;
         let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
-        if !is_exempt && !admit_update(context, allowance, key, &config, record.len()) {
+        let growth = record.len().saturating_sub(context.store.consumer_meta(key).map_or(0, <[u8]>::len));
+        if !is_exempt && !admit_update(context, allowance, key, &config, record.len())
+            || !self.streams[&key.stream].has_room_for_definition(context, &config, growth)
+        {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -473,7 +481,8 @@ impl Home {
             self.tell_pause(context, key);
         }
         let pending = pending.max(self.rewind_if_sourcing(context, key));
-        self.consumer_info_after(context, asker.clone(), key, pending);
+        self.note_definition(key, true);
+        self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
         Ok(())
     }
 
@@ -538,7 +547,7 @@ impl Home {
             return self.leader.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
         };
         let pending = self.end_consumer(context, key);
-        self.leader.answers.answer(context, key.stream, pending, asker, &Done { success: true });
+        self.answer_change(context, (of, name), asker.clone(), pending, Answer::Deleted);
     }
 
     /// Ends a consumer of a stream that stays. For nats-server the end of an interest stream's last one is a purge.
@@ -575,6 +584,7 @@ impl Home {
 
     /// Ends a consumer.
     pub(super) fn remove_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
+        self.note_definition(key, false);
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
         let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };

@@ -11,6 +11,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::definitions::Answer;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Asker, Context, Home, Timer, Timers};
 use crate::storage::store::ConsumerKey;
@@ -79,7 +80,8 @@ impl Home {
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
-        self.leader.answers.answer(context, key.stream, pending, asker, &answer);
+        self.note_definition(key, true);
+        self.answer_change(context, (of, name), asker.clone(), pending, Answer::Paused(answer));
         Ok(())
     }
 

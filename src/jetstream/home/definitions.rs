@@ -1,0 +1,254 @@
+//! The durable consumers of a cluster's streams in memory. Their definitions outlast the messages, in the meta group.
+//!
+//! Each leader first reads what the meta group has. If the stream has begun anew, it creates those consumers before it
+//! serves; otherwise it corrects what differs. After that it writes each change, once its own group has committed that, and
+//! the client is answered when the meta group has it too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::operations::{Applied, Operation, Outcome};
+use super::{Asker, Context, Home, StreamEntry, Task, Timer};
+use crate::base::clock::Tick;
+use crate::jetstream::api::answers::{Done, PauseAnswer};
+use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::api::config::stream::StorageType;
+use crate::jetstream::api::errors;
+use crate::jetstream::cluster;
+use crate::jetstream::cluster::definitions::{Action, PAGE_BYTES, Reply, Request};
+use crate::jetstream::records::KnownConsumer;
+use crate::storage::branches::{Branch, reach};
+use crate::storage::consumer::Origin;
+use crate::storage::log::{Incarnation, Pending};
+use crate::storage::store::ConsumerKey;
+
+/// The key of an empty value of a replica: its consumers were restored since it has begun anew.
+const RESTORED: &[u8] = b"restored";
+
+/// How long an answer waits for the meta group. Clients give up after five seconds.
+const TIMEOUT_NS: i64 = 4_000_000_000;
+
+/// What the leader of a stream knows of its definitions.
+#[derive(Debug)]
+pub(super) struct Definitions {
+    /// The numbers of the consumers that have one, by name.
+    own: BTreeMap<String, u32>,
+    /// The names under which the meta group may have something else.
+    unwritten: BTreeSet<String>,
+    /// Those of the request that is under way.
+    writing: BTreeSet<String>,
+    phase: Phase,
+    ticket: u64,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// What is read is created, and the stream is not served.
+    Restoring,
+    /// What is read is compared.
+    Comparing,
+    Idle,
+    /// This is written when the stream has committed it.
+    Committing(Pending, Action),
+    Writing,
+}
+
+/// The answer to a change of a consumer.
+#[derive(Debug)]
+pub(super) enum Answer {
+    Info(ConsumerKey),
+    Deleted,
+    Paused(PauseAnswer),
+}
+
+/// One that may have to wait for the meta group.
+#[derive(Debug)]
+pub(super) struct HeldAnswer {
+    pub(super) of: Incarnation,
+    name: Box<str>,
+    asker: Asker,
+    pending: Pending,
+    answer: Answer,
+    until: Tick,
+}
+
+/// A copier makes its consumer again by itself.
+fn has_definition(config: &ConsumerConfig) -> bool {
+    config.is_durable() && !config.copies()
+}
+
+impl StreamEntry {
+    pub(super) fn is_restoring_consumers(&self) -> bool {
+        self.definitions.as_ref().is_some_and(|definitions| matches!(definitions.phase, Phase::Restoring))
+    }
+
+    /// The value for a stream that becomes a replica.
+    pub(super) fn restoration_note(&self) -> Option<(Vec<u8>, Vec<u8>)> {
+        (self.config.storage == StorageType::Memory && self.revision.is_some()).then(|| (RESTORED.to_vec(), Vec::new()))
+    }
+
+    /// Whether the disks of the cluster take the record of one of its consumers, or need not.
+    pub(super) fn has_room_for_definition(&self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
+        let room =
+            context.server.membership.room_to_grow.filter(|_| self.definitions.is_some() && has_definition(config));
+        room.is_none_or(|room| bytes as u64 <= room)
+    }
+
+    fn ask_meta_leader(&mut self, context: &mut Context<'_>, action: Action) {
+        let (number, definitions) = self.number.zip(self.definitions.as_mut()).expect("it has definitions");
+        definitions.ticket = context.random.u64(..);
+        let stream = (self.account_name.to_string(), self.config.name.clone());
+        cluster::ask_for_definitions(context.out, stream, Request { number, ticket: definitions.ticket, action });
+    }
+}
+
+impl Home {
+    /// Begins to read the definitions of a stream of the cluster, if it is in memory.
+    pub(super) fn read_definitions(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(entry) = self.streams.get_mut(&of).filter(|it| it.config.storage == StorageType::Memory) else {
+            return;
+        };
+        let own = context.store.consumers(of).filter_map(|key| {
+            let known = KnownConsumer::decode(context.store.consumer_meta(key)?)?;
+            has_definition(&known.config).then_some((known.name, key.number))
+        });
+        let own = BTreeMap::from_iter(own);
+        let has_begun_anew =
+            if entry.is_replica { context.store.value(of, RESTORED).is_none() } else { entry.revision.is_none() };
+        let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
+        let unwritten = own.keys().cloned().collect();
+        entry.definitions = Some(Box::new(Definitions { own, unwritten, writing: BTreeSet::new(), phase, ticket: 0 }));
+        entry.ask_meta_leader(context, Action::Read { after: String::new() });
+    }
+
+    /// The cluster keeps definitions from now on.
+    pub(in crate::jetstream) fn read_all_definitions(&mut self, context: &mut Context<'_>) {
+        let streams = self.streams.iter().filter(|(_, entry)| entry.definitions.is_some()).map(|(of, _)| *of);
+        let mut streams = Vec::from_iter(streams);
+        streams.sort_unstable();
+        streams.into_iter().for_each(|of| self.read_definitions(context, of));
+    }
+
+    pub(super) fn take_definitions(&mut self, context: &mut Context<'_>, Reply { number, ticket, page }: Reply) {
+        let Some(of) = self.numbers.get(&number).copied() else { return };
+        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let was_restoring = entry.is_restoring_consumers();
+        let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket) else { return };
+        if let Some(after) = page.last().map(|(name, _)| name.clone()) {
+            page.into_iter().for_each(|(name, record)| definitions.take(context, of, name, record.as_bytes()));
+            return entry.ask_meta_leader(context, Action::Read { after });
+        }
+        (definitions.phase, definitions.writing) = (Phase::Idle, BTreeSet::new());
+        if entry.is_replica && context.store.value(of, RESTORED).is_none() {
+            context.store.force(context.now, Operation::Note { set: of, key: RESTORED, value: Some(b"") });
+        }
+        self.write_definitions(context, of);
+        if was_restoring {
+            self.take_up(context, of);
+            self.tell_lead(context, of);
+        }
+    }
+
+    /// A consumer that is served was created or changed, or is about to be deleted.
+    pub(super) fn note_definition(&mut self, key: ConsumerKey, exists: bool) {
+        let consumer = self.consumers.get(&key).filter(|consumer| has_definition(&consumer.config));
+        let definitions = self.streams.get_mut(&key.stream).and_then(|entry| entry.definitions.as_mut());
+        let Some((consumer, definitions)) = consumer.zip(definitions) else { return };
+        if exists {
+            definitions.own.insert(consumer.name.to_string(), key.number);
+        } else {
+            definitions.own.remove(&*consumer.name);
+        }
+        definitions.unwritten.insert(consumer.name.to_string());
+        self.leader.redefined.insert(key.stream);
+    }
+
+    /// Goes on writing what has changed.
+    pub(super) fn write_definitions(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let Some(definitions) = &mut entry.definitions else { return };
+        if matches!(definitions.phase, Phase::Idle) && !definitions.unwritten.is_empty() {
+            let pending = context.store.confirmation(context.now, of, Pending::NONE);
+            definitions.phase = Phase::Committing(pending, definitions.next_write(context, of));
+        }
+        match std::mem::replace(&mut definitions.phase, Phase::Writing) {
+            Phase::Committing(pending, action) if context.is_committed(of, pending) => {
+                entry.ask_meta_leader(context, action);
+            }
+            phase => {
+                self.leader.redefined.extend(matches!(phase, Phase::Committing(..)).then_some(of));
+                definitions.phase = phase;
+            }
+        }
+    }
+
+    /// Answers a request that has changed the consumer of this name, or found it as it was asked for.
+    pub(super) fn answer_change(
+        &mut self,
+        context: &mut Context<'_>,
+        (of, name): (Incarnation, &str),
+        asker: Asker,
+        pending: Pending,
+        answer: Answer,
+    ) {
+        let until = context.now.tick() + TIMEOUT_NS;
+        self.release_answer(context, Box::new(HeldAnswer { of, name: name.into(), asker, pending, answer, until }));
+    }
+
+    pub(super) fn release_answer(&mut self, context: &mut Context<'_>, held: Box<HeldAnswer>) {
+        let definitions = self.streams.get(&held.of).and_then(|entry| entry.definitions.as_ref());
+        let waits =
+            definitions.is_some_and(|it| it.unwritten.contains(&*held.name) || it.writing.contains(&*held.name));
+        if waits && context.now.tick() < held.until {
+            self.leader.timers.insert((held.until, Timer::Definition));
+            return self.leader.tasks.push(Task::Answer(held));
+        }
+        let HeldAnswer { of, asker, pending, answer, .. } = *held;
+        match answer {
+            _ if waits => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
+            Answer::Info(key) => self.consumer_info_after(context, asker, key, pending),
+            Answer::Deleted => self.leader.answers.answer(context, of, pending, &asker, &Done { success: true }),
+            Answer::Paused(answer) => self.leader.answers.answer(context, of, pending, &asker, &answer),
+        }
+    }
+}
+
+impl Definitions {
+    fn record<'a>(&self, context: &'a Context<'_>, of: Incarnation, name: &str) -> Option<&'a [u8]> {
+        context.store.consumer_meta(ConsumerKey { stream: of, number: *self.own.get(name)? })
+    }
+
+    /// Takes what the meta group has under a name.
+    fn take(&mut self, context: &mut Context<'_>, of: Incarnation, name: String, record: &[u8]) {
+        if matches!(self.phase, Phase::Restoring) && !self.own.contains_key(&name) {
+            self.own.extend(restore(context, of, record).map(|key| (name.clone(), key.number)));
+        }
+        if self.record(context, of, &name) == Some(record) {
+            self.unwritten.remove(&name);
+        } else {
+            self.unwritten.insert(name);
+        }
+    }
+
+    fn next_write(&mut self, context: &Context<'_>, of: Incarnation) -> Action {
+        let (mut changes, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES
+            && let Some(name) = self.unwritten.pop_first()
+        {
+            let record = self.record(context, of, &name).map(|record| String::from_utf8_lossy(record).into_owned());
+            bytes += name.len() + record.as_ref().map_or(0, String::len);
+            self.writing.insert(name.clone());
+            changes.push((name, record));
+        }
+        Action::Write(changes)
+    }
+}
+
+/// Creates a consumer from its record. It begins with the first message: the start that it had was of messages that are gone.
+fn restore(context: &mut Context<'_>, of: Incarnation, meta: &[u8]) -> Option<ConsumerKey> {
+    reach(Branch::ConsumerRestored);
+    let (config, origin) = (KnownConsumer::decode(meta)?.config.engine(), Origin::at(context.draft(of).first_seq()));
+    match context.store.apply(context.now, Operation::CreateConsumer { of, config, origin, meta }) {
+        Ok(Applied { result: Outcome::ConsumerCreated(key), .. }) => Some(key),
+        _ => None,
+    }
+}
