@@ -3,6 +3,7 @@
 use super::directory::StreamName;
 use super::{Cluster, Desk, Membership};
 use crate::base::clock::Clock;
+use crate::base::cluster_version::ClusterVersion;
 use crate::storage::replication::Status;
 use crate::storage::shared::SharedLog;
 
@@ -35,6 +36,12 @@ impl Cluster {
                 self.directory.servers.get(&owner).map_or_else(|| owner.to_string(), |record| record.name.clone());
             return Some(format!(
                 "JetStream takes no part in the cluster: its store is that of server {name:?}; give this server that server_name, or an empty store if that one runs"
+            ));
+        }
+        if self.directory.version > ClusterVersion::own() {
+            return Some(format!(
+                "JetStream takes no part in the cluster: this Leat is too old for its version {}; upgrade it",
+                self.directory.version
             ));
         }
         let has_others = self.directory.members().any(|(id, _)| *id != self.peers.me);
