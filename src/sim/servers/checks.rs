@@ -22,7 +22,10 @@ impl World {
         self.await_health();
         for stream in self.live_streams() {
             self.find_servers(stream);
-            if !self.streams[stream].is_intact() {
+            if self.streams[stream].has_consumer {
+                let call = format!("CONSUMER.INFO.{}.{CONSUMER}", self.streams[stream].name);
+                self.insist(&call, |world| world.ask(APP, &call, &Value::Null));
+            } else {
                 self.create_consumer(stream);
             }
         }
@@ -82,6 +85,7 @@ impl World {
         let (call, body) =
             (format!("CONSUMER.CREATE.{name}.{CONSUMER}"), json!({ "stream_name": name, "config": config }));
         self.insist(&call, |world| world.ask(APP, &call, &body));
+        self.streams[stream].has_consumer = true;
     }
 
     /// Whichever replica leads, a stream has the same messages, and all that were acknowledged. What was deleted is gone.
@@ -155,7 +159,7 @@ impl World {
         Ok(content)
     }
 
-    /// Empties the streams, and ends the servers: leaders and followers alike have let go of messages and ids.
+    /// Empties the streams, and ends the servers: leaders and followers alike have let go of messages, ids and space.
     pub(super) fn check_nothing_is_left(mut self) {
         self.pause_load();
         for stream in self.live_streams() {
@@ -174,6 +178,10 @@ impl World {
                     left.iter().all(|it| *it == (0, false)),
                     "messages and ids of the streams on n{server}: {left:?}"
                 );
+                assert_eq!(store.memory_stream_bytes(), 0, "memory of n{server}");
+                let live = store.log().segments().map(|segment| segment.live).sum::<u64>();
+                let kept = store.streams().filter(|of| store.is_set_aside(*of)).count();
+                assert!(live == 0 || kept > 0, "{live} bytes on the disk of n{server} count as needed");
             }
         }
     }

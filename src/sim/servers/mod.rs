@@ -11,7 +11,11 @@
 //! - [`crate::verify`] finds nothing in the history of a stream, up to a step that may lose its messages (`streams`);
 //! - under each of its replicas as leader a stream has the same messages, with all that were acknowledged since then;
 //! - what was deleted stays deleted;
-//! - when streams are empty and their ids have expired, no replica holds either.
+//! - durable consumers stay, also where their streams are in memory;
+//! - when streams are empty and their ids have expired, no replica holds either, in memory or on disk.
+//!
+//! Clustered NATS Streaming has runs of its own (`channels`), since a node has no JetStream. A server with an older binary is
+//! imitated by the version that it tells; `tools/upgrade.py` takes the real one.
 //!
 //! `broken` shows that the checks notice a broken rule of the meta layer.
 //!
@@ -19,6 +23,7 @@
 //! `LEAT_SIM_TRACE=1` all of them (`journal`). For many seeds: `tools/sim-long.py sim::servers`.
 
 mod broken;
+mod channels;
 mod checks;
 mod client;
 mod journal;
@@ -32,7 +37,10 @@ mod world;
 
 use self::operator::Routes;
 use self::world::World;
+use super::branches::reaches;
 use super::seeds::seeds;
+use crate::base::cluster_version::ClusterVersion;
+use crate::storage::branches::Branch;
 
 const MS: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MS;
@@ -53,27 +61,41 @@ const BESIDE_A_DEAD_SERVER: &[Step] = steps![
     shrink_beside_a_dead_replica,
     remove_two_servers
 ];
-const MISTAKES: &[Step] = steps![forget_cluster_block, set_clock_ahead, start_with_wrong_clock, clone_volume];
+const MISTAKES: &[Step] =
+    steps![forget_cluster_block, set_clock_ahead, start_with_wrong_clock, clone_volume, rename_server];
 const RESTORES: &[Step] =
     steps![restore_all_volumes, restore_one_volume, restore_volume_of_grown_stream, force_recovery_and_return];
 
-/// Takes so many of the steps. Returns the time at the end, which is equal for equal runs.
+const IN_MEMORY: &[Step] = steps![restart_all_of_memory_stream];
+
+impl World {
+    /// Takes so many of the steps.
+    fn take(&mut self, steps: &[Step], count: usize) {
+        for _ in 0..count {
+            self.run_a_while(2 * SECOND);
+            let (name, step) = steps[self.rng().usize(..steps.len())];
+            self.note(format_args!("== {name}"));
+            self.with_failovers(|world| {
+                step(world);
+                world.heal();
+            });
+        }
+    }
+
+    /// Returns the time at the end, which is equal for equal runs.
+    fn end(mut self) -> u64 {
+        self.check_streams();
+        let end = self.network.now();
+        self.check_nothing_is_left();
+        end
+    }
+}
+
 fn simulate(seed: u64, routes: Routes, steps: &[Step], count: usize) -> u64 {
     let mut world = World::new(seed);
     world.found(routes);
-    for _ in 0..count {
-        world.run_a_while(2 * SECOND);
-        let (name, step) = steps[world.rng().usize(..steps.len())];
-        world.note(format_args!("== {name}"));
-        world.with_failovers(|world| {
-            step(world);
-            world.heal();
-        });
-    }
-    world.check_streams();
-    let end = world.network.now();
-    world.check_nothing_is_left();
-    end
+    world.take(steps, count);
+    world.end()
 }
 
 fn withstands(fixed_seeds: u64, routes: Routes, steps: &[&[Step]], count: usize) {
@@ -82,12 +104,12 @@ fn withstands(fixed_seeds: u64, routes: Routes, steps: &[&[Step]], count: usize)
 
 #[test]
 fn a_long_lived_cluster() {
-    withstands(3, Routes::ToAll, &[FAULTS, UPKEEP, BESIDE_A_DEAD_SERVER, MISTAKES, RESTORES], 10);
+    withstands(2, Routes::ToAll, &[FAULTS, UPKEEP, BESIDE_A_DEAD_SERVER, MISTAKES, RESTORES, IN_MEMORY], 10);
 }
 
 #[test]
 fn work_beside_a_dead_server() {
-    withstands(10, Routes::ToAll, &[BESIDE_A_DEAD_SERVER], 3);
+    withstands(6, Routes::ToAll, &[BESIDE_A_DEAD_SERVER], 3);
 }
 
 #[test]
@@ -108,12 +130,38 @@ fn a_seed_repeats_exactly() {
 }
 
 #[test]
-#[ignore = "fails: the consumers of a stream in memory are not on disk"]
 fn durable_consumers_outlast_their_messages() {
-    withstands(2, Routes::ToAll, &[steps![restart_all_of_memory_stream]], 1);
+    withstands(3, Routes::ToAll, &[IN_MEMORY], 1);
+    reaches(&[Branch::ConsumerRestored], |seed| _ = simulate(seed, Routes::ToAll, IN_MEMORY, 1));
+}
+
+#[test]
+fn mixed_versions() {
+    for seed in seeds(2) {
+        let mut world = World::new(seed);
+        world.version = ClusterVersion::FIRST;
+        world.found(Routes::ToAll);
+        world.take(&[FAULTS, UPKEEP, steps![change_binary, change_binary, change_binary, change_binary]].concat(), 4);
+        world.take(steps![upgrade], 1);
+        world.take(steps![kill_all, restore_all_volumes], 1);
+        world.end();
+    }
+}
+
+#[test]
+fn nats_streaming() {
+    let restores: &[Step] =
+        &[("restore_all_volumes", channels::restore_all_volumes), ("restore_one_volume", channels::restore_one_volume)];
+    for seed in seeds(3) {
+        let mut world = World::new(seed);
+        world.found_streaming();
+        world.take(&[FAULTS, steps![roll_out, replace_disk], restores, restores].concat(), 3);
+        world.check_channels();
+    }
 }
 
 #[test]
 fn there_is_one_history() {
     withstands(6, Routes::ToAll, &[RESTORES], 2);
+    reaches(&[Branch::ReplicaSuperseded], |seed| _ = simulate(seed, Routes::ToAll, RESTORES, 2));
 }

@@ -15,6 +15,7 @@ pub(super) enum Event {
     Arrival(Socket),
     Topology,
     Worker(usize),
+    Publisher,
 }
 
 /// One end of a connection.
@@ -26,6 +27,7 @@ pub(super) struct Socket(usize);
 pub(super) enum Owner {
     Shard { server: usize, shard: usize, slot: ConnSlot },
     Worker(usize),
+    Publisher,
     Nobody,
 }
 

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use super::client::{ADMIN, APP};
-use super::server::{Crash, Volume};
+use super::server::{Crash, Service, Volume};
 use super::streams::{CONSUMER, Kind, Stream};
 use super::world::World;
 use super::{MS, SECOND};
+use crate::base::cluster_version::ClusterVersion;
 use crate::verify::{Answer, Filter, Request};
 
 const STREAMS_MAX: usize = 6;
@@ -25,7 +26,7 @@ impl World {
     pub(super) fn found(&mut self, routes: Routes) {
         if routes == Routes::ToSeed {
             let seed = self.add_server(Vec::new());
-            self.servers[seed].settings.has_jetstream = false;
+            self.servers[seed].settings.service = Service::Nothing;
             self.start(seed);
         }
         let count = [3, 3, 3, 4, 5, 5][self.rng().usize(..6)];
@@ -53,6 +54,14 @@ impl World {
         self.create_stream(kind, replicas.min(self.running().len()));
     }
 
+    /// Not stream 0, which stays a log with three replicas.
+    fn any_further_stream(&mut self) -> usize {
+        if self.live_streams().len() == 1 {
+            self.create_any_stream();
+        }
+        self.any(self.live_streams()[1..].to_vec())
+    }
+
     fn any_replica_count(&mut self) -> usize {
         [1, 2, 3, 3, 3, 5][self.rng().usize(..6)].min(self.members.len())
     }
@@ -74,7 +83,7 @@ impl World {
     }
 
     /// So many members, in any order.
-    fn some_members(&mut self, count: usize) -> Vec<usize> {
+    pub(super) fn some_members(&mut self, count: usize) -> Vec<usize> {
         let mut members = self.members.clone();
         self.rng().shuffle(&mut members);
         members.truncate(count);
@@ -86,7 +95,7 @@ impl World {
         self.some_members(count)
     }
 
-    fn end_somehow(&mut self, server: usize) {
+    pub(super) fn end_somehow(&mut self, server: usize) {
         match self.rng().u8(..4) {
             0 => self.crash(server, Crash::Kill),
             1 => self.crash(server, Crash::PowerCut),
@@ -95,7 +104,7 @@ impl World {
     }
 
     /// Gives a server that is down an empty volume.
-    fn wipe(&mut self, server: usize) {
+    pub(super) fn wipe(&mut self, server: usize) {
         self.note(format_args!("wipe n{server}"));
         self.servers[server].volume = Volume::default();
         self.allow_loss(|stream| stream.servers == [server]);
@@ -133,7 +142,7 @@ impl World {
 
     /// Has all members dial each other from their next start on, unless they dial a seed.
     fn update_routes(&mut self) {
-        if !self.servers[0].settings.has_jetstream {
+        if self.servers[0].settings.service == Service::Nothing {
             return;
         }
         for server in self.members.clone() {
@@ -241,7 +250,7 @@ pub(super) fn create_or_delete(world: &mut World) {
 
 /// Another number of replicas, and perhaps a crash while they are made.
 pub(super) fn scale_stream(world: &mut World) {
-    let (stream, replicas) = (world.any(world.live_streams()[1..].to_vec()), world.any_replica_count());
+    let (stream, replicas) = (world.any_further_stream(), world.any_replica_count());
     world.scale(stream, replicas);
     if world.streams[stream].kind != Kind::Memory && world.rng().bool() {
         world.run_a_while(200 * MS);
@@ -364,15 +373,66 @@ pub(super) fn restart_follower_in_memory(world: &mut World) {
     world.await_service_of(stream, &world.running());
 }
 
-/// A stream in memory comes back empty, and with its durable consumer.
+/// A stream in memory comes back empty, with the durable consumers that it had last.
 pub(super) fn restart_all_of_memory_stream(world: &mut World) {
     let replicas = world.any_replica_count();
     let stream = world.create_stream(Kind::Memory, replicas);
-    world.members.clone().into_iter().for_each(|server| world.stop(server, false));
-    world.members.clone().into_iter().for_each(|server| world.start(server));
-    let call = format!("CONSUMER.INFO.{}.{CONSUMER}", world.streams[stream].name);
-    world.insist(&call, |world| world.ask(APP, &call, &Value::Null));
+    let name = world.streams[stream].name.clone();
+    if world.rng().bool() {
+        let replicas = world.any_replica_count();
+        world.scale(stream, replicas);
+        world.heal();
+    }
+    if world.streams[stream].servers.len() > 2 && world.members.len() > 3 {
+        let server = world.any(world.streams[stream].servers.clone());
+        world.end_somehow(server);
+    }
+    for consumer in ["kept", "deleted"] {
+        let body = json!({ "stream_name": name, "config": { "durable_name": consumer, "ack_policy": "explicit" } });
+        world.insist("a consumer", |world| world.ask(APP, &format!("CONSUMER.CREATE.{name}.{consumer}"), &body));
+    }
+    let is_deleted = world.ask(APP, &format!("CONSUMER.DELETE.{name}.deleted"), &Value::Null).is_ok();
+    world.members.clone().into_iter().for_each(|server| world.crash(server, Crash::PowerCut));
+    world.heal();
+    let names = world.insist("the consumers", |world| world.ask(APP, &format!("CONSUMER.NAMES.{name}"), &Value::Null));
+    let mut names = names["consumers"].as_array().cloned().unwrap_or_default();
+    names.retain(|name| is_deleted || name != "deleted");
+    assert_eq!(names, ["kept", CONSUMER]);
     world.delete_stream(stream);
+}
+
+/// One server gets the other binary. It can go back only while another one keeps the cluster's version down.
+pub(super) fn change_binary(world: &mut World) {
+    let server = world.any(world.running());
+    let is_old = |it: &usize| *it != server && world.servers[*it].settings.version == ClusterVersion::FIRST;
+    if world.members.iter().any(is_old) {
+        world.end_somehow(server);
+        let version = &mut world.servers[server].settings.version;
+        *version = if *version == ClusterVersion::FIRST { ClusterVersion::LATEST } else { ClusterVersion::FIRST };
+    }
+}
+
+/// All servers get the new binary in turn. From then on the cluster keeps what only that can.
+pub(super) fn upgrade(world: &mut World) {
+    world.servers.iter_mut().for_each(|server| server.settings.version = ClusterVersion::LATEST);
+    roll_out(world);
+    world.heal();
+    world.insist("the version", |world| world.journal.has("version is now 2").then_some(()).ok_or_else(String::new));
+    world.run_for(2 * SECOND);
+    world.version = ClusterVersion::LATEST;
+}
+
+/// A member is started under another name. It stays out, and says whose store it has.
+pub(super) fn rename_server(world: &mut World) {
+    let server = world.any(world.running());
+    world.stop(server, false);
+    let name = std::mem::replace(&mut world.servers[server].settings.name, "renamed".to_owned());
+    world.start(server);
+    world.run_for(2 * SECOND);
+    let reason = world.health(server).expect_err("its votes are those of another server");
+    assert!(reason.contains(&format!("store is that of server {name:?}")), "{reason}");
+    world.stop(server, false);
+    world.servers[server].settings.name = name;
 }
 
 pub(super) fn set_clock_ahead(world: &mut World) {
@@ -470,7 +530,7 @@ pub(super) fn restore_one_volume(world: &mut World) {
     let server = world.any(world.running());
     let snapshot = world.servers[server].volume.snapshot();
 
-    let (stream, replicas) = (world.any(world.live_streams()[1..].to_vec()), world.any_replica_count());
+    let (stream, replicas) = (world.any_further_stream(), world.any_replica_count());
     world.scale(stream, replicas);
     world.heal();
     world.crash(server, Crash::Kill);

@@ -9,6 +9,7 @@ use super::network::{Event, Network, Owner, Socket};
 use super::{MS, SECOND, journal};
 use crate::auth::{AccessTable, Check};
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::cluster_version::{self, ClusterVersion};
 use crate::config::Options;
 use crate::server::persistence::start::{Protocols, assemble};
 use crate::server::{jetstream_options, server_info};
@@ -19,7 +20,7 @@ use crate::shard::{Config, Next, ServerState, Shard};
 use crate::sim::scenarios::access;
 use crate::sim::storage::disk::Disk;
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{self, Answer, LogId, Request, StoreId};
+use crate::storage::log::{self, Answer, Format, LogId, Request, StoreId};
 use crate::storage::store::{self, Store};
 
 /// What a calendar that is right says when the simulation begins.
@@ -32,9 +33,20 @@ pub(super) const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std:
 pub(super) struct Settings {
     pub(super) name: String,
     pub(super) shards: usize,
-    pub(super) has_jetstream: bool,
+    pub(super) service: Service,
+    /// The latest that its binary knows.
+    pub(super) version: ClusterVersion,
     /// The servers that it dials; `None` without a `cluster` block.
     pub(super) routes: Option<Vec<usize>>,
+}
+
+/// What a server has beside core NATS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Service {
+    Nothing,
+    JetStream,
+    /// It is a node of NATS Streaming, and founds a cluster with the servers that it dials.
+    Streaming,
 }
 
 /// The disks of a server's logs. An empty one is new.
@@ -106,18 +118,24 @@ impl Settings {
             let routes = Vec::from_iter(routes.iter().map(url)).join(", ");
             format!("cluster {{ name: C, port: 6222, routes: [{routes}] }}")
         });
-        let (jetstream, enabled) = match self.has_jetstream {
-            true => ("jetstream { max_memory_store: 1G, max_file_store: 1G }", "jetstream: enabled,"),
-            false => ("", ""),
+        let (name, cluster) = (&self.name, cluster.unwrap_or_default());
+        let (jetstream, enabled) = match self.service {
+            Service::Nothing => ("", ""),
+            Service::JetStream => ("jetstream { max_memory_store: 1G, max_file_store: 1G }", "jetstream: enabled,"),
+            Service::Streaming => {
+                let peers = Vec::from_iter(self.routes.iter().flatten().map(|server| format!("n{server}")));
+                let node = format!("cluster {{ node_id: {name}, peers: {peers:?} }}");
+                return access::options(&format!(
+                    "server_name: {name}\n{cluster}\nstreaming {{ store: file, dir: store, {node} }}"
+                ));
+            }
         };
         access::options(&format!(
-            "server_name: {}\n{jetstream}\n{}\nsystem_account: SYS
+            "server_name: {name}\n{jetstream}\n{cluster}\nsystem_account: SYS
             accounts {{
                 APP {{ {enabled} users: [{{ user: app, password: x }}] }}
                 SYS {{ users: [{{ user: admin, password: x }}] }}
-            }}",
-            self.name,
-            cluster.unwrap_or_default()
+            }}"
         ))
     }
 }
@@ -167,6 +185,7 @@ impl Server {
     pub(super) fn start(&mut self, network: &mut Network) {
         assert!(self.process.is_none(), "{} runs", self.settings.name);
         journal::set_scene(network.now(), Some(self.index));
+        cluster_version::OWN.set(self.settings.version);
         let (settings, options) = (self.settings.clone(), self.settings.options());
         let (id, shards) = (format!("{}-{}", settings.name, network.stamp()), settings.shards);
         let info = Arc::new(server_info(&options, id.clone(), ADDRESS));
@@ -181,11 +200,12 @@ impl Server {
         };
         let mut cores = Vec::from_iter(siblings::mesh(shards, 16, 1 << 20).into_iter().map(core));
         let mut logs = BTreeMap::new();
-        if let Some(jetstream) = jetstream_options(&options) {
+        if settings.service != Service::Nothing {
+            let jetstream = jetstream_options(&options);
             let clock = Clock::new(Tick::default(), calendar(network, self.clock_error));
             let (stores, added) = self.volume.open(&clock, shards);
             let clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
-            let protocols = Protocols { streaming: None, jetstream: Some(&jetstream) };
+            let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
             let instances = assemble(&clock, protocols, stores, added, shards as u16).expect("it is its own store");
             for (shard, (service, own)) in instances.into_iter().enumerate() {
                 cores[shard].shard.install(service, clock.clone());
@@ -289,7 +309,8 @@ impl Server {
         act: impl FnOnce(&mut Shard, &mut Host<'_>, &mut Vec<ConnSlot>) -> T,
     ) -> T {
         journal::set_scene(network.now(), Some(self.index));
-        let Process { cores, started, .. } = self.process.as_mut().expect("it runs");
+        let Process { cores, started, settings, .. } = self.process.as_mut().expect("it runs");
+        cluster_version::OWN.set(settings.version);
         let Core { shard: own, sockets, woken, answers, .. } = &mut cores[shard];
         let (server, disks, clock_error) = (self.index, &mut self.volume.disks[..], self.clock_error);
         let mut host =
@@ -377,6 +398,8 @@ impl Io for Host<'_> {
     }
 
     fn file(&mut self, log: LogId, request: Request) {
+        let is_new = matches!(request, Request::RaiseFormat { to: Format::Lineages, .. });
+        assert!(!is_new || ClusterVersion::own() >= ClusterVersion::HISTORIES, "its binary cannot read that format");
         self.disks[usize::from(log.0)].submit(&mut vec![request]);
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Stream {
     /// The servers with a replica, when the cluster was last healthy.
     pub(super) servers: Vec<usize>,
     pub(super) is_deleted: bool,
+    /// No fault since the creation of its consumer may have taken that.
+    pub(super) has_consumer: bool,
     pub(super) history: History,
     /// It has had no fault that may lose messages, so its whole history has to be sound.
     is_intact: bool,
@@ -56,6 +58,7 @@ impl Stream {
             replicas,
             servers: Vec::new(),
             is_deleted: false,
+            has_consumer: false,
             is_intact: true,
             acknowledged: BTreeMap::new(),
             promises_from: 0,
@@ -82,6 +85,9 @@ impl Stream {
     }
 
     pub(super) fn note_stored(&mut self, id: OpId, sent_at: u64, seq: u64) {
+        if std::env::var_os("ACKS").is_some() {
+            tracing::info!("TMP {} {id:?} sent {sent_at} seq {seq}", self.name);
+        }
         if sent_at >= self.promises_from {
             let other = self.acknowledged.insert(seq, id).filter(|other| *other != id);
             assert!(other.is_none(), "{}: {seq} is acknowledged for {other:?} and {id:?}", self.name);
@@ -93,10 +99,6 @@ impl Stream {
         self.check();
         (self.is_intact, self.promises_from) = (false, now);
         self.acknowledged.clear();
-    }
-
-    pub(super) fn is_intact(&self) -> bool {
-        self.is_intact
     }
 
     pub(super) fn check(&self) {

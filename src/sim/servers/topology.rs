@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::network::{Network, Socket};
-use super::server::{ADDRESS, Process, Server};
+use super::server::{ADDRESS, Process, Server, Service};
 use crate::base::server_id::ServerId;
 use crate::shard::neighbours::handover::{
     ClusterNotice, Established, Event, LinkSettings, Role, RouteAccounts, RouteSettings,
@@ -139,7 +139,12 @@ fn process(server: &Server) -> &Process {
 impl Remote {
     fn of(index: usize, server: &Server) -> Self {
         let Process { id, settings, .. } = process(server);
-        Self { server: index, process: id.clone(), name: settings.name.clone(), has_jetstream: settings.has_jetstream }
+        Self {
+            server: index,
+            process: id.clone(),
+            name: settings.name.clone(),
+            has_jetstream: settings.service == Service::JetStream,
+        }
     }
 }
 

@@ -5,14 +5,16 @@ use std::convert::Infallible;
 
 use serde_json::Value;
 
+use super::channels::Publisher;
 use super::client::{Client, Reply};
 use super::journal::{self, Journal};
 use super::load::{Scene, Worker};
 use super::network::{Event, Network, Owner};
-use super::server::{Crash, Host, Server, Settings};
+use super::server::{Crash, Host, Server, Service, Settings};
 use super::streams::{Kind, Stream};
 use super::topology::Topology;
 use super::{MS, SECOND};
+use crate::base::cluster_version::ClusterVersion;
 use crate::monitor::Readiness;
 use crate::monitor::pages::healthz::{HealthzParams, healthz};
 use crate::monitor::pages::jsz::{self, Everything};
@@ -33,6 +35,9 @@ pub(super) struct World {
     /// Workers begin no further requests.
     pub(super) is_paused: bool,
     pub(super) journal: Journal,
+    /// That of servers which are added.
+    pub(super) version: ClusterVersion,
+    pub(super) publisher: Publisher,
     topology: Topology,
     workers: Vec<Worker>,
 }
@@ -52,6 +57,8 @@ impl World {
             streams: Vec::new(),
             is_paused: false,
             journal: Journal::begin(),
+            version: ClusterVersion::LATEST,
+            publisher: Publisher::default(),
             topology: Topology::default(),
             workers: (0..WORKERS).map(|_| Worker::default()).collect(),
         }
@@ -68,7 +75,7 @@ impl World {
     }
 
     /// Lets things happen until `is_done`, for at most `time`. Returns whether it is.
-    fn run_until(&mut self, time: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
+    pub(super) fn run_until(&mut self, time: u64, mut is_done: impl FnMut(&mut Self) -> bool) -> bool {
         let end = self.network.now() + time;
         while !is_done(self) {
             let Some((at, event)) = self.network.advance(end) else { return false };
@@ -99,8 +106,10 @@ impl World {
             Event::Arrival(socket) => match network.arrive(socket) {
                 Owner::Shard { server, shard, slot } => servers[server].socket_is_ready(network, shard, slot),
                 Owner::Worker(index) => work(index, network, servers),
+                Owner::Publisher => self.publisher.act(network, servers),
                 Owner::Nobody => {}
             },
+            Event::Publisher => self.publisher.act(network, servers),
             Event::Worker(index) => work(index, network, servers),
             Event::Topology => {
                 self.topology.step(servers, network);
@@ -191,7 +200,13 @@ impl World {
     /// A server with JetStream and a new volume. It does not run yet.
     pub(super) fn add_server(&mut self, routes: Vec<usize>) -> usize {
         let (index, shards) = (self.servers.len(), [1, 1, 2, 3][self.rng().usize(..4)]);
-        let settings = Settings { name: format!("n{index}"), shards, has_jetstream: true, routes: Some(routes) };
+        let settings = Settings {
+            name: format!("n{index}"),
+            shards,
+            service: Service::JetStream,
+            version: self.version,
+            routes: Some(routes),
+        };
         self.servers.push(Server::new(index, settings));
         index
     }
@@ -205,7 +220,13 @@ impl World {
         self.note(format_args!("{crash:?} of n{server}"));
         self.servers[server].crash(&mut self.network, crash);
         let running = self.running();
-        self.allow_loss(|stream| stream.kind == Kind::Memory && !stream.has_majority_on(|it| running.contains(&it)));
+        let is_at_risk =
+            |stream: &Stream| stream.kind == Kind::Memory && !stream.has_majority_on(|it| running.contains(&it));
+        if self.version < ClusterVersion::DEFINITIONS {
+            return self.allow_loss(is_at_risk);
+        }
+        let now = self.network.stamp();
+        self.streams.iter_mut().filter(|stream| is_at_risk(stream)).for_each(|stream| stream.allow_loss(now));
     }
 
     /// Ends a server as a signal does.
@@ -238,10 +259,13 @@ impl World {
         socket.into_iter().for_each(|socket| self.network.reset(socket));
     }
 
-    /// These streams may lose what was sent to them so far.
+    /// These streams may lose what was sent to them so far, and their consumers.
     pub(super) fn allow_loss(&mut self, is_at_risk: impl Fn(&Stream) -> bool) {
         let now = self.network.stamp();
-        self.streams.iter_mut().filter(|stream| is_at_risk(stream)).for_each(|stream| stream.allow_loss(now));
+        for stream in self.streams.iter_mut().filter(|stream| is_at_risk(stream)) {
+            stream.allow_loss(now);
+            stream.has_consumer = false;
+        }
     }
 
     /// Tells the histories that leaders may change while `act` runs.
@@ -273,7 +297,8 @@ impl World {
     /// What `/healthz` says of a server that runs.
     pub(super) fn health(&mut self, server: usize) -> Result<(), String> {
         let it = &mut self.servers[server];
-        let is_routed = it.process.as_ref().expect("it runs").settings.routes.is_some();
+        let settings = &it.process.as_ref().expect("it runs").settings;
+        let is_routed = settings.routes.is_some() && settings.service == Service::JetStream;
         let parts = RefCell::new((it, &mut self.network));
         let ask = |want: Want| {
             let (it, network) = &mut *parts.borrow_mut();

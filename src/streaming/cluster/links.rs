@@ -73,7 +73,7 @@ impl Hello {
             name,
             boot: fastrand::u64(1..),
             uptime_ns: 0,
-            version: ClusterVersion::LATEST,
+            version: ClusterVersion::own(),
             era,
             standing,
             members: 0,
