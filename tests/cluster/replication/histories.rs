@@ -230,3 +230,17 @@ fn servers_that_are_alone_in_their_regions_found_one_cluster() {
     create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
     fill(&mut cluster.caller(2), "S", 1..=1);
 }
+
+#[test]
+fn a_member_without_its_cluster_block_says_why_it_serves_nothing() {
+    skip_on_peer("it serves its replicas alone");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    cluster.await_current("S");
+    cluster.stop(0, libc::SIGINT);
+    cluster.settings(0).cluster = None;
+    cluster.restart(0);
+    cluster[0].await_stderr("no cluster block");
+    let health = cluster[0].get("/healthz");
+    assert!(health.status == 503 && health.body.contains("no cluster block"), "{}", health.body);
+}

@@ -272,6 +272,32 @@ fn a_server_is_not_removed_at_the_cost_of_a_majority_or_a_stream() {
 }
 
 #[test]
+fn a_removal_is_refused_while_a_stream_has_no_majority() {
+    skip_on_peer("it removes any server");
+    let mut cluster = Cluster::start(&[1; 5]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    let servers = await_servers(&mut cluster.caller(0), "S", 3);
+    servers[1..].iter().for_each(|server| cluster.kill(*server));
+    let (mut admin, body) = (cluster.system_caller(servers[0]), json!({"peer": format!("n{}", servers[1])}));
+    wait_until("the stream has no leader", ELECTION, || cluster[servers[0]].stderr().contains("'A > S' has NO quorum"));
+    let refusal = admin.request("SERVER.REMOVE", &body)["error"]["description"].to_string();
+    assert!(refusal.contains("'A > S'") && refusal.contains("META.RECOVER"), "{refusal}");
+}
+
+#[test]
+fn a_new_disk_does_not_wait_for_a_server_that_has_none_of_its_streams() {
+    let mut cluster = Cluster::start(&[1; 5]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(0), "S", 1..=3);
+    let servers = await_servers(&mut cluster.caller(0), "S", 3);
+    cluster.kill((0..5).find(|server| !servers.contains(server)).expect("two have no replica"));
+    cluster.wipe(servers[0]);
+    cluster.restart(servers[0]);
+    cluster.make_leader("S", servers[0]);
+    assert_eq!(contents(&mut cluster.caller(servers[0]), "S"), texts(1..=3));
+}
+
+#[test]
 fn replicas_count_against_the_limit_of_an_account() {
     let cluster = Cluster::start_with(&[1, 1, 1], limited);
     let (mut caller, with) = (cluster.caller(0), |replicas| json!({"num_replicas": replicas, "max_bytes": 2000}));
