@@ -541,7 +541,12 @@ pub(super) fn restore_one_volume(world: &mut World) {
 
 /// A volume is set back to when a stream had its only replica there, and the others are slow to answer.
 pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
-    let stream = world.create_stream(Kind::Log, 1);
+    let kind = [Kind::Log, Kind::Memory][world.rng().usize(..2)];
+    // One that has had several replicas keeps its group, and elects itself.
+    let replicas = world.rng().usize(1..=2);
+    let stream = world.create_stream(kind, replicas);
+    world.scale(stream, 1);
+    world.find_servers(stream);
     let server = world.streams[stream].servers[0];
     world.await_service_of(stream, &world.running());
     let snapshot = world.servers[server].volume.snapshot();

@@ -85,9 +85,6 @@ impl Stream {
     }
 
     pub(super) fn note_stored(&mut self, id: OpId, sent_at: u64, seq: u64) {
-        if std::env::var_os("ACKS").is_some() {
-            tracing::info!("TMP {} {id:?} sent {sent_at} seq {seq}", self.name);
-        }
         if sent_at >= self.promises_from {
             let other = self.acknowledged.insert(seq, id).filter(|other| *other != id);
             assert!(other.is_none(), "{}: {seq} is acknowledged for {other:?} and {id:?}", self.name);

@@ -85,6 +85,8 @@ impl Group {
             self.give_way(cx);
             return false;
         }
+        // A single voter knows of each change, unless its volume was set back. In memory no lineage tells the others that.
+        let was_set_back = !is_forced && in_effect.voters[..] == [self.state.me] && in_effect.version < members.version;
         // What it has counted so far was of other voters.
         if self.leading.is_some() || self.node.campaign_under_way().is_some() {
             self.lose_leader(cx, ELECTION_NS);
@@ -97,6 +99,9 @@ impl Group {
             self.begin_doubt(cx, &[]);
         } else {
             self.ask_members();
+        }
+        if was_set_back && self.is_memory(cx) {
+            self.begin_anew(cx);
         }
         true
     }
