@@ -380,7 +380,12 @@ impl Group {
         if is_over || doubt.is_met_by(self.node.entries().last()) {
             // The entries and the vote go to the log before the record that relies on them.
             self.write(cx);
-            self.is_state_changed |= std::mem::take(&mut self.state.is_in_doubt);
+            if std::mem::take(&mut self.state.is_in_doubt) {
+                self.is_state_changed = true;
+                let pending = self.write_state(cx);
+                self.doubt_record = Some(pending);
+                self.await_flush(cx, pending, None);
+            }
             cx.store.forget_stranded(self.of);
             return;
         }

@@ -126,6 +126,8 @@ pub(super) struct Group {
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
+    /// The record that it is in doubt no longer, until that is flushed.
+    doubt_record: Option<Pending>,
     receiving: Option<Box<Receiving>>,
     /// The number of the last transfer that it has had no need of.
     declined: u64,
@@ -238,6 +240,7 @@ impl Group {
             following: Following::new(now),
             leading: None,
             doubt: None,
+            doubt_record: None,
             receiving: None,
             declined: 0,
             abstention: None,
@@ -410,7 +413,8 @@ impl Group {
         let (node, entries) = (&self.node, self.node.entries());
         // Before that, the leader does not know what is committed, and the end of this log may be of another leader.
         let is_term_committed = entries.id(node.commit()).is_some_and(|id| id.term == node.term());
-        let is_whole = !self.state.is_in_doubt && !self.is_incomplete && self.receiving.is_none();
+        let is_sure = !self.state.is_in_doubt && self.doubt_record.is_none();
+        let is_whole = is_sure && !self.is_incomplete && self.receiving.is_none();
         let keeps_up = match self.leading {
             Some(_) => node.members().is_majority(|server| self.is_reachable(links, server)),
             None => self.following.leader_commit.is_some_and(|commit| commit <= entries.last().index),
@@ -551,6 +555,7 @@ impl Group {
 
     /// Returns whether a write was flushed.
     fn note_flushes(&mut self, cx: &mut Context<'_>) -> bool {
+        self.doubt_record.take_if(|pending| cx.store.is_flushed(*pending));
         let count = self.writes.iter().take_while(|write| cx.store.is_flushed(write.pending)).count();
         let flushed = self.writes.drain(..count).reduce(|mut earlier, mut later| {
             earlier.held.append(&mut later.held);
