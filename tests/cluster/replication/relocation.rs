@@ -402,6 +402,9 @@ fn a_stream_is_forced_to_go_on_while_the_cluster_has_its_majority() {
     assert_eq!(error_of(&recover(&cluster, servers[0], lost, true)), 10224, "they are online");
     lost.iter().for_each(|server| cluster.kill(*server));
     wait_until("the stream is at risk", ELECTION, || recover(&cluster, servers[0], lost, false)["total"] == 1);
+    wait_until("it has no leader", ELECTION, || {
+        caller.attempt("$JS.API.STREAM.INFO.S", &[], "", MOMENT).is_some_and(|answer| error_of(&answer) == 10008)
+    });
     assert_eq!(caller.attempt("S", &[], "refused", MOMENT), None);
     force(&cluster, servers[0], lost);
     wait_until("it has three replicas again", ELECTION, || await_servers(&mut caller, "S", 3) == cluster.up());
