@@ -152,13 +152,17 @@ impl store::Outlet for Outlet<'_> {
                 self.faults.clear();
             }
             Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
-            Notice::Repaired { stream, .. } | Notice::Unrepaired { stream, .. } => {
+            Notice::Repaired { stream, .. } | Notice::Unrepaired { stream, .. } | Notice::Emptied { stream } => {
                 tracing::warn!("{}", self.about(*stream, notice))
             }
-            Notice::Damaged { stream, .. } | Notice::Lost { stream, .. } => {
+            Notice::Damaged { stream, .. }
+            | Notice::Lost { stream, .. }
+            | Notice::Diverged { stream, .. }
+            | Notice::UnknownEntry { stream, .. }
+            | Notice::CommitLost { stream, .. } => {
                 tracing::error!("{}", self.about(*stream, notice));
             }
-            Notice::ReadFailed { .. } | Notice::CutShort { .. } | Notice::Diverged { .. } => {
+            Notice::ReadFailed { .. } | Notice::CutShort { .. } => {
                 tracing::error!("{label}: {notice}")
             }
         }

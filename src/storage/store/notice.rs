@@ -64,6 +64,27 @@ pub enum Notice {
         /// The entry after which they were compared.
         index: u64,
     },
+    /// A replica in memory has dropped its messages, since its group has gone on with another history.
+    Emptied {
+        /// The stream.
+        stream: Incarnation,
+    },
+    /// A replica stays before an entry that it does not understand.
+    UnknownEntry {
+        /// The stream.
+        stream: Incarnation,
+        /// The entry.
+        index: u64,
+    },
+    /// No replica has an entry that was committed, so none is elected.
+    CommitLost {
+        /// The stream.
+        stream: Incarnation,
+        /// The entry.
+        index: u64,
+        /// The last one that any replica has.
+        best: u64,
+    },
     /// A file could not be read.
     ReadFailed {
         /// The file.
@@ -126,6 +147,19 @@ impl fmt::Display for Notice {
                 f,
                 "the replica of stream {} differs from its leader at entry {index}; unless it becomes current again, \
                  start this server with an empty store",
+                stream.get()
+            ),
+            Self::Emptied { stream } => {
+                write!(f, "stream {} in memory is emptied here: its group has another history", stream.get())
+            }
+            Self::UnknownEntry { stream, index } => write!(
+                f,
+                "the replica of stream {} stops: this version does not understand entry {index}; upgrade this server",
+                stream.get()
+            ),
+            Self::CommitLost { stream, index, best } => write!(
+                f,
+                "stream {} stops: entry {index} was committed, and the best replica ends at entry {best}",
                 stream.get()
             ),
             Self::ReadFailed { file, fault } => write!(f, "{file} cannot be read: {fault}"),

@@ -46,7 +46,7 @@ use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::EntryId;
+use crate::storage::store::{EntryId, Notice};
 
 #[derive(Debug)]
 pub(super) struct Doubt {
@@ -214,17 +214,11 @@ impl Group {
     }
 
     /// Tells the operator if the group has stopped for want of a committed entry.
-    pub(super) fn report_lost_commit(&self, cx: &Context<'_>) {
+    pub(super) fn report_lost_commit(&self, cx: &mut Context<'_>) {
         let Some(goal) = self.doubt.as_ref().and_then(|doubt| doubt.goal) else { return };
         let best = goal.last.max(self.node.entries().last());
         if !is_as_good(best, goal.committed) {
-            tracing::error!(
-                "JetStream: log {}: stream {} stops: entry {} was committed, and the best replica ends at entry {}",
-                cx.store.log().id().0,
-                self.of.get(),
-                goal.committed.index,
-                best.index
-            );
+            cx.store.notify(Notice::CommitLost { stream: self.of, index: goal.committed.index, best: best.index });
         }
     }
 

@@ -22,7 +22,7 @@ use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Address, Body};
 use crate::storage::replication::state::{ORIGIN, is_as_good};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::EntryId;
+use crate::storage::store::{EntryId, Notice};
 
 impl Group {
     /// Where its messages go.
@@ -121,10 +121,7 @@ impl Group {
     pub(super) fn give_way(&mut self, cx: &mut Context<'_>) {
         if self.is_memory(cx) {
             if self.node.members().is_voter(self.state.me) {
-                let (log, of) = (cx.store.log().id().0, self.of.get());
-                tracing::warn!(
-                    "JetStream: log {log}: stream {of} in memory is emptied here: its leader has another history"
-                );
+                cx.store.notify(Notice::Emptied { stream: self.of });
             }
             return self.begin_anew(cx);
         }

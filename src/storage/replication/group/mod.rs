@@ -39,7 +39,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::{EntryId, Fitting, Lack, RECORDS, RaftEntry, Replica, Store};
+use crate::storage::store::{EntryId, Fitting, Lack, Notice, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
 use election::Following;
 use leading::Leading;
@@ -610,12 +610,9 @@ impl Group {
     }
 
     /// The replica stays before an entry that it does not understand.
-    fn refuse_unknown(&mut self, cx: &Context<'_>, entry: EntryId) {
+    fn refuse_unknown(&mut self, cx: &mut Context<'_>, entry: EntryId) {
         if !std::mem::replace(&mut self.has_met_unknown, true) {
-            let (log, of, index) = (cx.store.log().id().0, self.of.get(), entry.index);
-            tracing::error!(
-                "JetStream: log {log}: stream {of} stops here: entry {index} makes no sense to this version"
-            );
+            cx.store.notify(Notice::UnknownEntry { stream: self.of, index: entry.index });
         }
     }
 

@@ -538,6 +538,11 @@ impl Store {
         self.discard(replica.unapplied);
     }
 
+    /// Has the face tell the operator something of a group, with the name of its stream.
+    pub(crate) fn notify(&mut self, notice: super::Notice) {
+        self.notices.push(notice);
+    }
+
     /// Whether the log has flushed this.
     #[must_use]
     pub fn is_flushed(&self, pending: Pending) -> bool {
