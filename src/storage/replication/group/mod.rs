@@ -205,6 +205,10 @@ impl Group {
             (group.state.committed, group.is_state_changed) = (replica.recorded_commit(), true);
             group.record_doubt();
         }
+        if !group.is_memory(cx) {
+            // A lineage that ended earlier would give the commits of the lost terms to its last one.
+            group.state.lineage.leap_to(group.state.committed);
+        }
         // Damage may have taken the record of a term. Others ignore a message that names an entry beyond its own term.
         let term = group.node.entries().last().term.max(group.state.committed.term);
         if term > group.node.term() {
