@@ -72,8 +72,8 @@ pub(super) enum Notice {
     Goal { revision: u64, voters: Vec<ServerId> },
     /// The cluster has this version.
     Version(ClusterVersion),
-    /// The directory was of another history, and so are the channels.
-    Superseded,
+    /// The channel is of a directory that had another history.
+    SetAside { name: String, number: u64 },
     /// Whether all groups of the shard have none but those.
     AskSettled { round: u64 },
     /// Who leads the service group.

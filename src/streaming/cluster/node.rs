@@ -58,6 +58,8 @@ pub(in crate::streaming) struct Node {
     outdated: Option<u64>,
     /// When this process has set its directory aside.
     superseded: Option<Time>,
+    /// The channels are those of a directory that is set aside.
+    awaits_directory: bool,
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
     creation: Pending,
@@ -106,6 +108,7 @@ impl Node {
             rival: None,
             outdated: None,
             superseded: None,
+            awaits_directory: false,
             replica,
             creation: Pending::NONE,
             nodes: Nodes::default(),
@@ -262,11 +265,11 @@ impl Node {
         }
     }
 
-    /// Sets all replicas aside, and joins the cluster again as a node with a new disk does. The numbers of channels say
-    /// nothing across two histories, so no channel can be kept.
+    /// Sets the directory aside, and joins the cluster again. The channels stay until [the new one](Self::check_channels)
+    /// has come: their groups may have one history, and need them.
     fn replace_directory(&mut self, context: &mut Context<'_>, of: Incarnation) {
         tracing::error!(
-            "STREAM: All channels of this node are set aside: the cluster has gone on with another history"
+            "STREAM: The directory of this node is set aside: the cluster has gone on with another history"
         );
         let founding = self.hello.standing.founding().expect("a node with a replica is a member");
         let servers = Vec::from_iter(self.members().map(|(id, _)| id));
@@ -281,11 +284,25 @@ impl Node {
             stream::Config::default(),
             &founding.meta(),
         ));
+        (self.watch, self.superseded, self.awaits_directory) = (ValueWatch::default(), Some(context.now.time()), true);
+    }
 
-        (self.watch, self.channels, self.unconfirmed) = Default::default();
-
-        self.superseded = Some(context.now.time());
-        Notice::Superseded.send(None, context.out);
+    /// Sets the channels aside that a new directory lacks. Their absence from another history is no deletion.
+    fn check_channels(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let SharedLog { store, groups, .. } = &*context.log;
+        if store.committed_value(of, LAST_NUMBER).is_none() && !groups.is_current(of) {
+            let is_replaced = || groups.aside().iter().any(|it| store.meta_before_aside(*it) == store.stream_meta(of));
+            self.awaits_directory = self.awaits_directory || is_replaced();
+        } else if std::mem::take(&mut self.awaits_directory) {
+            let entry = |number| directory::decode(store.committed_value(of, &directory::channel_key(number)));
+            let is_listed = |number, name: &str| entry(number).is_some_and(|it: ChannelEntry| it.name == name);
+            let unlisted: BTreeMap<_, _>;
+            (self.channels, unlisted) =
+                std::mem::take(&mut self.channels).into_iter().partition(|(number, name)| is_listed(*number, name));
+            for (number, name) in unlisted {
+                context.tell_home(&name.clone(), Notice::SetAside { name, number });
+            }
+        }
     }
 
     fn retire(&mut self, context: &mut Context<'_>) {
@@ -408,6 +425,7 @@ impl Node {
 
     fn follow_directory(&mut self, context: &mut Context<'_>) {
         let Some(of) = self.replica else { return };
+        self.check_channels(context, of);
         let is_first = self.watch.applied().is_none();
         let Some(keys) = self.watch.take_changes(&mut context.log.store, of) else { return };
         if is_first || keys.iter().any(|key| key == NODES) {

@@ -115,6 +115,15 @@ impl Replicas {
         None
     }
 
+    /// The directory no longer has a channel. Returns its replica.
+    pub(in crate::streaming) fn forget(&mut self, log: &SharedLog, name: &str, number: u64) -> Option<Incarnation> {
+        let lowercase = name.to_lowercase();
+        if self.channels.get(&lowercase).is_some_and(|entry| entry.number == number) {
+            self.channels.remove(&lowercase);
+        }
+        log.groups.find(group_of(name, number))
+    }
+
     /// The deletion of a channel is committed. Returns its replica, which has left its group.
     pub(in crate::streaming) fn withdraw(
         &mut self,
@@ -122,11 +131,7 @@ impl Replicas {
         name: &str,
         number: u64,
     ) -> Option<Incarnation> {
-        let lowercase = name.to_lowercase();
-        if self.channels.get(&lowercase).is_some_and(|entry| entry.number == number) {
-            self.channels.remove(&lowercase);
-        }
-        let of = log.groups.find(group_of(name, number))?;
+        let of = self.forget(log, name, number)?;
         self.led.remove(&(place, of));
         log.groups.remove(of);
         Some(of)
@@ -148,11 +153,6 @@ impl Replicas {
             let (config, meta) = Home::new_replica(&entry.name, entry.created, options);
             log.groups.create(now, &mut log.store, entry.group(), &self.voters, Birth::Late, config, &meta);
         }
-    }
-
-    /// The directory is of another history.
-    pub(in crate::streaming) fn forget_channels(&mut self) {
-        self.channels.clear();
     }
 
     pub(in crate::streaming) fn elected(&mut self, now: &Clock, log: &mut SharedLog, replica: Replica) {

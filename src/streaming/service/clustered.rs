@@ -132,11 +132,10 @@ impl Streaming {
             Notice::Version(version) => {
                 logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version))
             }
-            Notice::Superseded => {
-                self.clustered().replicas.forget_channels();
-                for (place, log) in logs.iter_mut().enumerate() {
-                    let channels = log.replicas().filter(|(_, group)| group.cluster_of_meta().is_none());
-                    Vec::from_iter(channels).into_iter().for_each(|(of, _)| self.supersede(now, (place, log), of));
+            Notice::SetAside { name, number } => {
+                let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
+                if let Some(of) = self.clustered().replicas.forget(&logs[place], &name, number) {
+                    self.supersede(now, (place, &mut logs[place]), of);
                 }
             }
             Notice::AskSettled { round } if self.clustered().replicas.is_settled(now, logs) => {
