@@ -75,8 +75,12 @@ impl Cluster {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
         let status = self.replica.and_then(|of| desk.log.groups.status(desk.now, &desk.log.store, of));
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
-        let Some(status) = status.filter(|_| answers) else { return Ok(()) };
-        let request: RecoverRequest = document::read(body, &requests::RECOVER, true).map_err(ApiError::json)?;
+        let request = document::read(body, &requests::RECOVER, true);
+        // A leader that is lost still counts as online for a moment, and the others have to say so.
+        let is_leader = |name: &String| self.peers.meta_leaders().any(|leader| leader == ServerId::of(name));
+        let names_leader = request.as_ref().is_ok_and(|request: &RecoverRequest| request.lost.iter().any(is_leader));
+        let Some(status) = status.filter(|_| answers || names_leader) else { return Ok(()) };
+        let request = request.map_err(ApiError::json)?;
         let members = Vec::from_iter(status.members.iter().map(|member| member.id));
         let lost = self.check_lost(&request.lost, &members)?;
         let voters = remaining(&members, &lost);
