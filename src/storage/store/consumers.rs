@@ -190,8 +190,9 @@ impl Store {
         config: consumer::Config,
         meta: &[u8],
     ) -> Result<Option<Pending>, consumer::Invalid> {
-        let config = self.fitted(key.stream, config);
         let Some(known) = self.consumer(key).map(Consumer::config) else { return Ok(None) };
+        // It stays where it was made: no record has the past of one in memory.
+        let config = consumer::Config { memory: known.memory, ..config };
         known.validate_change(&config)?;
         let filters_differ = known.filters != config.filters;
         self.commit_acks(now, key);
