@@ -2,14 +2,14 @@
 //!
 //! A stream's leader sends one [`Request`] at a time (`home/definitions.rs`), and its server repeats that to each new meta
 //! leader. Definitions are values of the meta group beside the directory. Only the meta leader reads them, so they stay
-//! in its store.
+//! in its store. The directory has only their [`Usage`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::Desk;
-use super::directory::{Directory, StreamName};
+use super::directory::{Directory, Key, StreamName};
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
@@ -17,11 +17,52 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::catalog::Command;
 
-/// The first byte of their keys, which no [`Key`](super::directory::Key) has. The number of the stream and the name follow.
+/// The first byte of their keys, which no [`Key`] has. The number of the stream and the name follow.
 const KIND: u8 = 5;
 
 /// A request or a reply takes no further definition after so many bytes.
 pub(in crate::jetstream) const PAGE_BYTES: usize = 256 << 10;
+
+/// Each server holds all definitions. So they have this fraction of the smallest memory limit: those of an account, all
+/// together, and beyond that those of an account.
+const ACCOUNT_DIVISOR: u64 = 32;
+const TOTAL_DIVISOR: u64 = 8;
+const RESERVE_DIVISOR: u64 = 1024;
+
+/// What the definitions of one stream take.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Size {
+    account: String,
+    bytes: u64,
+}
+
+/// The bytes of definitions, by the numbers of streams and by account.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage {
+    streams: BTreeMap<u64, Size>,
+    accounts: BTreeMap<String, u64>,
+}
+
+impl Usage {
+    pub(super) fn set(&mut self, number: u64, size: Option<Size>) {
+        if let Some(Size { account, bytes }) = self.streams.remove(&number) {
+            let rest = self.accounts.remove(&account).unwrap_or(0) - bytes;
+            self.accounts.extend((rest > 0).then_some((account, rest)));
+        }
+        if let Some(size) = size {
+            *self.accounts.entry(size.account.clone()).or_default() += size.bytes;
+            self.streams.insert(number, size);
+        }
+    }
+
+    /// The accounts whose definitions may not grow, in order.
+    pub(super) fn full_accounts(&self, peers: &Peers) -> Vec<String> {
+        let limit = peers.hellos().filter_map(|(_, hello)| hello.memory_limit).min().unwrap_or(u64::MAX);
+        let is_crowded = self.accounts.values().sum::<u64>() >= limit / TOTAL_DIVISOR;
+        let most = limit / if is_crowded { RESERVE_DIVISOR } else { ACCOUNT_DIVISOR };
+        self.accounts.iter().filter(|(_, bytes)| **bytes >= most).map(|(account, _)| account.clone()).collect()
+    }
+}
 
 /// What the leader of the stream with this number wants of the meta leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -103,7 +144,6 @@ fn prefix(number: u64) -> [u8; 9] {
 impl Session<'_, '_> {
     /// Carries out a request. What a server writes that has no replica of the stream any more is dropped.
     pub(super) fn serve_definitions(&mut self, from: ServerId, Request { number, ticket, action }: Request) {
-        let is_held = self.draft.directory.assignment(number).is_some_and(|it| it.servers.contains(&from));
         let mut page = Vec::new();
         match action {
             Action::Read { after } => {
@@ -117,14 +157,29 @@ impl Session<'_, '_> {
                     }
                 }
             }
-            Action::Write(changes) if is_held => {
-                for (name, record) in changes {
-                    self.put_bytes(&[&prefix(number), name.as_bytes()].concat(), record.as_ref().map(String::as_bytes));
+            Action::Write(changes) => {
+                if let Some(held) = self.draft.directory.assignment(number).filter(|it| it.servers.contains(&from)) {
+                    self.write_definitions(held.account.clone(), number, changes);
                 }
             }
-            Action::Write(_) => {}
         }
         self.reply(from, Message::DefinitionsReply(Reply { number, ticket, page }));
+    }
+
+    fn write_definitions(&mut self, account: String, number: u64, changes: Vec<(String, Option<String>)>) {
+        let mut bytes = self.draft.directory.definitions.streams.get(&number).map_or(0, |size| size.bytes);
+        for (name, record) in changes {
+            let (key, record) = ([&prefix(number), name.as_bytes()].concat(), record.as_ref().map(String::as_bytes));
+            let size = |record: Option<&[u8]>| record.map_or(0, |record| (key.len() + record.len()) as u64);
+            bytes = (bytes + size(record)).saturating_sub(size(self.desk.log.store.value(self.draft.of, &key)));
+            self.put_bytes(&key, record);
+        }
+        self.record_size(number, (bytes > 0).then_some(Size { account, bytes }));
+    }
+
+    fn record_size(&mut self, number: u64, size: Option<Size>) {
+        self.put(Key::DefinitionsSize(number), size.as_ref());
+        self.draft.directory.definitions.set(number, size);
     }
 
     /// Comes before the tombstone of a stream, and is committed with that.
@@ -132,6 +187,7 @@ impl Session<'_, '_> {
         let (store, of) = (&mut self.desk.log.store, self.draft.of);
         if store.values_under(of, prefix(number)).next().is_some() {
             store.unset_under(self.desk.now, of, &prefix(number)).expect("a replica that leads has its values");
+            self.record_size(number, None);
         }
     }
 }

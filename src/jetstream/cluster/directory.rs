@@ -9,6 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Assignment;
+use super::definitions::Usage;
 use super::succession::Phase;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -27,6 +28,8 @@ pub(super) enum Key {
     Version,
     /// How far the cluster has taken over from one of nats-server.
     Succession,
+    /// Of those of a stream.
+    DefinitionsSize(u64),
 }
 
 impl Key {
@@ -37,6 +40,7 @@ impl Key {
             Self::Stream(number) => (2, number),
             Self::Version => (3, 0),
             Self::Succession => (4, 0),
+            Self::DefinitionsSize(number) => (6, number),
         };
         let mut key = [kind; 9];
         key[1..].copy_from_slice(&number.to_be_bytes());
@@ -52,6 +56,7 @@ impl Key {
             2 => Some(Self::Stream(number)),
             3 => Some(Self::Version),
             4 => Some(Self::Succession),
+            6 => Some(Self::DefinitionsSize(number)),
             _ => None,
         }
     }
@@ -139,6 +144,7 @@ pub(super) struct Directory {
     pub(super) last_number: u64,
     pub(super) has_had_streams: bool,
     pub(super) succession: Phase,
+    pub(super) definitions: Usage,
     pub(super) servers: BTreeMap<ServerId, ServerRecord>,
     streams: BTreeMap<u64, Arc<StreamRecord>>,
     numbers: HashMap<StreamName, u64>,

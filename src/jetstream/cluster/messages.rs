@@ -32,7 +32,7 @@ pub(super) enum Message {
     /// The sender's link has come up. It wants a `Hello`, and complete `Claims`, `Leads` and `Usage`.
     Linked,
     /// To all, when it has changed.
-    Hello(Hello),
+    Hello(Box<Hello>),
     /// To all: streams for which the sender has begun and ceased to answer.
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.
@@ -91,6 +91,8 @@ pub(super) struct Hello {
     pub(super) is_full: bool,
     /// Bytes by which all its logs can grow, rounded down to a power of two so that it seldom changes.
     pub(super) room_to_grow: u64,
+    /// Leat 0.1.0 does not tell.
+    pub(super) memory_limit: Option<u64>,
     /// It is in lame duck mode.
     pub(super) is_leaving: bool,
     /// It has heard of its removal from the cluster, and has given up all streams and the lead.

@@ -465,7 +465,7 @@ impl Cluster {
                 self.calendar.receive(desk, &self.peers, from, message);
                 self.is_stirred = true;
             }
-            Message::Hello(hello) => self.greeted(desk.now, from, hello),
+            Message::Hello(hello) => self.greeted(desk.now, from, *hello),
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
                 lost.retain(|number| leads.remove(number));
@@ -739,6 +739,11 @@ impl Cluster {
                 (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true)
             }
             Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
+            Key::DefinitionsSize(number) => {
+                self.directory.definitions.set(number, serde_json::from_slice(value)?);
+                self.is_stirred |=
+                    self.directory.definitions.full_accounts(&self.peers) != self.membership.full_accounts;
+            }
             Key::Version => {
                 self.directory.version = serde_json::from_slice(value)?;
                 tracing::info!("JetStream cluster version is now {}", self.directory.version);
@@ -875,6 +880,7 @@ impl Cluster {
             steering: (mode == Mode::Clustered).then(|| self.calendar.review(desk, &self.peers, servers)),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             room_to_grow: self.peers.room_of_majority(servers),
+            full_accounts: self.directory.definitions.full_accounts(&self.peers),
             names: names.into_iter().collect(),
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
@@ -924,6 +930,7 @@ impl Cluster {
             is_in_doubt: self.seat.is_in_doubt,
             is_full,
             room_to_grow: room_to_grow(desk),
+            memory_limit: Some(desk.server.budget.limit() as u64),
             is_leaving,
             has_left,
             has_offers,
@@ -931,7 +938,7 @@ impl Cluster {
             accounts,
         };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
-        let hello = Message::Hello(hello);
+        let hello = Message::Hello(Box::new(hello));
         if is_new {
             self.peers.broadcast(&hello, desk.out);
         }

@@ -200,11 +200,12 @@ impl Home {
         self.pursue_relocation(context, of);
     }
 
-    /// Tells the cluster that a restore is complete, when `pending` has committed that.
+    /// Tells the cluster that a restore is complete, when `pending` has committed that and the consumers would outlast it.
     pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: Incarnation, pending: Pending) {
         let entry = self.streams.get(&of).filter(|entry| entry.intake.restorer.is_some());
+        let is_written = entry.is_some_and(|entry| entry.has_written_definitions());
         match entry.and_then(|entry| entry.number) {
-            Some(number) if context.is_committed(of, pending) => cluster::restored(context.out, number),
+            Some(number) if is_written && context.is_committed(of, pending) => cluster::restored(context.out, number),
             Some(_) => self.leader.tasks.push(Task::ReportRestore(of, pending)),
             None => {}
         }

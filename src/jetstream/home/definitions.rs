@@ -27,13 +27,19 @@ const RESTORED: &[u8] = b"restored";
 /// How long an answer waits for the meta group. Clients give up after five seconds.
 const TIMEOUT_NS: i64 = 4_000_000_000;
 
+/// By so much the definitions of a stream may have grown that the meta group has not been sent.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
 /// What the leader of a stream knows of its definitions.
 #[derive(Debug)]
 pub(super) struct Definitions {
     /// The numbers of the consumers that have one, by name.
     own: BTreeMap<String, u32>,
-    /// The names under which the meta group may have something else.
+    /// Those of them that have not been compared yet.
+    unread: BTreeSet<String>,
+    /// The names under which the meta group has something else.
     unwritten: BTreeSet<String>,
+    backlog_bytes: usize,
     /// Those of the request that is under way.
     writing: BTreeSet<String>,
     phase: Phase,
@@ -52,12 +58,13 @@ enum Phase {
     Writing,
 }
 
-/// The answer to a change of a consumer.
+/// The answer to a request that names a consumer.
 #[derive(Debug)]
 pub(super) enum Answer {
     Info(ConsumerKey),
     Deleted,
     Paused(PauseAnswer),
+    NotFound,
 }
 
 /// One that may have to wait for the meta group.
@@ -69,11 +76,8 @@ pub(super) struct HeldAnswer {
     pending: Pending,
     answer: Answer,
     until: Tick,
-}
-
-/// A copier makes its consumer again by itself.
-fn has_definition(config: &ConsumerConfig) -> bool {
-    config.is_durable() && !config.copies()
+    /// It confirms a change, so it also waits for a new leader to learn what the meta group has.
+    is_change: bool,
 }
 
 impl StreamEntry {
@@ -86,11 +90,22 @@ impl StreamEntry {
         (self.config.storage == StorageType::Memory && self.revision.is_some()).then(|| (RESTORED.to_vec(), Vec::new()))
     }
 
-    /// Whether the disks of the cluster take the record of one of its consumers, or need not.
-    pub(super) fn has_room_for_definition(&self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
-        let room =
-            context.server.membership.room_to_grow.filter(|_| self.definitions.is_some() && has_definition(config));
-        room.is_none_or(|room| bytes as u64 <= room)
+    /// Whether the meta group has its consumers as they are, or need not.
+    pub(super) fn has_written_definitions(&self) -> bool {
+        self.definitions.as_ref().is_none_or(|it| matches!(it.phase, Phase::Idle) && it.unwritten.is_empty())
+    }
+
+    /// Whether the record of one of its consumers may grow by so many bytes, as far as the meta group has to keep it.
+    pub(super) fn admit_definition(&mut self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
+        let Some(definitions) = self.definitions.as_mut().filter(|_| config.is_durable() && bytes > 0) else {
+            return true;
+        };
+        let membership = &context.server.membership;
+        let has_room = membership.room_to_grow.is_none_or(|room| bytes as u64 <= room)
+            && !membership.full_accounts.iter().any(|account| **account == *self.account_name)
+            && definitions.backlog_bytes < BACKLOG_BYTES_MAX;
+        definitions.backlog_bytes += if has_room { bytes } else { 0 };
+        has_room
     }
 
     fn ask_meta_leader(&mut self, context: &mut Context<'_>, action: Action) {
@@ -109,14 +124,15 @@ impl Home {
         };
         let own = context.store.consumers(of).filter_map(|key| {
             let known = KnownConsumer::decode(context.store.consumer_meta(key)?)?;
-            has_definition(&known.config).then_some((known.name, key.number))
+            known.config.is_durable().then_some((known.name, key.number))
         });
         let own = BTreeMap::from_iter(own);
         let has_begun_anew =
             if entry.is_replica { context.store.value(of, RESTORED).is_none() } else { entry.revision.is_none() };
         let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
-        let unwritten = own.keys().cloned().collect();
-        entry.definitions = Some(Box::new(Definitions { own, unwritten, writing: BTreeSet::new(), phase, ticket: 0 }));
+        let (unread, (unwritten, writing)) = (own.keys().cloned().collect(), Default::default());
+        let definitions = Definitions { own, unread, unwritten, backlog_bytes: 0, writing, phase, ticket: 0 };
+        entry.definitions = Some(Box::new(definitions));
         entry.ask_meta_leader(context, Action::Read { after: String::new() });
     }
 
@@ -138,6 +154,10 @@ impl Home {
             return entry.ask_meta_leader(context, Action::Read { after });
         }
         (definitions.phase, definitions.writing) = (Phase::Idle, BTreeSet::new());
+        definitions.unwritten.append(&mut definitions.unread);
+        if definitions.unwritten.is_empty() {
+            definitions.backlog_bytes = 0;
+        }
         if entry.is_replica && context.store.value(of, RESTORED).is_none() {
             context.store.force(context.now, Operation::Note { set: of, key: RESTORED, value: Some(b"") });
         }
@@ -150,13 +170,12 @@ impl Home {
 
     /// A consumer that is served was created or changed, or is about to be deleted.
     pub(super) fn note_definition(&mut self, key: ConsumerKey, exists: bool) {
-        let consumer = self.consumers.get(&key).filter(|consumer| has_definition(&consumer.config));
         let definitions = self.streams.get_mut(&key.stream).and_then(|entry| entry.definitions.as_mut());
-        let Some((consumer, definitions)) = consumer.zip(definitions) else { return };
-        if exists {
+        let Some((consumer, definitions)) = self.consumers.get(&key).zip(definitions) else { return };
+        if exists && consumer.config.is_durable() {
             definitions.own.insert(consumer.name.to_string(), key.number);
-        } else {
-            definitions.own.remove(&*consumer.name);
+        } else if definitions.own.remove(&*consumer.name).is_none() {
+            return;
         }
         definitions.unwritten.insert(consumer.name.to_string());
         self.leader.redefined.insert(key.stream);
@@ -190,14 +209,26 @@ impl Home {
         pending: Pending,
         answer: Answer,
     ) {
-        let until = context.now.tick() + TIMEOUT_NS;
-        self.release_answer(context, Box::new(HeldAnswer { of, name: name.into(), asker, pending, answer, until }));
+        let (name, until) = (name.into(), context.now.tick() + TIMEOUT_NS);
+        self.release_answer(context, Box::new(HeldAnswer { of, name, asker, pending, answer, until, is_change: true }));
+    }
+
+    /// Answers a request for the consumer of this name. A client may take that for the confirmation which it has missed.
+    pub(super) fn answer_read(&mut self, context: &mut Context<'_>, (of, name): (Incarnation, &str), asker: Asker) {
+        let answer = self.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
+        let (name, pending, until) = (name.into(), Pending::NONE, context.now.tick() + TIMEOUT_NS);
+        self.release_answer(
+            context,
+            Box::new(HeldAnswer { of, name, asker, pending, answer, until, is_change: false }),
+        );
     }
 
     pub(super) fn release_answer(&mut self, context: &mut Context<'_>, held: Box<HeldAnswer>) {
         let definitions = self.streams.get(&held.of).and_then(|entry| entry.definitions.as_ref());
-        let waits =
-            definitions.is_some_and(|it| it.unwritten.contains(&*held.name) || it.writing.contains(&*held.name));
+        // Copies go on without a meta leader.
+        let is_copier = |key| self.consumers.get(key).is_some_and(|consumer| consumer.config.copies());
+        let waits = definitions.is_some_and(|definitions| definitions.holds(&held))
+            && !matches!(&held.answer, Answer::Info(key) if is_copier(key));
         if waits && context.now.tick() < held.until {
             self.leader.timers.insert((held.until, Timer::Definition));
             return self.leader.tasks.push(Task::Answer(held));
@@ -206,6 +237,7 @@ impl Home {
         match answer {
             _ if waits => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
             Answer::Info(key) => self.consumer_info_after(context, asker, key, pending),
+            Answer::NotFound => self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
             Answer::Deleted => self.leader.answers.answer(context, of, pending, &asker, &Done { success: true }),
             Answer::Paused(answer) => self.leader.answers.answer(context, of, pending, &asker, &answer),
         }
@@ -213,6 +245,15 @@ impl Home {
 }
 
 impl Definitions {
+    /// Whether a restart of all servers could prove an answer wrong.
+    fn holds(&self, HeldAnswer { name, answer, is_change, .. }: &HeldAnswer) -> bool {
+        let is_unread = match answer {
+            Answer::NotFound => matches!(self.phase, Phase::Comparing),
+            _ => self.unread.contains(&**name),
+        };
+        self.unwritten.contains(&**name) || self.writing.contains(&**name) || *is_change && is_unread
+    }
+
     fn record<'a>(&self, context: &'a Context<'_>, of: Incarnation, name: &str) -> Option<&'a [u8]> {
         context.store.consumer_meta(ConsumerKey { stream: of, number: *self.own.get(name)? })
     }
@@ -222,6 +263,7 @@ impl Definitions {
         if matches!(self.phase, Phase::Restoring) && !self.own.contains_key(&name) {
             self.own.extend(restore(context, of, record).map(|key| (name.clone(), key.number)));
         }
+        self.unread.remove(&name);
         if self.record(context, of, &name) == Some(record) {
             self.unwritten.remove(&name);
         } else {
@@ -239,14 +281,17 @@ impl Definitions {
             self.writing.insert(name.clone());
             changes.push((name, record));
         }
+        self.backlog_bytes = self.backlog_bytes.saturating_sub(bytes);
         Action::Write(changes)
     }
 }
 
-/// Creates a consumer from its record. It begins with the first message: the start that it had was of messages that are gone.
+/// Creates a consumer from its record. It begins with the first message, unless its user has named a later one.
 fn restore(context: &mut Context<'_>, of: Incarnation, meta: &[u8]) -> Option<ConsumerKey> {
     reach(Branch::ConsumerRestored);
-    let (config, origin) = (KnownConsumer::decode(meta)?.config.engine(), Origin::at(context.draft(of).first_seq()));
+    let config = KnownConsumer::decode(meta)?.config;
+    let start = if config.copies() { 0 } else { config.opt_start_seq };
+    let (config, origin) = (config.engine(), Origin::at(context.draft(of).first_seq().max(start)));
     match context.store.apply(context.now, Operation::CreateConsumer { of, config, origin, meta }) {
         Ok(Applied { result: Outcome::ConsumerCreated(key), .. }) => Some(key),
         _ => None,

@@ -6,9 +6,9 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::relocation::{await_servers, update};
-use super::{consume, create, create_consumer, fill};
+use super::{consume, create, create_consumer, fill, info};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
-use crate::support::js_api::error_of;
+use crate::support::js_api::{JsApi, error_of};
 use crate::support::{skip_on_peer, wait_until};
 
 fn define(caller: &mut Caller, stream: &str, name: &str, mut config: Value) -> Value {
@@ -76,12 +76,20 @@ fn without_a_meta_leader_a_change_is_not_confirmed_and_messages_go_on() {
     skip_on_peer("it refuses the change");
     let mut cluster = Cluster::start(&[1, 1, 1]);
     create(&mut cluster.caller(0), "S", &json!({"storage": "memory", "num_replicas": 1}));
+    create_consumer(&mut cluster.caller(0), "S", "OLD");
     let holder = await_servers(&mut cluster.caller(0), "S", 1)[0];
     let (mut caller, others) = (cluster.caller(holder), cluster.others(holder));
     others.iter().for_each(|server| cluster.kill(*server));
     let body = json!({"stream_name": "S", "config": {"durable_name": "C", "ack_policy": "explicit"}}).to_string();
-    let answer = caller.attempt("$JS.API.CONSUMER.CREATE.S.C", &[], &body, ELECTION).expect("it is answered");
-    assert_eq!(error_of(&answer), 10008);
+    // Nor does a repetition or a look confirm it.
+    let mut client = cluster[holder].requester();
+    client.subscribe("_JS", "js");
+    let asked = [("CREATE.S.C", &*body), ("INFO.S.C", ""), ("DELETE.S.OLD", ""), ("DELETE.S.OLD", "")];
+    for (subject, body) in asked {
+        client.send(format!("PUB $JS.API.CONSUMER.{subject} _JS {}\r\n{body}\r\n", body.len()));
+    }
+    let answers = asked.map(|_| error_of(&serde_json::from_slice(&client.next_msg().payload).expect("JSON")));
+    assert_eq!(answers, [10008; 4]);
     fill(&mut caller, "S", 1..=1);
 
     others.iter().for_each(|server| cluster.restart(*server));
@@ -90,6 +98,85 @@ fn without_a_meta_leader_a_change_is_not_confirmed_and_messages_go_on() {
     });
     cluster.restart(holder);
     cluster.caller(holder).expect("CONSUMER.INFO.S.C", &Value::Null);
+}
+
+#[test]
+fn consumers_from_a_backup_outlast_a_restart() {
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"storage": "memory"}));
+    fill(&mut caller, "S", 1..=2);
+    define(&mut caller, "S", "C", json!({"deliver_policy": "by_start_sequence", "opt_start_seq": 2}));
+    let mut api = JsApi::new(cluster[0].requester());
+    let (request, chunks) = api.backup("S");
+    api.expect("STREAM.DELETE.S", &Value::Null);
+    api.restore("S", &request, &chunks);
+    restart_all(&mut cluster);
+    let mut caller = cluster.caller(0);
+    fill(&mut caller, "S", 1..=2);
+    assert_eq!(consume(&mut caller, "S", "C"), "2");
+}
+
+#[test]
+fn an_interest_stream_keeps_messages_for_a_source_that_is_away_during_its_restart() {
+    skip_on_peer("it takes the new messages for those that it has");
+    let mut cluster = Cluster::start_with(&[1, 1, 1], |number, it| it.top += &format!("\nserver_tags: [t{number}]"));
+    let (mut caller, on) = (cluster.caller(2), |tag: &str| json!({"tags": [tag]}));
+    let origin = json!({"storage": "memory", "retention": "interest", "num_replicas": 1, "placement": on("t0")});
+    create(&mut caller, "ORIGIN", &origin);
+    create(&mut caller, "COPY", &json!({"sources": [{"name": "ORIGIN"}], "num_replicas": 1, "placement": on("t1")}));
+    wait_until("the source has a consumer", ELECTION, || info(&mut caller, "ORIGIN")["state"]["consumer_count"] == 1);
+    let name = caller.expect("CONSUMER.NAMES.ORIGIN", &Value::Null)["consumers"][0].take();
+    fill(&mut caller, "ORIGIN", 1..=2);
+    wait_until("they are copied", ELECTION, || info(&mut caller, "COPY")["state"]["messages"] == 2);
+    // Definitions are written in order.
+    create_consumer(&mut caller, "ORIGIN", "later");
+    caller.expect("CONSUMER.DELETE.ORIGIN.later", &Value::Null);
+
+    cluster.kill(1);
+    cluster.restart(0);
+    wait_until("it is back", ELECTION, || error_of(&caller.request("STREAM.INFO.ORIGIN", &Value::Null)) == 0);
+    assert_eq!(caller.expect("CONSUMER.NAMES.ORIGIN", &Value::Null)["consumers"], json!([name]));
+    ["a", "b", "c"].into_iter().for_each(|text| _ = caller.store("ORIGIN", text));
+    cluster.restart(1);
+    wait_until("all are copied", ELECTION, || info(&mut caller, "COPY")["state"]["messages"] == 5);
+}
+
+#[test]
+fn an_account_has_a_share_of_the_smallest_memory_for_definitions() {
+    skip_on_peer("it has no such limit");
+    let cluster = Cluster::start_with(&[1, 1, 1], |number, it| {
+        it.top += if number == 1 { "\nleat { memory_limit: 128MB }" } else { "" };
+    });
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"storage": "memory", "num_replicas": 1}));
+    let mut attempt = |number: usize| {
+        let config = json!({"durable_name": format!("c{number}"), "metadata": {"text": "x".repeat(100_000)}});
+        error_of(
+            &caller.request(&format!("CONSUMER.CREATE.S.c{number}"), &json!({"stream_name": "S", "config": config})),
+        )
+    };
+    let refused = (0..60).find(|number| attempt(*number) == 10023).expect("4 MiB do not take all");
+    assert!(refused >= 40, "{refused}");
+    (0..10).for_each(|number| _ = cluster.caller(0).expect(&format!("CONSUMER.DELETE.S.c{number}"), &Value::Null));
+    wait_until("there is room again", ELECTION, || attempt(refused) == 0);
+}
+
+#[test]
+fn a_consumer_may_become_durable_and_cease_to_be() {
+    skip_on_peer("it keeps the kind of a consumer");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"storage": "memory", "num_replicas": 1}));
+    for (name, durable_names) in [("rises", ["", "rises"]), ("falls", ["falls", ""])] {
+        for durable_name in durable_names {
+            let config = json!({"name": name, "durable_name": durable_name, "mem_storage": true,
+                "inactive_threshold": 3_600_000_000_000_u64});
+            caller.expect(&format!("CONSUMER.CREATE.S.{name}"), &json!({"stream_name": "S", "config": config}));
+        }
+    }
+    restart_all(&mut cluster);
+    assert_eq!(cluster.caller(0).expect("CONSUMER.NAMES.S", &Value::Null)["consumers"], json!(["rises"]));
 }
 
 #[test]

@@ -331,7 +331,8 @@ impl Home {
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
         let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
-        if !has_room || !self.streams[&of].has_room_for_definition(context, &config, record.len()) {
+        let stream = self.streams.get_mut(&of).expect("it has just been checked");
+        if !has_room || !stream.admit_definition(context, &config, record.len()) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
@@ -453,10 +454,13 @@ impl Home {
         let record = ConsumerRecord::new(&entry.name, entry.created, &config).encode();
         let allowance = &mut self.leader.updates_without_room;
         let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
-        let growth = record.len().saturating_sub(context.store.consumer_meta(key).map_or(0, <[u8]>::len));
-        if !is_exempt && !admit_update(context, allowance, key, &config, record.len())
-            || !self.streams[&key.stream].has_room_for_definition(context, &config, growth)
-        {
+        let defined = context.store.consumer_meta(key).filter(|_| entry.config.is_durable());
+        let growth = record.len().saturating_sub(defined.map_or(0, <[u8]>::len));
+        let stream = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
+        let is_admitted = is_exempt
+            || admit_update(context, allowance, key, &config, record.len())
+                && stream.admit_definition(context, &config, growth);
+        if !is_admitted {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -481,17 +485,14 @@ impl Home {
             self.tell_pause(context, key);
         }
         let pending = pending.max(self.rewind_if_sourcing(context, key));
-        self.note_definition(key, true);
+        if !is_exempt {
+            self.note_definition(key, true);
+        }
         self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
         Ok(())
     }
 
-    /// Tells how far a consumer is.
-    pub(super) fn consumer_info(&mut self, context: &mut Context<'_>, asker: Asker, key: ConsumerKey) {
-        self.consumer_info_after(context, asker, key, Pending::NONE);
-    }
-
-    /// The same, when `pending` is flushed.
+    /// Tells how far a consumer is, when `pending` is flushed.
     pub(super) fn consumer_info_after(
         &mut self,
         context: &mut Context<'_>,
@@ -544,7 +545,7 @@ impl Home {
             return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
         };
         let Some(key) = self.find_consumer(of, name.as_bytes()) else {
-            return self.leader.answers.refuse(context, asker, &errors::CONSUMER_NOT_FOUND);
+            return self.answer_change(context, (of, name), asker.clone(), Pending::NONE, Answer::NotFound);
         };
         let pending = self.end_consumer(context, key);
         self.answer_change(context, (of, name), asker.clone(), pending, Answer::Deleted);
@@ -648,8 +649,7 @@ impl Home {
                 self.leader.crowded.push(key);
                 self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }
-            Some(key) => self.consumer_info(context, asker, key),
-            None => self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
+            _ => self.answer_read(context, (of, name), asker),
         }
     }
 

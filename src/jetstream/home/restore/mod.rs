@@ -174,6 +174,7 @@ impl Home {
         match self.streams.get_mut(&of).filter(|entry| entry.number.is_some()) {
             Some(entry) => {
                 entry.intake.restorer = Some(asker);
+                self.read_definitions(context, of);
                 self.report_restore(context, of, pending);
             }
             None => self.stream_info_after(context, asker, of, pending),
