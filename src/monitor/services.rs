@@ -79,7 +79,7 @@ impl From<ServiceReport> for Opaque {
 
 impl ServiceReport {
     /// `None` if the shard has no services, or they were not asked.
-    pub(super) fn of(shard: &ShardSnapshot) -> Option<&Self> {
+    pub(crate) fn of(shard: &ShardSnapshot) -> Option<&Self> {
         shard.service.as_ref()?.details.get()
     }
 

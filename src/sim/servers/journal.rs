@@ -10,7 +10,8 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 
 use super::SECOND;
 
-/// So many of the last lines are printed when a check fails, unless `LEAT_SIM_TRACE` asks for all.
+/// So many of the last lines are printed when a check fails, unless `LEAT_SIM_TRACE` asks for all. Its value `debug`
+/// adds the requests of the clients.
 const TAIL: usize = 60;
 
 thread_local! {
@@ -29,7 +30,9 @@ struct Recorder;
 impl Journal {
     pub(super) fn begin() -> Self {
         LINES.take();
-        let subscriber = tracing_subscriber::registry().with(LevelFilter::INFO).with(Recorder);
+        let is_detailed = std::env::var_os("LEAT_SIM_TRACE").is_some_and(|level| level == "debug");
+        let level = if is_detailed { LevelFilter::DEBUG } else { LevelFilter::INFO };
+        let subscriber = tracing_subscriber::registry().with(level).with(Recorder);
         Self { _subscriber: tracing::subscriber::set_default(subscriber) }
     }
 

@@ -70,7 +70,14 @@ impl Worker {
     /// Takes what has arrived, and does what is due.
     pub(super) fn act(&mut self, index: usize, scene: &mut Scene<'_>) {
         while let Some(reply) = self.client.as_mut().and_then(|client| client.receive(scene.network)) {
-            let is_awaited = |pending: &mut Pending| reply.request.is_none_or(|number| number == pending.number);
+            // During an election, two leaders may answer one fetch.
+            let is_awaited = |pending: &mut Pending| match reply.request {
+                Some(number) => number == pending.number,
+                None => {
+                    let is_of_stream = reply.reply.split('.').nth(2) == Some(&scene.streams[pending.stream].name);
+                    matches!(pending.awaited, Awaited::Delivery) && is_of_stream
+                }
+            };
             if let Some(pending) = self.pending.take_if(is_awaited) {
                 self.answered(scene, &pending, &reply);
                 self.pause(index, scene.network);
@@ -147,11 +154,13 @@ impl Worker {
             }
             (_, other) => unreachable!("no worker asks for {other:?}"),
         };
+        tracing::debug!("{op:?} of {}: client {} asks {subject}", stream.name, client.id);
         Some(Pending { stream: place, op, number: client.request(network, &subject, &headers, &payload), awaited })
     }
 
     fn answered(&mut self, scene: &mut Scene<'_>, pending: &Pending, reply: &Reply) {
         let (stream, json) = (&mut scene.streams[pending.stream], reply.json());
+        tracing::debug!("{:?} of {} is answered: {} {json}", pending.op, stream.name, reply.reply);
         let answer = match pending.awaited {
             Awaited::PubAck(sent) => {
                 let answer = Answer::of_json(&json).filter(|_| !json.is_null());

@@ -15,9 +15,9 @@ use super::streams::{Kind, Stream};
 use super::topology::Topology;
 use super::{MS, SECOND};
 use crate::base::cluster_version::ClusterVersion;
-use crate::monitor::Readiness;
 use crate::monitor::pages::healthz::{HealthzParams, healthz};
 use crate::monitor::pages::jsz::{self, Everything};
+use crate::monitor::{Readiness, ServiceReport, ServiceWant};
 use crate::shard::Shard;
 use crate::shard::snapshot::Want;
 use crate::verify::{Answer, Request, Restart};
@@ -307,9 +307,11 @@ impl World {
             Ok::<_, Infallible>(Vec::from_iter(snapshots))
         };
         let params = HealthzParams::default();
-        let (Ok(shards), Ok(problems)) = (ask(Want::default()), params.examine(is_routed, ask));
+        let service = ServiceWant { node_fault: true, ..ServiceWant::default() }.into();
+        let (Ok(shards), Ok(problems)) = (ask(Want { service, ..Want::default() }), params.examine(is_routed, ask));
+        let node_fault = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.clone());
         let faults = Vec::from_iter(shards.into_iter().filter_map(|shard| shard.service).flat_map(|it| it.faults));
-        let health = healthz(&params, Readiness::Accepting, &faults, None, problems);
+        let health = healthz(&params, Readiness::Accepting, &faults, node_fault.as_deref(), problems);
         health.reason().map_or(Ok(()), |reason| Err(format!("n{server}: {reason}")))
     }
 }
