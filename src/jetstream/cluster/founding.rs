@@ -5,7 +5,7 @@
 //! - A server that meets a member of a cluster joins that cluster.
 //! - Otherwise the server with the lowest id proposes one, once all its routes and gateways have answered. Each of the
 //!   others promises to it, if its own have answered too and it sees the same servers. With all promises the
-//!   founder creates the meta group.
+//!   founder creates the meta group. Nobody does either while a route has met a cluster: its members may be slow to dial.
 //! - A promise is flushed before it is told, and holds until the founder has given up. So no server helps to found two
 //!   clusters.
 //! - A server serves alone if its routes lead to no other JetStream and it expects none, or if its store is from such a
@@ -89,6 +89,8 @@ pub(super) struct Founding {
     /// The setting.
     is_standalone: Option<bool>,
     expects_others: bool,
+    /// A route has met a cluster, and the setting does not overrule that.
+    expects_cluster: bool,
     /// The log says why it waits although all routes have answered.
     has_explained: bool,
     /// When the roster will have been unchanged for long enough.
@@ -121,6 +123,7 @@ impl Founding {
             has_met_others: false,
             is_standalone,
             expects_others: false,
+            expects_cluster: false,
             has_explained: false,
             settles: None,
         }
@@ -147,6 +150,7 @@ impl Founding {
         self.others = roster.peers.iter().map(|peer| peer.id).collect();
         self.have_all_answered = roster.have_all_answered;
         self.expects_others = self.is_standalone.map_or(roster.expects_peers, |is_standalone| !is_standalone);
+        self.expects_cluster = roster.expects_peers && self.expects_others;
         self.has_met_others |= !self.others.is_empty();
         self.settles = Some(now.tick() + SETTLE_NS);
     }
@@ -193,7 +197,8 @@ impl Founding {
         self.settles.take_if(|settles| *settles <= now.tick());
         let Standing::Outside { may_serve_alone, .. } = self.standing else { return };
         let is_ready = self.have_all_answered && self.settles.is_none();
-        self.awaits_routes &= !is_ready || self.others.iter().any(|id| peers.hello(*id).is_none());
+        let are_all_heard = is_ready && self.others.iter().all(|id| peers.hello(*id).is_some());
+        self.awaits_routes &= !are_all_heard;
         let entry = self.join(peers, boot).or_else(|| self.found(peers, boot));
         if let Some((entry, founders)) = entry {
             self.standing = Standing::Member { cluster: entry.cluster, founders };
@@ -203,12 +208,14 @@ impl Founding {
         }
         let is_first = is_ready && !self.has_met_others && self.record.promise.is_none();
         let is_lone = is_first && !self.expects_others;
-        if is_first && !is_lone && !may_serve_alone && !std::mem::replace(&mut self.has_explained, true) {
+        let is_waiting = is_first && !is_lone || are_all_heard && self.expects_cluster;
+        if is_waiting && !may_serve_alone && !std::mem::replace(&mut self.has_explained, true) {
             tracing::warn!(
-                "JetStream waits for the other servers of its cluster; if this is the only one, set jetstream {{ standalone: true }}"
+                "JetStream waits for the other servers of its cluster; if this is the only one, set jetstream {{ standalone: true }}. \
+                 That also founds a new cluster in place of one that is gone"
             );
         }
-        let promise = self.next_promise(peers, is_ready);
+        let promise = self.next_promise(peers, is_ready && !self.expects_cluster);
         let record = Record { has_served_alone: self.record.has_served_alone || is_lone, promise };
         self.standing =
             Standing::Outside { may_serve_alone: may_serve_alone || is_lone, promise: record.promise.clone() };

@@ -263,7 +263,7 @@ fn a_nats_server_with_jetstream_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_new_store_behind_a_seed_waits_for_the_cluster_that_the_seed_has_met() {
+fn new_stores_behind_a_seed_wait_for_the_cluster_that_the_seed_has_met() {
     let mut cluster = Cluster::stopped(&[1, 1, 1]);
     let seed = format!("nats://127.0.0.1:{}", cluster.settings(0).route_port);
     (0..3).for_each(|number| cluster.settings(number).routes = vec![seed.clone()]);
@@ -279,12 +279,14 @@ fn a_new_store_behind_a_seed_waits_for_the_cluster_that_the_seed_has_met() {
     cluster.restart(1);
     cluster.caller(0).expect("STREAM.INFO.S", &json!({}));
     [1, 2].into_iter().for_each(|number| cluster.stop(number, libc::SIGTERM));
-    cluster.wipe(2);
-    cluster.restart(2);
-    cluster[2].await_stderr("JetStream waits for the other servers");
+    for number in [2, 1] {
+        cluster.wipe(number);
+        cluster.restart(number);
+        cluster[number].await_stderr("JetStream waits for the other servers");
+    }
     let answer = cluster.caller(2).attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S"}"#, 4 * MOMENT);
     assert!(answer.as_ref().is_none_or(|answer| error_of(answer) == 10008), "{answer:?}");
-    cluster.stop(2, libc::SIGTERM);
+    [1, 2].into_iter().for_each(|number| cluster.stop(number, libc::SIGTERM));
     cluster.settings(2).jetstream = Some("standalone: true".to_owned());
     cluster.restart(2);
     cluster[2].await_stderr("JetStream serves alone");
