@@ -295,7 +295,7 @@ impl Cluster {
         }
         let name = |stream: &KnownStream| (stream.account.clone(), stream.config.name.clone());
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
-        let trust = if log.store.was_damaged() { Trust::None } else { Trust::Replicated };
+        let trust = if log.store.was_damaged() { Trust::None } else { Trust::Awaited };
         Self {
             boot: fastrand::u64(1..),
             is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),

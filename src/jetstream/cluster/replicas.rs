@@ -47,9 +47,9 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
 pub(super) enum Trust {
     /// Its log was damaged, so it may be far behind the streams of the store.
     None,
-    /// For the streams that the store has, if they have several replicas: see [`super::confirmation`].
+    /// Not yet: see [`super::confirmation`]. It may also be behind a group that has shrunk to this server.
     #[default]
-    Replicated,
+    Awaited,
     /// For all streams that the store has. A server that was wiped reads all that was ever assigned to it.
     Found,
     /// It has been current.
@@ -144,8 +144,7 @@ impl Replicas {
                 };
                 self.missing.extend(is_new.then_some(number));
                 let is_believed = match self.trust {
-                    Trust::None => false,
-                    Trust::Replicated => is_found && assignment.voters().len() > 1,
+                    Trust::None | Trust::Awaited => false,
                     Trust::Found => is_found,
                     Trust::Full => true,
                 };
@@ -179,7 +178,7 @@ impl Replicas {
 
     /// It is not going to be soon.
     pub(super) fn cease_to_wait(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
-        if self.trust == Trust::Replicated {
+        if self.trust == Trust::Awaited {
             self.raise_trust(Trust::Found, desk, me, directory);
         }
     }

@@ -85,12 +85,14 @@ impl Home {
         let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
         let unconfirmed = self.assigned.get(&of).filter(|assigned| assigned.assignment.is_none());
         // Damage may have taken the record by which it has got a group, and the volume may be from before that.
-        let has_one_replica =
-            || context.groups.status(context.now, &context.store, of).is_none_or(|it| it.members.len() == 1);
+        let has_one_voter = || {
+            let status = context.groups.status(context.now, &context.store, of);
+            status.is_none_or(|it| it.members.iter().filter(|member| member.is_voter).count() == 1)
+        };
         let is_in_doubt = unconfirmed.is_some_and(|it| {
             it.is_unlisted
                 || !entry.is_replica && context.store.was_damaged()
-                || !context.server.membership.is_unconfirmed && has_one_replica()
+                || !context.server.membership.is_unconfirmed && has_one_voter()
         });
         let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
