@@ -290,18 +290,25 @@ impl Node {
     /// Sets the channels aside that a new directory lacks. Their absence from another history is no deletion.
     fn check_channels(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let SharedLog { store, groups, .. } = &*context.log;
-        if store.committed_value(of, LAST_NUMBER).is_none() && !groups.is_current(of) {
-            let is_replaced = || groups.aside().iter().any(|it| store.meta_before_aside(*it) == store.stream_meta(of));
-            self.awaits_directory = self.awaits_directory || is_replaced();
-        } else if std::mem::take(&mut self.awaits_directory) {
-            let entry = |number| directory::decode(store.committed_value(of, &directory::channel_key(number)));
-            let is_listed = |number, name: &str| entry(number).is_some_and(|it: ChannelEntry| it.name == name);
-            let unlisted: BTreeMap<_, _>;
-            (self.channels, unlisted) =
-                std::mem::take(&mut self.channels).into_iter().partition(|(number, name)| is_listed(*number, name));
-            for (number, name) in unlisted {
-                context.tell_home(&name.clone(), Notice::SetAside { name, number });
-            }
+        let last: Option<u64> = directory::decode(store.committed_value(of, LAST_NUMBER));
+        let is_own = |aside: &Incarnation| store.meta_before_aside(*aside) == store.stream_meta(of);
+        // The last process may have ended anywhere between setting a directory aside and its channels.
+        let is_unfinished = self.watch.applied().is_none() && groups.aside().iter().any(is_own);
+        self.awaits_directory |= is_unfinished && last.is_none();
+        let upto = match self.awaits_directory {
+            true if last.is_some() || groups.is_current(of) => u64::MAX,
+            false if is_unfinished => last.unwrap_or(0),
+            _ => return,
+        };
+        let entry = |number| directory::decode(store.committed_value(of, &directory::channel_key(number)));
+        let stays = |(number, name): &(u64, String)| {
+            *number > upto || entry(*number).is_some_and(|entry: ChannelEntry| entry.name == *name)
+        };
+        let unlisted: BTreeMap<_, _>;
+        (self.channels, unlisted) = std::mem::take(&mut self.channels).into_iter().partition(stays);
+        self.awaits_directory = false;
+        for (number, name) in unlisted {
+            context.tell_home(&name.clone(), Notice::SetAside { name, number });
         }
     }
 
