@@ -320,7 +320,7 @@ impl Copier {
         let mut session = Session::new(now, subject, answer.name, acks);
         // A sourcing consumer also begins behind the end of a stream that has lost its last messages. Nothing waits for
         // this answer, as the origin need not export it.
-        if self.dialect == Dialect::Identity && !is_durable && self.position.last > 0 && answer.num_pending == 0 {
+        if self.dialect == Dialect::Identity && is_own && self.position.last > 0 && answer.num_pending == 0 {
             let inbox = self.new_inbox(out);
             out.push(Action::Ask { request: self.requests.describe(), reply: inbox.clone() });
             session.end_inbox = Some(inbox);
@@ -364,7 +364,8 @@ impl Copier {
             self.complaint = Some(self.renumbered());
             return false;
         }
-        self.move_to(Position { last: 0, ..self.position.clone() }, out);
+        // The floor takes a durable consumer back, which would keep its start.
+        self.move_to(Position { last: 0, floor: self.position.floor.map(|_| 0), ..self.position.clone() }, out);
         true
     }
 
