@@ -3,6 +3,9 @@
 //! A stream's leader sends one [`Request`] at a time (`home/definitions.rs`), and its server repeats that to each new meta
 //! leader. Definitions are values of the meta group beside the directory. Only the meta leader reads them, so they stay
 //! in its store. The directory has only their [`Usage`].
+//!
+//! A write of a former leader may arrive late. So the meta leader takes writes only from the one that has read last, and
+//! refuses any other, which then reads again if it still leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +31,7 @@ pub(in crate::jetstream) const PAGE_BYTES: usize = 256 << 10;
 const ACCOUNT_DIVISOR: u64 = 32;
 const TOTAL_DIVISOR: u64 = 8;
 const RESERVE_DIVISOR: u64 = 1024;
+const STEPS: u64 = 16;
 
 /// What the definitions of one stream take.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,12 +59,28 @@ impl Usage {
         }
     }
 
-    /// The accounts whose definitions may not grow, in order.
-    pub(super) fn full_accounts(&self, peers: &Peers) -> Vec<String> {
+    pub(super) fn shares(&self, peers: &Peers) -> Shares {
         let limit = peers.hellos().filter_map(|(_, hello)| hello.memory_limit).min().unwrap_or(u64::MAX);
         let is_crowded = self.accounts.values().sum::<u64>() >= limit / TOTAL_DIVISOR;
-        let most = limit / if is_crowded { RESERVE_DIVISOR } else { ACCOUNT_DIVISOR };
-        self.accounts.iter().filter(|(_, bytes)| **bytes >= most).map(|(account, _)| account.clone()).collect()
+        let step = (limit / STEPS / if is_crowded { RESERVE_DIVISOR } else { ACCOUNT_DIVISOR }).max(1);
+        let used = self.accounts.iter().filter(|(_, bytes)| **bytes >= step);
+        Shares { step, used: used.map(|(account, bytes)| (account.clone(), STEPS.min(bytes / step))).collect() }
+    }
+}
+
+/// What the homes are told of the [`Usage`]: coarse, so that it seldom changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::jetstream) struct Shares {
+    /// Bytes. A share has [`STEPS`] of them.
+    step: u64,
+    /// By account.
+    used: BTreeMap<String, u64>,
+}
+
+impl Shares {
+    /// The bytes by which the definitions of an account may grow.
+    pub(in crate::jetstream) fn room_of(&self, account: &str) -> u64 {
+        (STEPS - self.used.get(account).unwrap_or(&0)) * self.step
     }
 }
 
@@ -70,6 +90,8 @@ pub(in crate::jetstream) struct Request {
     pub(in crate::jetstream) number: u64,
     /// Random, and repeated in the reply.
     pub(in crate::jetstream) ticket: u64,
+    /// Random, and the same while the stream has this leader.
+    pub(in crate::jetstream) writer: u64,
     pub(in crate::jetstream) action: Action,
 }
 
@@ -86,8 +108,8 @@ pub(in crate::jetstream) enum Action {
 pub(in crate::jetstream) struct Reply {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) ticket: u64,
-    /// Names and records. The page behind the last one is empty.
-    pub(in crate::jetstream) page: Vec<(String, String)>,
+    /// Names and records. The page behind the last one is empty, and a write that is refused has none.
+    pub(in crate::jetstream) page: Option<Vec<(String, String)>>,
 }
 
 /// The requests of this server's homes that have no reply yet, by the numbers of their streams.
@@ -121,7 +143,7 @@ impl Requests {
             if directory.version >= ClusterVersion::DEFINITIONS {
                 peers.tell_meta_leader(&Message::Definitions(request.clone()), desk.out);
             } else {
-                self.replied(desk, Reply { number, ticket: request.ticket, page: Vec::new() });
+                self.replied(desk, Reply { number, ticket: request.ticket, page: Some(Vec::new()) });
             }
         }
     }
@@ -142,28 +164,32 @@ fn prefix(number: u64) -> [u8; 9] {
 }
 
 impl Session<'_, '_> {
-    /// Carries out a request. What a server writes that has no replica of the stream any more is dropped.
-    pub(super) fn serve_definitions(&mut self, from: ServerId, Request { number, ticket, action }: Request) {
-        let mut page = Vec::new();
-        match action {
-            Action::Read { after } => {
-                let (text, mut bytes) = (|bytes| String::from_utf8_lossy(bytes).into_owned(), 0);
-                for (name, record) in self.desk.log.store.values_after(self.draft.of, prefix(number), after.as_bytes())
-                {
-                    page.push((text(name), text(record)));
-                    bytes += record.len();
-                    if bytes >= PAGE_BYTES {
-                        break;
-                    }
-                }
+    pub(super) fn serve_definitions(&mut self, from: ServerId, Request { number, ticket, writer, action }: Request) {
+        let held = self.draft.directory.assignment(number).filter(|it| it.servers.contains(&from));
+        let page = match (action, held.map(|it| it.account.clone())) {
+            (Action::Read { after }, account) => {
+                self.draft.writers.extend(account.map(|_| (number, writer)));
+                Some(self.read_definitions(number, &after))
             }
-            Action::Write(changes) => {
-                if let Some(held) = self.draft.directory.assignment(number).filter(|it| it.servers.contains(&from)) {
-                    self.write_definitions(held.account.clone(), number, changes);
-                }
+            (Action::Write(changes), Some(account)) if self.draft.writers.get(&number) == Some(&writer) => {
+                self.write_definitions(account, number, changes);
+                Some(Vec::new())
+            }
+            (Action::Write(_), _) => None,
+        };
+        self.reply(from, Message::DefinitionsReply(Reply { number, ticket, page }));
+    }
+
+    fn read_definitions(&self, number: u64, after: &str) -> Vec<(String, String)> {
+        let (text, mut page, mut bytes) = (|bytes| String::from_utf8_lossy(bytes).into_owned(), Vec::new(), 0);
+        for (name, record) in self.desk.log.store.values_after(self.draft.of, prefix(number), after.as_bytes()) {
+            page.push((text(name), text(record)));
+            bytes += record.len();
+            if bytes >= PAGE_BYTES {
+                break;
             }
         }
-        self.reply(from, Message::DefinitionsReply(Reply { number, ticket, page }));
+        page
     }
 
     fn write_definitions(&mut self, account: String, number: u64, changes: Vec<(String, Option<String>)>) {
@@ -184,6 +210,7 @@ impl Session<'_, '_> {
 
     /// Comes before the tombstone of a stream, and is committed with that.
     pub(super) fn delete_definitions(&mut self, number: u64) {
+        self.draft.writers.remove(&number);
         let (store, of) = (&mut self.desk.log.store, self.draft.of);
         if store.values_under(of, prefix(number)).next().is_some() {
             store.unset_under(self.desk.now, of, &prefix(number)).expect("a replica that leads has its values");

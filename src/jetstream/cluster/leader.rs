@@ -58,6 +58,8 @@ pub(super) struct Draft {
     pub(super) unborn: HashSet<u64>,
     /// What may begin now.
     pub(super) errands: Vec<Errand>,
+    /// Who may write the [definitions](super::definitions) of each stream.
+    pub(super) writers: HashMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -80,10 +82,20 @@ impl Leader {
         let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
-        let (waiting, confirmed, unborn, errands) = Default::default();
+        let (waiting, confirmed, unborn, errands, writers) = Default::default();
         Self {
             catalog,
-            draft: Draft { of, directory, last: Pending::NONE, waiting, waiting_bytes: 0, confirmed, unborn, errands },
+            draft: Draft {
+                of,
+                directory,
+                last: Pending::NONE,
+                waiting,
+                waiting_bytes: 0,
+                confirmed,
+                unborn,
+                errands,
+                writers,
+            },
             offers_awaited: HashMap::new(),
             offers: Vec::new(),
         }

@@ -34,8 +34,8 @@ pub(crate) struct Membership {
     pub(in crate::jetstream) is_unconfirmed: bool,
     /// Bytes by which the meta group can grow, if that is known.
     pub(in crate::jetstream) room_to_grow: Option<u64>,
-    /// Those whose [definitions](super::definitions) may not grow.
-    pub(in crate::jetstream) full_accounts: Vec<String>,
+    /// How much of that the accounts may have for definitions.
+    pub(in crate::jetstream) shares: super::definitions::Shares,
     /// This server too.
     pub(super) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.

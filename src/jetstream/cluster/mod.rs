@@ -741,8 +741,7 @@ impl Cluster {
             Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
             Key::DefinitionsSize(number) => {
                 self.directory.definitions.set(number, serde_json::from_slice(value)?);
-                self.is_stirred |=
-                    self.directory.definitions.full_accounts(&self.peers) != self.membership.full_accounts;
+                self.is_stirred |= self.directory.definitions.shares(&self.peers) != self.membership.shares;
             }
             Key::Version => {
                 self.directory.version = serde_json::from_slice(value)?;
@@ -880,7 +879,7 @@ impl Cluster {
             steering: (mode == Mode::Clustered).then(|| self.calendar.review(desk, &self.peers, servers)),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             room_to_grow: self.peers.room_of_majority(servers),
-            full_accounts: self.directory.definitions.full_accounts(&self.peers),
+            shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };

@@ -27,9 +27,6 @@ const RESTORED: &[u8] = b"restored";
 /// How long an answer waits for the meta group. Clients give up after five seconds.
 const TIMEOUT_NS: i64 = 4_000_000_000;
 
-/// By so much the definitions of a stream may have grown that the meta group has not been sent.
-const BACKLOG_BYTES_MAX: usize = 4 << 20;
-
 /// What the leader of a stream knows of its definitions.
 #[derive(Debug)]
 pub(super) struct Definitions {
@@ -39,11 +36,14 @@ pub(super) struct Definitions {
     unread: BTreeSet<String>,
     /// The names under which the meta group has something else.
     unwritten: BTreeSet<String>,
+    /// By so much those have grown.
     backlog_bytes: usize,
     /// Those of the request that is under way.
     writing: BTreeSet<String>,
     phase: Phase,
+    /// See [`Request`].
     ticket: u64,
+    writer: u64,
 }
 
 #[derive(Debug)]
@@ -95,16 +95,25 @@ impl StreamEntry {
         self.definitions.as_ref().is_none_or(|it| matches!(it.phase, Phase::Idle) && it.unwritten.is_empty())
     }
 
-    /// Whether the record of one of its consumers may grow by so many bytes, as far as the meta group has to keep it.
-    pub(super) fn admit_definition(&mut self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
-        let Some(definitions) = self.definitions.as_mut().filter(|_| config.is_durable() && bytes > 0) else {
-            return true;
-        };
+    /// Whether the meta group is known to lack a change of the consumer of this name.
+    pub(super) fn is_writing_definition(&self, name: &str) -> bool {
+        self.definitions.as_ref().is_some_and(|definitions| definitions.is_writing(name))
+    }
+
+    /// Whether the records of its durable consumers may grow by so many bytes, as far as the meta group has to keep them.
+    pub(super) fn has_room_for_definitions(&self, context: &Context<'_>, bytes: usize) -> bool {
         let membership = &context.server.membership;
-        let has_room = membership.room_to_grow.is_none_or(|room| bytes as u64 <= room)
-            && !membership.full_accounts.iter().any(|account| **account == *self.account_name)
-            && definitions.backlog_bytes < BACKLOG_BYTES_MAX;
-        definitions.backlog_bytes += if has_room { bytes } else { 0 };
+        let room = || membership.shares.room_of(&self.account_name).min(membership.room_to_grow.unwrap_or(u64::MAX));
+        let backlog_bytes = self.definitions.as_ref().map_or(0, |definitions| definitions.backlog_bytes);
+        let has_definitions = self.number.is_some() && self.config.storage == StorageType::Memory;
+        !has_definitions || bytes == 0 || (backlog_bytes + bytes) as u64 <= room()
+    }
+
+    /// The same for one consumer, which then counts.
+    pub(super) fn admit_definition(&mut self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
+        let bytes = if config.is_durable() { bytes } else { 0 };
+        let has_room = self.has_room_for_definitions(context, bytes);
+        self.definitions.iter_mut().filter(|_| has_room).for_each(|definitions| definitions.backlog_bytes += bytes);
         has_room
     }
 
@@ -112,7 +121,8 @@ impl StreamEntry {
         let (number, definitions) = self.number.zip(self.definitions.as_mut()).expect("it has definitions");
         definitions.ticket = context.random.u64(..);
         let stream = (self.account_name.to_string(), self.config.name.clone());
-        cluster::ask_for_definitions(context.out, stream, Request { number, ticket: definitions.ticket, action });
+        let request = Request { number, ticket: definitions.ticket, writer: definitions.writer, action };
+        cluster::ask_for_definitions(context.out, stream, request);
     }
 }
 
@@ -130,8 +140,9 @@ impl Home {
         let has_begun_anew =
             if entry.is_replica { context.store.value(of, RESTORED).is_none() } else { entry.revision.is_none() };
         let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
-        let (unread, (unwritten, writing)) = (own.keys().cloned().collect(), Default::default());
-        let definitions = Definitions { own, unread, unwritten, backlog_bytes: 0, writing, phase, ticket: 0 };
+        let (unread, (unwritten, writing), writer) =
+            (own.keys().cloned().collect(), Default::default(), context.random.u64(..));
+        let definitions = Definitions { own, unread, unwritten, backlog_bytes: 0, writing, phase, ticket: 0, writer };
         entry.definitions = Some(Box::new(definitions));
         entry.ask_meta_leader(context, Action::Read { after: String::new() });
     }
@@ -149,6 +160,11 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let was_restoring = entry.is_restoring_consumers();
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket) else { return };
+        let Some(page) = page else {
+            definitions.unwritten.append(&mut definitions.writing);
+            definitions.phase = Phase::Comparing;
+            return entry.ask_meta_leader(context, Action::Read { after: String::new() });
+        };
         if let Some(after) = page.last().map(|(name, _)| name.clone()) {
             page.into_iter().for_each(|(name, record)| definitions.take(context, of, name, record.as_bytes()));
             return entry.ask_meta_leader(context, Action::Read { after });
@@ -251,7 +267,11 @@ impl Definitions {
             Answer::NotFound => matches!(self.phase, Phase::Comparing),
             _ => self.unread.contains(&**name),
         };
-        self.unwritten.contains(&**name) || self.writing.contains(&**name) || *is_change && is_unread
+        self.is_writing(name) || *is_change && is_unread
+    }
+
+    fn is_writing(&self, name: &str) -> bool {
+        self.unwritten.contains(name) || self.writing.contains(name)
     }
 
     fn record<'a>(&self, context: &'a Context<'_>, of: Incarnation, name: &str) -> Option<&'a [u8]> {

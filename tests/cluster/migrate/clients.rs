@@ -171,6 +171,21 @@ async fn a_cluster_moves_into_a_cluster_whose_leader_changes() -> Outcome {
     Ok(())
 }
 
+#[test]
+fn the_consumers_of_a_stream_in_memory_outlast_a_restart_of_the_new_cluster() {
+    let store = tempfile::TempDir::new().expect("a temporary directory");
+    let origin = Node::builder(Kind::Reference).args(&["-js", "-sd", &store.path().to_string_lossy()]).start();
+    let mut target = Cluster::start(&[1; 3]);
+    let mut old = Caller::new(origin.requester());
+    create(&mut old, "S", &json!({"storage": "memory"}));
+    create_consumer(&mut old, "S", "c", &json!({}));
+    Run::spawn(&origin.url(), &target.urls(), &["switch", "--no-forward", PATIENT]).ends_with(0);
+    (0..3).for_each(|server| target.kill(server));
+    (0..3).for_each(|server| target.restart(server));
+    target.await_healthy();
+    consumer_info(&mut target.caller(0), "S", "c");
+}
+
 /// Leat would check the destination against the permissions of the command, and drop the message.
 #[test]
 fn a_traced_publish_is_forwarded_without_its_destination() {

@@ -139,7 +139,9 @@ fn an_interest_stream_keeps_messages_for_a_source_that_is_away_during_its_restar
     assert_eq!(caller.expect("CONSUMER.NAMES.ORIGIN", &Value::Null)["consumers"], json!([name]));
     ["a", "b", "c"].into_iter().for_each(|text| _ = caller.store("ORIGIN", text));
     cluster.restart(1);
-    wait_until("all are copied", ELECTION, || info(&mut caller, "COPY")["state"]["messages"] == 5);
+    wait_until("all are copied", ELECTION, || {
+        caller.request("STREAM.INFO.COPY", &Value::Null)["state"]["messages"] == 5
+    });
 }
 
 #[test]
@@ -150,6 +152,11 @@ fn an_account_has_a_share_of_the_smallest_memory_for_definitions() {
     });
     let mut caller = cluster.caller(0);
     create(&mut caller, "S", &json!({"storage": "memory", "num_replicas": 1}));
+    create(&mut caller, "AGAIN", &json!({"storage": "memory", "num_replicas": 1}));
+    define(&mut caller, "AGAIN", "c", json!({"metadata": {"text": "x".repeat(100_000)}}));
+    let mut api = JsApi::new(cluster[0].requester());
+    let (request, chunks) = api.backup("AGAIN");
+    api.expect("STREAM.DELETE.AGAIN", &Value::Null);
     let mut attempt = |number: usize| {
         let config = json!({"durable_name": format!("c{number}"), "metadata": {"text": "x".repeat(100_000)}});
         error_of(
@@ -158,6 +165,8 @@ fn an_account_has_a_share_of_the_smallest_memory_for_definitions() {
     };
     let refused = (0..60).find(|number| attempt(*number) == 10023).expect("4 MiB do not take all");
     assert!(refused >= 40, "{refused}");
+    let answer = api.try_restore("AGAIN", &request, &chunks);
+    assert!(answer["error"]["description"].as_str().is_some_and(|why| why.contains("its consumers")), "{answer}");
     (0..10).for_each(|number| _ = cluster.caller(0).expect(&format!("CONSUMER.DELETE.S.c{number}"), &Value::Null));
     wait_until("there is room again", ELECTION, || attempt(refused) == 0);
 }

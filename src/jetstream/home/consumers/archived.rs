@@ -168,7 +168,10 @@ impl Home {
             consumers.iter().map(|it| recorded_bytes(context, of, &it.config.engine(), it.record.len())).sum();
         // A follower needs more than the leader, as its checkpoints also hold the entry until that is applied.
         let margin = if context.is_replica(of) { bytes / 2 } else { 0 };
-        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes + margin, 0) {
+        let defined = consumers.iter().filter(|it| it.config.is_durable()).map(|it| it.record.len()).sum();
+        if bytes > 0 && !context.store.has_room_for_consumer(of, bytes + margin, 0)
+            || !self.streams[&of].has_room_for_definitions(context, defined)
+        {
             return Err(format!("its consumers: {}", errors::INSUFFICIENT_RESOURCES.description));
         }
         Ok(consumers)

@@ -644,8 +644,9 @@ impl Home {
         let Some(of) = self.find(asker.account, stream.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
+        let is_crowded = |key| self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty());
         match self.find_consumer(of, name.as_bytes()) {
-            Some(key) if self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty()) => {
+            Some(key) if is_crowded(key) && !self.streams[&of].is_writing_definition(name) => {
                 self.leader.crowded.push(key);
                 self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }

@@ -194,6 +194,7 @@ impl Home {
         }
         let held_bytes_max = if context.server.budget.is_exhausted() { 0 } else { SPARE_BYTES };
         let reply = match outcome {
+            Ok(()) if upload.archive.is_complete() && !self.streams[&of].has_written_definitions() => Reply::Busy,
             Ok(()) if upload.archive.is_complete() => {
                 // Messages that came twice may not be committed yet either.
                 let last = context.store.pending_of(of, context.draft(of).last_seq());
@@ -363,6 +364,7 @@ impl Home {
         for key in made {
             let Some(known) = context.store.consumer_meta(key).and_then(KnownConsumer::decode) else { continue };
             self.add_consumer(context, key, &known.name, known.config, known.created);
+            self.note_definition(key, true);
             let after = self.leader.answers.consumer_changed(account, &stream, of, context.store.consumer_made(key));
             let confirmed = context.store.confirmation(context.now, of, after);
             self.leader.tasks.push(Task::LetDeliver(key, confirmed));
