@@ -364,7 +364,7 @@ impl Home {
         for key in made {
             let Some(known) = context.store.consumer_meta(key).and_then(KnownConsumer::decode) else { continue };
             self.add_consumer(context, key, &known.name, known.config, known.created);
-            self.note_definition(key, true);
+            self.note_definition(context, key, true);
             let after = self.leader.answers.consumer_changed(account, &stream, of, context.store.consumer_made(key));
             let confirmed = context.store.confirmation(context.now, of, after);
             self.leader.tasks.push(Task::LetDeliver(key, confirmed));

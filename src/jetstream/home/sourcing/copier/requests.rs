@@ -224,7 +224,9 @@ impl Requests {
             Start::Seq(next) => Some(next - 1),
             Start::Time(_) => at.floor,
         };
-        if let Some(copied) = copied.filter(|_| self.origin.external.is_none()) {
+        // Any origin is told when it has begun again: see `Copier::notice_end`.
+        let is_taken_back = (at.last, at.floor) == (0, Some(0));
+        if let Some(copied) = copied.filter(|_| self.origin.external.is_none() || is_taken_back) {
             config["metadata"][COPIED_METADATA] = json!(copied.to_string());
         }
         match kind {
