@@ -79,6 +79,8 @@ pub(crate) struct Usage {
     of_server: Arc<Totals>,
     /// It is among [`Totals::changed`].
     is_changed: AtomicBool,
+    /// Bytes of consumers' definitions that this server has taken, and the meta group does not have yet.
+    pub(super) unwritten_definitions: AtomicUsize,
 }
 
 impl Usage {
@@ -329,5 +331,10 @@ impl Accounts {
     pub(crate) fn with_streams(&self, name: &str) -> Option<AccountNo> {
         self.access.as_ref()?.need(name.as_bytes());
         self.number_of(name).filter(|number| self.get(*number).is_some_and(|account| account.limits.is_some()))
+    }
+
+    /// That of an account, also if a reload has just removed it.
+    pub(super) fn usage_of(&self, name: &Arc<str>) -> Arc<Usage> {
+        self.ledger.of(name)
     }
 }

@@ -5,12 +5,14 @@
 //! the client is answered when the meta group has it too.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::operations::{Applied, Operation, Outcome};
 use super::{Asker, Context, Home, StreamEntry, Task, Timer};
 use crate::base::clock::Tick;
+use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::answers::{Done, PauseAnswer};
-use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::api::errors;
 use crate::jetstream::cluster;
@@ -36,14 +38,35 @@ pub(super) struct Definitions {
     unread: BTreeSet<String>,
     /// The names under which the meta group has something else.
     unwritten: BTreeSet<String>,
-    /// By so much those have grown.
-    backlog_bytes: usize,
     /// Those of the request that is under way.
     writing: BTreeSet<String>,
+    backlog: Backlog,
     phase: Phase,
     /// See [`Request`].
     ticket: u64,
     writer: u64,
+}
+
+/// What a stream has added to [`Usage::unwritten_definitions`].
+#[derive(Debug)]
+struct Backlog {
+    usage: Arc<Usage>,
+    bytes: usize,
+    /// Those of the request that is under way.
+    writing_bytes: usize,
+}
+
+impl Backlog {
+    fn set(&mut self, bytes: usize) {
+        self.usage.unwritten_definitions.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+        self.bytes = bytes;
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 #[derive(Debug)]
@@ -104,17 +127,13 @@ impl StreamEntry {
     pub(super) fn has_room_for_definitions(&self, context: &Context<'_>, bytes: usize) -> bool {
         let membership = &context.server.membership;
         let room = || membership.shares.room_of(&self.account_name).min(membership.room_to_grow.unwrap_or(u64::MAX));
-        let backlog_bytes = self.definitions.as_ref().map_or(0, |definitions| definitions.backlog_bytes);
+        let backlog_bytes = || self.usage(context).unwritten_definitions.load(Relaxed);
         let has_definitions = self.number.is_some() && self.config.storage == StorageType::Memory;
-        !has_definitions || bytes == 0 || (backlog_bytes + bytes) as u64 <= room()
+        !has_definitions || bytes == 0 || (backlog_bytes() + bytes) as u64 <= room()
     }
 
-    /// The same for one consumer, which then counts.
-    pub(super) fn admit_definition(&mut self, context: &Context<'_>, config: &ConsumerConfig, bytes: usize) -> bool {
-        let bytes = if config.is_durable() { bytes } else { 0 };
-        let has_room = self.has_room_for_definitions(context, bytes);
-        self.definitions.iter_mut().filter(|_| has_room).for_each(|definitions| definitions.backlog_bytes += bytes);
-        has_room
+    fn usage(&self, context: &Context<'_>) -> Arc<Usage> {
+        context.server.accounts.usage_of(&self.account_name)
     }
 
     fn ask_meta_leader(&mut self, context: &mut Context<'_>, action: Action) {
@@ -142,7 +161,8 @@ impl Home {
         let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
         let (unread, (unwritten, writing), writer) =
             (own.keys().cloned().collect(), Default::default(), context.random.u64(..));
-        let definitions = Definitions { own, unread, unwritten, backlog_bytes: 0, writing, phase, ticket: 0, writer };
+        let backlog = Backlog { usage: entry.usage(context), bytes: 0, writing_bytes: 0 };
+        let definitions = Definitions { own, unread, unwritten, writing, backlog, phase, ticket: 0, writer };
         entry.definitions = Some(Box::new(definitions));
         entry.ask_meta_leader(context, Action::Read { after: String::new() });
     }
@@ -162,7 +182,7 @@ impl Home {
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket) else { return };
         let Some(page) = page else {
             definitions.unwritten.append(&mut definitions.writing);
-            definitions.phase = Phase::Comparing;
+            (definitions.phase, definitions.backlog.writing_bytes) = (Phase::Comparing, 0);
             return entry.ask_meta_leader(context, Action::Read { after: String::new() });
         };
         if let Some(after) = page.last().map(|(name, _)| name.clone()) {
@@ -171,9 +191,8 @@ impl Home {
         }
         (definitions.phase, definitions.writing) = (Phase::Idle, BTreeSet::new());
         definitions.unwritten.append(&mut definitions.unread);
-        if definitions.unwritten.is_empty() {
-            definitions.backlog_bytes = 0;
-        }
+        let rest = definitions.backlog.bytes.saturating_sub(std::mem::take(&mut definitions.backlog.writing_bytes));
+        definitions.backlog.set(if definitions.unwritten.is_empty() { 0 } else { rest });
         if entry.is_replica && context.store.value(of, RESTORED).is_none() {
             context.store.force(context.now, Operation::Note { set: of, key: RESTORED, value: Some(b"") });
         }
@@ -185,11 +204,13 @@ impl Home {
     }
 
     /// A consumer that is served was created or changed, or is about to be deleted.
-    pub(super) fn note_definition(&mut self, key: ConsumerKey, exists: bool) {
+    pub(super) fn note_definition(&mut self, context: &Context<'_>, key: ConsumerKey, exists: bool) {
         let definitions = self.streams.get_mut(&key.stream).and_then(|entry| entry.definitions.as_mut());
         let Some((consumer, definitions)) = self.consumers.get(&key).zip(definitions) else { return };
         if exists && consumer.config.is_durable() {
             definitions.own.insert(consumer.name.to_string(), key.number);
+            let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
+            definitions.backlog.set(definitions.backlog.bytes + bytes);
         } else if definitions.own.remove(&*consumer.name).is_none() {
             return;
         }
@@ -233,10 +254,8 @@ impl Home {
     pub(super) fn answer_read(&mut self, context: &mut Context<'_>, (of, name): (Incarnation, &str), asker: Asker) {
         let answer = self.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
         let (name, pending, until) = (name.into(), Pending::NONE, context.now.tick() + TIMEOUT_NS);
-        self.release_answer(
-            context,
-            Box::new(HeldAnswer { of, name, asker, pending, answer, until, is_change: false }),
-        );
+        let held = HeldAnswer { of, name, asker, pending, answer, until, is_change: false };
+        self.release_answer(context, Box::new(held));
     }
 
     pub(super) fn release_answer(&mut self, context: &mut Context<'_>, held: Box<HeldAnswer>) {
@@ -301,7 +320,7 @@ impl Definitions {
             self.writing.insert(name.clone());
             changes.push((name, record));
         }
-        self.backlog_bytes = self.backlog_bytes.saturating_sub(bytes);
+        self.backlog.writing_bytes = bytes;
         Action::Write(changes)
     }
 }

@@ -19,6 +19,7 @@ fn define(caller: &mut Caller, stream: &str, name: &str, mut config: Value) -> V
 fn restart_all(cluster: &mut Cluster) {
     (0..3).for_each(|server| cluster.kill(server));
     (0..3).for_each(|server| cluster.restart(server));
+    cluster.await_healthy();
 }
 
 #[test]
@@ -97,6 +98,7 @@ fn without_a_meta_leader_a_change_is_not_confirmed_and_messages_go_on() {
         caller.attempt("$JS.API.CONSUMER.CREATE.S.C", &[], &body, ELECTION).is_some_and(|it| it["error"].is_null())
     });
     cluster.restart(holder);
+    cluster.await_healthy();
     cluster.caller(holder).expect("CONSUMER.INFO.S.C", &Value::Null);
 }
 
@@ -172,6 +174,27 @@ fn an_account_has_a_share_of_the_smallest_memory_for_definitions() {
 }
 
 #[test]
+fn the_streams_of_an_account_have_one_share_while_nothing_can_be_written() {
+    skip_on_peer("it has no such limit");
+    let mut cluster = Cluster::start_with(&[2, 1, 1], |number, it| {
+        it.top += &format!("\nserver_tags: [t{number}]\nleat {{ memory_limit: 128MB }}");
+    });
+    let config = json!({"storage": "memory", "num_replicas": 1, "placement": {"tags": ["t0"]}});
+    (0..4).for_each(|stream| _ = create(&mut cluster.caller(0), &format!("S{stream}"), &config));
+    [1, 2].into_iter().for_each(|server| cluster.kill(server));
+    let mut client = cluster[0].requester();
+    client.subscribe("_JS", "js");
+    for number in 0..60 {
+        let config = json!({"durable_name": format!("c{number}"), "metadata": {"text": "x".repeat(100_000)}});
+        let body = json!({"stream_name": format!("S{}", number % 4), "config": config}).to_string();
+        client.send(format!("PUB $JS.API.CONSUMER.CREATE.S{}.c{number} _JS {}\r\n{body}\r\n", number % 4, body.len()));
+    }
+    let answers = (0..60).map(|_| error_of(&serde_json::from_slice(&client.next_msg().payload).expect("JSON")));
+    let refused = answers.filter(|error| *error == 10023).count();
+    assert!((15..=20).contains(&refused), "4 MiB take 41 of 60, and {refused} are refused");
+}
+
+#[test]
 fn a_consumer_may_become_durable_and_cease_to_be() {
     skip_on_peer("it keeps the kind of a consumer");
     let mut cluster = Cluster::start(&[1, 1, 1]);
@@ -198,7 +221,6 @@ async fn workers_that_were_set_up_once_go_on() {
         define(&mut caller, stream, "worker", json!({"mem_storage": true}));
     }
     restart_all(&mut cluster);
-    cluster.await_healthy();
 
     let client = async_nats::connect(cluster[0].url()).await.expect("it connects");
     let context = async_nats::jetstream::new(client);

@@ -331,8 +331,7 @@ impl Home {
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
         let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
-        let stream = self.streams.get_mut(&of).expect("it has just been checked");
-        if !has_room || !stream.admit_definition(context, &config, record.len()) {
+        if !has_room || config.is_durable() && !self.streams[&of].has_room_for_definitions(context, record.len()) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
@@ -361,7 +360,7 @@ impl Home {
         };
         self.add_consumer(context, key, name, config, created);
         self.consumers.get_mut(&key).expect("it has just been added").first_seq = first_seq;
-        self.note_definition(key, true);
+        self.note_definition(context, key, true);
         let ConsumerEntry { account, stream, .. } = &*self.consumers[&key];
         let pending = self.leader.answers.consumer_changed(*account, stream, of, pending);
         let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");
@@ -391,7 +390,7 @@ impl Home {
                 context.store.force(context.now, Operation::UpdateConsumer { key, config: engine, meta });
                 entry.config = Arc::new(config);
                 await_first_client(context, key);
-                self.note_definition(key, true);
+                self.note_definition(context, key, true);
             }
         }
     }
@@ -456,10 +455,9 @@ impl Home {
         let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
         let defined = context.store.consumer_meta(key).filter(|_| entry.config.is_durable());
         let growth = record.len().saturating_sub(defined.map_or(0, <[u8]>::len));
-        let stream = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
         let is_admitted = is_exempt
             || admit_update(context, allowance, key, &config, record.len())
-                && stream.admit_definition(context, &config, growth);
+                && (!config.is_durable() || self.streams[&key.stream].has_room_for_definitions(context, growth));
         if !is_admitted {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
@@ -486,7 +484,7 @@ impl Home {
         }
         let pending = pending.max(self.rewind_if_sourcing(context, key));
         if !is_exempt {
-            self.note_definition(key, true);
+            self.note_definition(context, key, true);
         }
         self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
         Ok(())
@@ -585,7 +583,7 @@ impl Home {
 
     /// Ends a consumer.
     pub(super) fn remove_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
-        self.note_definition(key, false);
+        self.note_definition(context, key, false);
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
         let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
         let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };

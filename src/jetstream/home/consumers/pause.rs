@@ -80,7 +80,7 @@ impl Home {
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
-        self.note_definition(key, true);
+        self.note_definition(context, key, true);
         self.answer_change(context, (of, name), asker.clone(), pending, Answer::Paused(answer));
         Ok(())
     }

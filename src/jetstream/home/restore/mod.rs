@@ -175,6 +175,7 @@ impl Home {
             Some(entry) => {
                 entry.intake.restorer = Some(asker);
                 self.read_definitions(context, of);
+                self.consumers_of(of).into_iter().for_each(|key| self.note_definition(context, key, true));
                 self.report_restore(context, of, pending);
             }
             None => self.stream_info_after(context, asker, of, pending),
