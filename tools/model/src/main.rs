@@ -96,7 +96,8 @@ mod tests {
             "--voters 3 --campaigns 2 --losses 1",
             "--voters 2 --learner --changes 1 --losses 1",
             "--voters 3 --changes 1 --losses 1",
-            "--voters 3 --memory --campaigns 2",
+            "--voters 3 --memory --campaigns 2 --losses 1",
+            "--voters 3 --memory",
             "--voters 3 --delayed --campaigns 2 --losses 1",
         ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
