@@ -190,7 +190,7 @@ fn an_id_is_refused_rather_than_another_forgotten() {
 }
 
 /// Records nothing, and wants to know nothing.
-struct Nobody;
+pub(super) struct Nobody;
 
 impl Recorder for Nobody {
     fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {

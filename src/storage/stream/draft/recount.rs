@@ -77,28 +77,11 @@ mod tests {
 
     use super::*;
     use crate::storage::log::Detail;
+    use crate::storage::stream::tests::Nobody;
 
     /// Enough for several blocks beyond the oldest messages, whose sizes the stream knows.
     const MESSAGES: u64 = 5000;
     const BYTES_MAX: u64 = 2 << 20;
-
-    struct Nowhere;
-
-    impl Recorder for Nowhere {
-        fn reserve(&mut self, _: &[Message<'_>]) -> Result<(), Full> {
-            Ok(())
-        }
-        fn record(&mut self, entry: &Entry<'_>, record_bytes: &mut RecordBytes) -> Pending {
-            record_bytes.extend(entry.messages.iter().map(|_| 0));
-            Pending::NONE
-        }
-        fn marked(&mut self, _: Marked) {}
-    }
-
-    impl Observer for Nowhere {
-        fn dead(&mut self, _: SegmentNo, _: u64) {}
-        fn removed(&mut self, _: RangeInclusive<u64>) {}
-    }
 
     /// A stream whose reads do not find the messages in `lost`.
     struct Damaged {
@@ -116,15 +99,15 @@ mod tests {
 
         fn publish(&mut self, subject: String, bytes: usize) {
             let message = Inbound { subject: subject.as_bytes(), payload: &vec![0; bytes], ..Inbound::default() };
-            let seq = self.draft.on(&self.stream).admit(&Clock::at(1), &message, &mut Nowhere).unwrap().seq;
+            let seq = self.draft.on(&self.stream).admit(&Clock::at(1), &message, &mut Nobody).unwrap().seq;
             let size = self.stream.config.accounting.size(&Parts::of(&message.record(seq, 1)));
-            self.draft.commit(&mut self.stream, None, &mut Nowhere);
+            self.draft.commit(&mut self.stream, None, &mut Nobody);
             self.messages.insert(seq, (subject, bytes as u32, size.into()));
         }
 
         /// Settles with one read at most. Returns whether nothing is left to do.
         fn step(&mut self) -> bool {
-            let settled = self.draft.settle(&mut self.stream, &Clock::at(1), &mut Nowhere);
+            let settled = self.draft.settle(&mut self.stream, &Clock::at(1), &mut Nobody);
             if let Settled::Needs(block) = settled {
                 let readable = self.messages.range(block.from..=block.upto).filter(|(seq, _)| !self.is_lost(**seq));
                 let details = readable.map(|(seq, (subject, payload_bytes, _))| Detail {
@@ -137,9 +120,9 @@ mod tests {
                     record_bytes: 0,
                 });
                 let details = details.collect::<Vec<_>>();
-                self.draft.supply(&mut self.stream, &Clock::at(1), details, &mut Nowhere);
+                self.draft.supply(&mut self.stream, &Clock::at(1), details, &mut Nobody);
             }
-            self.draft.commit(&mut self.stream, None, &mut Nowhere);
+            self.draft.commit(&mut self.stream, None, &mut Nobody);
             matches!(settled, Settled::Done)
         }
 
@@ -169,8 +152,8 @@ mod tests {
                 world.publish(seq.to_string(), if world.is_lost(seq) { 5000 } else { 20 });
             }
             // Its size has to be read, and that meets the damage.
-            world.draft.on(&world.stream).remove(*world.lost[0].start(), &mut Nowhere).unwrap();
-            world.draft.commit(&mut world.stream, None, &mut Nowhere);
+            world.draft.on(&world.stream).remove(*world.lost[0].start(), &mut Nobody).unwrap();
+            world.draft.commit(&mut world.stream, None, &mut Nobody);
             world.step();
             prop_assert!(world.stream.lost() > 0);
 
