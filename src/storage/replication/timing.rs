@@ -39,7 +39,7 @@ pub(super) const HANDOVER_NS: i64 = 1000 * MS;
 pub(super) const CAUTION_NS: i64 = 3000 * MS;
 /// Before an inquiry, or a transfer or repair that has failed, is tried again.
 pub(super) const RETRY_NS: i64 = 1000 * MS;
-/// A transfer sends less ahead if a chunk takes longer until the follower has confirmed it.
+/// A transfer sends less ahead if the follower confirms a chunk so much later than a round trip.
 pub(super) const CHUNK_DELAY_NS: i64 = 400 * MS;
 /// Transfers are paced for so long after two entries of their log's leaders that were proposed within the second time.
 pub(super) const BUSY_NS: i64 = 50 * MS;

@@ -27,7 +27,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::message::{Body, Step};
-use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SUCCESSION_NS, TRANSFER_NS};
+use crate::storage::replication::timing::{BUSY_NS, CHUNK_DELAY_NS, RETRY_NS, SILENCE_NS, SUCCESSION_NS, TRANSFER_NS};
 use crate::storage::store::{Chunk, EntryId, Outgoing};
 
 /// What a chunk counts beyond its bytes, so that a window of small ones is bounded too.
@@ -91,6 +91,8 @@ pub(super) struct Sending {
     untaken: VecDeque<(usize, Tick)>,
     /// Another chunk is sent while those weigh no more.
     window: usize,
+    /// The shortest time in which the follower has answered. No smaller window makes a distant one quicker.
+    round_trip_ns: i64,
     pace: Pace,
 }
 
@@ -114,7 +116,7 @@ enum Phase {
 impl Sending {
     fn new(now: Tick, phase: Phase) -> Self {
         let pace = Pace { ahead: 0, at: now, proposed: 0 };
-        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0, pace }
+        Self { number: 0, phase, since: now, taken: 0, untaken: VecDeque::new(), window: 0, round_trip_ns: 0, pace }
     }
 
     fn note_taken(&mut self, now: Tick, count: u64, window_max: usize) {
@@ -122,7 +124,8 @@ impl Sending {
             && let Some((weight, sent)) = self.untaken.pop_front()
         {
             (self.taken, self.since) = (self.taken + 1, now);
-            self.window = if now - sent < CHUNK_DELAY_NS {
+            self.round_trip_ns = self.round_trip_ns.min(now - sent);
+            self.window = if now - sent < self.round_trip_ns + CHUNK_DELAY_NS {
                 window_max.min(self.window + weight)
             } else {
                 self.window.saturating_sub(weight)
@@ -195,6 +198,7 @@ impl Group {
             (Step::Accept { start, commit }, Phase::Offered) => {
                 // An entry that is not here is applied already, or of a history in memory that all have lost.
                 let commit = if self.node.commit_to(commit) { commit.index } else { 0 };
+                sending.round_trip_ns = (cx.now - sending.since).min(SILENCE_NS);
                 (sending.phase, sending.since) = (Phase::Accepted { start, commit }, cx.now);
             }
             (Step::Taken { count }, _) => sending.note_taken(cx.now, count, cx.common.limits.window_bytes),
@@ -292,5 +296,21 @@ impl Group {
             }
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_yields_to_a_queue_and_not_to_distance() {
+        let window = |round_trip_ns| {
+            let mut sending = Sending { round_trip_ns, ..Sending::new(Tick::new(0), Phase::Waiting) };
+            sending.untaken.push_back((100, Tick::new(0)));
+            sending.note_taken(Tick::new(2 * CHUNK_DELAY_NS), 1, 1000);
+            sending.window
+        };
+        assert_eq!([0, 2 * CHUNK_DELAY_NS].map(window), [0, 100]);
     }
 }
