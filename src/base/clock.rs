@@ -12,7 +12,7 @@
 //!   labels from before the start it knows what the calendar said at the start: a calendar that is wrong then makes
 //!   them older or younger by as much.
 //!
-//! In a JetStream cluster the calendar is [steered](Clock::steer): it is set only when a majority of the servers agrees.
+//! Among replicas the calendar is [steered](Clock::steer): it is set only when a majority of the servers agrees.
 
 use std::collections::VecDeque;
 use std::ops::{Add, AddAssign, Sub};

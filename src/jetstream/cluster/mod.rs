@@ -67,8 +67,6 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-use self::calendar::Calendar;
-pub(super) use self::calendar::TOLERANCE_NS as CLOCK_TOLERANCE_NS;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
@@ -103,6 +101,7 @@ use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard::service::{Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
+use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{Places, SharedLog};
 use crate::storage::store::ValueWatch;
@@ -301,7 +300,7 @@ impl Cluster {
             is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),
             fault: None,
             confirmation: Confirmation::default(),
-            calendar: Calendar::default(),
+            calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
@@ -369,9 +368,9 @@ impl Cluster {
             self.peers.entry(id).is_linked = true;
             self.owed.push(id);
             self.peers.send(id, &Message::Linked, desk.out);
-            self.calendar.ask(desk, &self.peers, id);
+            self.ask_time(desk, id);
         } else if let Some(peer) = self.peers.remove(id) {
-            self.calendar.forget(id);
+            self.calendar.retain(|server| server != id);
             usage::forget(&desk.server.accounts, &peer);
             self.errands.server_lost(desk, &self.peers, id);
             self.leaders_changed(peer.leads);
@@ -458,11 +457,11 @@ impl Cluster {
                 self.briefed.retain(|leader| *leader != from);
                 self.owed.retain(|owed| *owed != from);
                 self.owed.push(from);
-                self.calendar.ask(desk, &self.peers, from);
+                self.ask_time(desk, from);
                 self.is_stirred = true;
             }
             Message::Time(message) => {
-                self.calendar.receive(desk, &self.peers, from, message);
+                self.take_time(desk, from, message);
                 self.is_stirred = true;
             }
             Message::Hello(hello) => self.greeted(desk.now, from, *hello),
@@ -867,16 +866,17 @@ impl Cluster {
 
     /// Tells the shards of the mode and of further names, if anything is new.
     fn tell_shards(&mut self, desk: &mut Desk<'_>, mode: Mode, cluster_name: &str, names: Vec<(ServerId, String)>) {
+        let servers = self.directory.members().count().max(self.founding.others().len() + 1);
+        let steering = self.review_calendar(desk, mode, servers);
         let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
-        let servers = self.directory.members().count().max(self.founding.others().len() + 1);
         let membership = Membership {
             mode,
             cluster_name: cluster_name.to_owned(),
             version: self.directory.version,
-            steering: (mode == Mode::Clustered).then(|| self.calendar.review(desk, &self.peers, servers)),
+            steering,
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),

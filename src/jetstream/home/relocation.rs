@@ -6,9 +6,9 @@ use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::catalog::{Departure, place_key};
-use crate::jetstream::cluster::{self, Assignment, CLOCK_TOLERANCE_NS, Lag, Overtaking};
+use crate::jetstream::cluster::{self, Assignment, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::replication::{GroupId, Members};
+use crate::storage::replication::{GroupId, Members, calendar};
 use crate::storage::shared::describe_superseded;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
@@ -108,7 +108,7 @@ impl Home {
         let last_time = context.store.stream(of).and_then(|stream| stream.last_time());
         let has_gone_on = last_time
             .zip(arrived)
-            .is_some_and(|(last, arrived)| last > arrived.saturating_add_unsigned(CLOCK_TOLERANCE_NS));
+            .is_some_and(|(last, arrived)| last > arrived.saturating_add_unsigned(calendar::TOLERANCE_NS));
         if members_version == u64::MAX || is_of_epoch && !is_ahead && !has_gone_on {
             return self.discard(context, of);
         }

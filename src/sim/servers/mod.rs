@@ -61,8 +61,14 @@ const BESIDE_A_DEAD_SERVER: &[Step] = steps![
     shrink_beside_a_dead_replica,
     remove_two_servers
 ];
-const MISTAKES: &[Step] =
-    steps![forget_cluster_block, set_clock_ahead, start_with_wrong_clock, clone_volume, rename_server];
+const MISTAKES: &[Step] = steps![
+    forget_cluster_block,
+    set_clock_ahead,
+    start_with_wrong_clock,
+    lead_with_wrong_clock,
+    clone_volume,
+    rename_server
+];
 const RESTORES: &[Step] =
     steps![restore_all_volumes, restore_one_volume, restore_volume_of_grown_stream, force_recovery_and_return];
 
@@ -155,7 +161,7 @@ fn nats_streaming() {
     for seed in seeds(3) {
         let mut world = World::new(seed);
         world.found_streaming();
-        world.take(&[FAULTS, steps![roll_out, replace_disk], restores, restores].concat(), 3);
+        world.take(&[FAULTS, steps![roll_out, replace_disk, lead_with_wrong_clock], restores, restores].concat(), 3);
         world.check_channels();
     }
 }

@@ -458,6 +458,24 @@ pub(super) fn start_with_wrong_clock(world: &mut World) {
     });
 }
 
+/// A server starts with a clock by which all messages are too old, perhaps while another is down, and may come to lead.
+pub(super) fn lead_with_wrong_clock(world: &mut World) {
+    if world.live_streams().iter().any(|stream| world.streams[*stream].replicas == 1) {
+        return;
+    }
+    // It forgets the ids that it has at its start, so no client may send one of them again.
+    world.pause_load();
+    let servers = world.some_members(2);
+    let down = world.rng().usize(1..=2);
+    servers[..down].iter().for_each(|server| world.stop(*server, false));
+    world.servers[servers[0]].clock_error = 3600 * SECOND as i64;
+    world.start(servers[0]);
+    let time = [MS, 8 * SECOND][world.rng().usize(..2)];
+    world.run_for(time);
+    world.servers[servers[0]].clock_error = 0;
+    world.is_paused = false;
+}
+
 /// The calendar of a follower is wrong for a while. Later messages have their true age when it leads.
 fn outlast_wrong_clock(world: &mut World, mistake: fn(&mut World, usize)) {
     let stream = world.create_stream(Kind::Log, 3);

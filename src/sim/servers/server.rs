@@ -124,7 +124,8 @@ impl Settings {
             Service::JetStream => ("jetstream { max_memory_store: 1G, max_file_store: 1G }", "jetstream: enabled,"),
             Service::Streaming => {
                 let peers = Vec::from_iter(self.routes.iter().flatten().map(|server| format!("n{server}")));
-                let node = format!("cluster {{ node_id: {name}, peers: {peers:?} }}");
+                let node =
+                    format!("cluster {{ node_id: {name}, peers: {peers:?} }}, store_limits {{ max_age: \"30m\" }}");
                 return access::options(&format!(
                     "server_name: {name}\n{cluster}\nstreaming {{ store: file, dir: store, {node} }}"
                 ));

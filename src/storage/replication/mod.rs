@@ -26,6 +26,7 @@
 //! | stepping down | `group/handover.rs` |
 //! | replicas that may have forgotten something | `group/doubt.rs` |
 //! | replicas with another history | `group/history.rs`, [`lineage`] |
+//! | wrong clocks | [`calendar`] |
 //! | full disks | `group/space.rs` |
 //! | transfers | `group/sending.rs`, `group/receiving.rs` |
 //! | damaged messages, and entries | `group/repair.rs`, `group/stranded.rs` |
@@ -41,6 +42,7 @@
 //! **Trust.** Peers have logged in, and are believed where they follow the protocol's form. No frame, whatever it holds,
 //! makes this server panic or take unbounded memory.
 
+pub(crate) mod calendar;
 mod entries;
 mod frame;
 mod group;

@@ -27,6 +27,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
 use crate::shard::service::{FRAME_BYTES_MAX, Interest, Letter, Outbox, Source};
+use crate::storage::replication::calendar::Reading;
 use crate::storage::replication::{self, Transport};
 use crate::streaming::clients::FROM_SERVICE;
 use crate::streaming::relay::RelayMessage;
@@ -65,6 +66,10 @@ pub(super) struct Hello {
     /// Of its cluster.
     pub(super) members: usize,
     pub(super) has_leader: bool,
+    pub(super) calendar: Option<Reading>,
+    /// Boot id and uptime in the last hello of each other node, which thus knows how old this one can be.
+    #[serde(default)]
+    pub(super) heard: Vec<(u64, i64)>,
 }
 
 impl Hello {
@@ -78,6 +83,8 @@ impl Hello {
             standing,
             members: 0,
             has_leader: false,
+            calendar: None,
+            heard: Vec::new(),
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) use self::node::Node;
 pub(super) use self::replicas::Replicas;
 use super::clients::FROM_SERVICE;
 use super::relay::RelayMessage;
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Steering};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
@@ -72,6 +72,8 @@ pub(super) enum Notice {
     Goal { revision: u64, voters: Vec<ServerId> },
     /// The cluster has this version.
     Version(ClusterVersion),
+    /// The calendar that the nodes agree on.
+    Calendar(Steering),
     /// The channel is of a directory that had another history.
     SetAside { name: String, number: u64 },
     /// Whether all groups of the shard have none but those.

@@ -8,11 +8,12 @@ use super::leader::Leader;
 use super::links::{Hello, Links, hello_subject, link_subject};
 use super::{Context, HELLO, LINK, Notice};
 use crate::auth::AccountNo;
-use crate::base::clock::{Clock, Tick, Time};
+use crate::base::clock::{Clock, Steering, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Clustering, Options, is_node_id};
 use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscription};
 use crate::storage::log::{Incarnation, Pending};
+use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, Role};
 use crate::storage::shared::SharedLog;
 use crate::storage::store::ValueWatch;
@@ -48,6 +49,9 @@ pub(in crate::streaming) struct Node {
     said: Tick,
     say_at: Tick,
     links: Links,
+    calendar: Calendar,
+    /// As the shards were last told.
+    steering: Option<Steering>,
     /// A hello has come that founding or the leader has to look at.
     is_stirred: bool,
     has_listened: bool,
@@ -98,6 +102,8 @@ impl Node {
         Self {
             me: ServerId::of(&hello.name),
             links: Links::new(hello.boot),
+            calendar: Calendar::new("STREAM: This node"),
+            steering: None,
             hello,
             started: now.tick(),
             said: Tick::MIN,
@@ -216,9 +222,26 @@ impl Node {
                 self.halt(context, format!("another server has the node id {name:?}"), Some(now + TWIN_NS));
             }
             self.say_soon();
-        } else if self.halt.is_none() && self.links.hear(context, hello) {
-            self.is_stirred = true;
-            self.say_soon();
+        } else if self.halt.is_none() {
+            let echo = hello.heard.iter().find(|(boot, _)| *boot == self.hello.boot);
+            if let Some((reading, (_, uptime_ns))) = hello.calendar.zip(echo) {
+                self.calendar.hear(context.now, ServerId::of(name), self.started + *uptime_ns, reading);
+            }
+            if self.links.hear(context, hello) {
+                self.is_stirred = true;
+                self.say_soon();
+            }
+            self.review_calendar(context);
+        }
+    }
+
+    fn review_calendar(&mut self, context: &mut Context<'_>) {
+        self.calendar.notice_setting(context.now);
+        self.calendar.retain(|node| self.links.hellos().any(|(linked, _)| linked == node));
+        // A node that has yet to join is no majority by itself.
+        let nodes = if self.nodes.members.contains(&self.hello.name) { self.nodes.members.len() } else { usize::MAX };
+        if let Some(steering) = self.calendar.review(nodes).filter(|new| self.steering.replace(*new) != Some(*new)) {
+            Notice::Calendar(steering).send(None, context.out);
         }
     }
 
@@ -371,6 +394,9 @@ impl Node {
         let is_flushed = context.log.store.is_flushed(self.creation);
         if self.say_at <= now && is_flushed && self.halt.is_none() {
             (self.said, self.say_at, self.hello.uptime_ns) = (now, now + HELLO_NS, now - self.started);
+            self.review_calendar(context);
+            self.hello.calendar = Some(self.calendar.read(context.now));
+            self.hello.heard = self.links.hellos().map(|(_, hello)| (hello.boot, hello.uptime_ns)).collect();
             self.hello.send(context.options, context.out);
         }
         let boots = self.links.hellos().map(|(_, hello)| hello.boot).chain([self.hello.boot]);

@@ -132,6 +132,7 @@ impl Streaming {
             Notice::Version(version) => {
                 logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version))
             }
+            Notice::Calendar(steering) => out.steer_clock(steering),
             Notice::SetAside { name, number } => {
                 let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
                 if let Some(of) = self.clustered().replicas.forget(&logs[place], &name, number) {
