@@ -62,8 +62,13 @@ impl AsMut<LinkOptions> for ClusterOptions {
 }
 
 impl ClusterOptions {
+    /// Whether it has routes, and all are to its own listener.
+    pub(crate) fn names_only_itself(&self) -> bool {
+        !self.routes.is_empty() && self.routes.iter().all(|url| self.is_own_address(url))
+    }
+
     /// Whether a route can never lead to another server, as a name or a load balancer may later.
-    pub(crate) fn is_own_address(&self, url: &ServerUrl) -> bool {
+    fn is_own_address(&self, url: &ServerUrl) -> bool {
         let address = url.host.parse::<std::net::IpAddr>();
         let is_here = url.host == "localhost"
             || address.is_ok_and(|it| it.is_loopback() || it.is_unspecified())

@@ -20,6 +20,11 @@ const JITTER_MS: u64 = 100;
 /// Attempts beyond `connect_retries` to reach a server that has fallen silent: those of about a day.
 const PARTITION_ATTEMPTS: u32 = 2880;
 
+/// Within this time a server that keeps dialling has tried again, and that attempt has ended.
+pub(super) fn redial_time(backs_off: bool) -> Duration {
+    3 * CONNECT_TIME + if backs_off { PAUSE_MAX } else { PAUSE }
+}
+
 /// The addresses that a host has now, in random order.
 pub(super) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let failed = |error: io::Error| io::Error::new(error.kind(), format!("lookup for host {host:?}: {error}"));

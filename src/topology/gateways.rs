@@ -170,7 +170,7 @@ impl Gateways {
             lists.iter().flat_map(|(remote, servers)| servers.iter().filter_map(|it| candidate(remote, it)));
         let have_all_answered =
             settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_answered.get());
-        self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered, expects_peers: false });
+        self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered, ..Reach::default() });
         self.report_splits(&own);
     }
 

@@ -68,6 +68,8 @@ pub(super) struct Reach {
     pub(super) have_all_answered: bool,
     /// See [`Roster::expects_peers`].
     pub(super) expects_peers: bool,
+    /// See [`Roster::may_be_seed`].
+    pub(super) may_be_seed: bool,
 }
 
 /// A server that replicates with this one.
@@ -169,10 +171,11 @@ impl Links {
         let peers = peers.into_iter().map(|(id, name)| Peer { id, name: name.clone() }).collect();
         let have_all_answered = reaches.iter().all(|reach| reach.have_all_answered);
         let expects_peers = reaches.iter().any(|reach| reach.expects_peers);
+        let may_be_seed = reaches.iter().any(|reach| reach.may_be_seed);
         let is_clustered = self.node.settings().options.is_clustered();
         self.node.update(|overview| {
             let cluster_name = overview.cluster_name.clone().unwrap_or_default();
-            let roster = Roster { cluster_name, is_clustered, have_all_answered, expects_peers, peers };
+            let roster = Roster { cluster_name, is_clustered, have_all_answered, expects_peers, may_be_seed, peers };
             overview.roster = if is_clustered { roster } else { Roster::default() };
         });
         self.changed.notify_waiters();

@@ -149,7 +149,8 @@ impl Founding {
     pub(super) fn roster_changed(&mut self, now: &Clock, roster: &Roster) {
         self.others = roster.peers.iter().map(|peer| peer.id).collect();
         self.have_all_answered = roster.have_all_answered;
-        self.expects_others = self.is_standalone.map_or(roster.expects_peers, |is_standalone| !is_standalone);
+        self.expects_others =
+            self.is_standalone.map_or(roster.expects_peers || roster.may_be_seed, |is_standalone| !is_standalone);
         self.expects_cluster = roster.expects_peers && self.expects_others;
         self.has_met_others |= !self.others.is_empty();
         self.settles = Some(now.tick() + SETTLE_NS);

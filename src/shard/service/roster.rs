@@ -15,6 +15,8 @@ pub struct Roster {
     pub have_all_answered: bool,
     /// Other servers with JetStream are to come: a server that a route leads to has met a JetStream cluster.
     pub expects_peers: bool,
+    /// Its routes name only itself, and nobody has dialled it yet: the others of its cluster may be down.
+    pub may_be_seed: bool,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }

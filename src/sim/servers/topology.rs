@@ -239,7 +239,14 @@ impl Node {
         let mut peers =
             Vec::from_iter(names.into_iter().map(|name| Peer { id: ServerId::of(name), name: name.clone() }));
         peers.sort_by_key(|peer| peer.id);
-        self.roster = Roster { cluster_name: "C".into(), is_clustered: true, have_all_answered, expects_peers, peers };
+        self.roster = Roster {
+            cluster_name: "C".into(),
+            is_clustered: true,
+            have_all_answered,
+            expects_peers,
+            may_be_seed: false,
+            peers,
+        };
         server
             .shards()
             .for_each(|shard| server.order(network, shard, |shard, host| shard.set_roster(host, &self.roster)));

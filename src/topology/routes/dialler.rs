@@ -115,13 +115,18 @@ impl Routes {
         let has_company = !members.is_empty() || self.node.overview().has_had_members;
         let is_standalone =
             in_force.settings.options.jetstream.as_ref().is_some_and(|it| it.is_standalone == Some(true));
-        // The only server of its region names itself, as nats-server wants a route. Its gateways lead to the others.
-        let is_whole = |url| {
-            has_company
-                || is_standalone
-                || in_force.settings.options.gateway.is_some() && in_force.cluster.is_own_address(url)
-        };
-        in_force.cluster.routes.iter().all(|url| is_whole(url) && answered.contains(&url.address()))
+        // The only server of its region names itself, as nats-server wants a route. So does a seed, which others dial.
+        let is_alone_in_region = self.has_listened.get()
+            && in_force.settings.options.gateway.is_some()
+            && in_force.cluster.names_only_itself();
+        let is_whole = has_company || is_standalone || is_alone_in_region;
+        in_force.cluster.routes.iter().all(|url| is_whole && answered.contains(&url.address()))
+    }
+
+    pub(super) async fn await_diallers(self: Rc<Self>) {
+        tokio::time::sleep(dial::redial_time(self.in_force().cluster.link.connect_backoff)).await;
+        self.has_listened.set(true);
+        self.reconcile();
     }
 
     /// Ends the pauses of the addresses that have never answered: a server that has just dialled may be behind one, and

@@ -248,7 +248,8 @@ impl Routes {
         self.node.update(|overview| overview.awaits_routes = !have_all_answered);
         let candidate = |member: &Member| Candidate::of(&own, &member.info, Port::Routes, member.destination());
         let candidates = members.values().filter_map(candidate).collect();
-        self.links.follow_routes(Reach { candidates, have_all_answered, expects_peers });
+        let may_be_seed = in_force.cluster.names_only_itself() && !self.node.overview().has_had_members;
+        self.links.follow_routes(Reach { candidates, have_all_answered, expects_peers, may_be_seed });
         self.changed.notify_waiters();
     }
 

@@ -9,7 +9,7 @@ mod gossip;
 mod handshake;
 mod members;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -49,6 +49,8 @@ pub(super) struct Routes {
     diallers: RefCell<BTreeMap<String, Rc<Dialler>>>,
     /// The configured addresses that have led to a member, or to this server itself, since the start.
     answered: RefCell<BTreeSet<String>>,
+    /// Servers that dial this one have had the time to do so since the start.
+    has_listened: Cell<bool>,
     /// Members or claims have changed.
     changed: Notify,
 }
@@ -90,12 +92,14 @@ impl Routes {
             claims: RefCell::default(),
             diallers: RefCell::default(),
             answered: RefCell::default(),
+            has_listened: Cell::new(false),
             changed: Notify::new(),
         });
         if let Some(listener) = listener {
             let routes = routes.clone();
             spawn_local(listener.serve(ROUTE.name, move |accepted| routes.clone().accept(accepted)));
         }
+        spawn_local(routes.clone().await_diallers());
         routes.reload();
         loop {
             tokio::select! {

@@ -291,3 +291,23 @@ fn new_stores_behind_a_seed_wait_for_the_cluster_that_the_seed_has_met() {
     cluster.restart(2);
     cluster[2].await_stderr("JetStream serves alone");
 }
+
+#[test]
+fn a_seed_that_names_itself_does_not_serve_alone_on_a_new_disk() {
+    skip_on_peer("it has no such line in its log");
+    let mut cluster = Cluster::start_with(&[1, 1, 1], |_, settings| {
+        settings.routes.truncate(1);
+        settings.gateway = Some(format!("name: C, listen: \"127.0.0.1:{}\"", free_port()));
+    });
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(0), "S", 1..=2);
+    cluster.await_current("S");
+    (0..3).for_each(|server| cluster.kill(server));
+    cluster.wipe(0);
+    cluster.restart(0);
+    cluster[0].await_stderr("JetStream waits for the other servers");
+    assert_serves_nothing(&cluster, 0);
+    (1..3).for_each(|server| cluster.restart(server));
+    cluster.await_healthy();
+    fill(&mut cluster.caller(0), "S", 3..=3);
+}
