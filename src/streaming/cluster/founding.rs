@@ -6,7 +6,7 @@
 //! - Each founding has an id of its own, so two clusters never merge. When they meet, the one of lower [rank](Hello::rank)
 //!   ceases to serve if the other has a leader.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -73,8 +73,8 @@ impl Standing {
 pub(in crate::streaming) struct Found {
     /// The replica of the service group.
     pub(super) replica: Option<(Incarnation, Founding)>,
-    /// The channels that have groups, by their numbers.
-    pub(super) replicated: BTreeMap<u64, String>,
+    /// The channels that have groups, with their numbers.
+    pub(super) replicated: BTreeSet<(u64, String)>,
     /// Those from before the cluster.
     pub(super) own: Vec<String>,
 }
@@ -86,7 +86,7 @@ impl Found {
             let name_of = |of| log.store.stream_meta(of).and_then(channel_of);
             for (of, group) in log.replicas() {
                 match name_of(of) {
-                    Some(name) => _ = found.replicated.insert(group.number, name),
+                    Some(name) => _ = found.replicated.insert((group.number, name)),
                     None => found.replica = Founding::of(&log.store, of).map(|it| (of, it)).or(found.replica),
                 }
             }

@@ -62,18 +62,17 @@ pub(in crate::streaming) struct Node {
     outdated: Option<u64>,
     /// When this process has set its directory aside.
     superseded: Option<Time>,
-    /// The channels are those of a directory that is set aside.
-    awaits_directory: bool,
     /// Of the service group. No hello is said before its creation is flushed.
     replica: Option<Incarnation>,
     creation: Pending,
     /// What is committed, and how far that has been read.
     nodes: Nodes,
     watch: ValueWatch,
-    /// The names of the channels that may have replicas here, by their numbers.
+    /// The names of the channels in the directory, by their numbers.
     channels: BTreeMap<u64, String>,
-    /// Those of them that the store had at the start, until the directory has come as far.
-    unconfirmed: Vec<u64>,
+    /// The channels of the store at the start, or of a directory that is set aside, until the directory has come as far.
+    /// Two histories give the same numbers.
+    unconfirmed: Vec<(u64, String)>,
     /// The channels from before the cluster.
     own: Vec<String>,
     is_elected: bool,
@@ -114,13 +113,12 @@ impl Node {
             rival: None,
             outdated: None,
             superseded: None,
-            awaits_directory: false,
             replica,
             creation: Pending::NONE,
             nodes: Nodes::default(),
             watch: ValueWatch::default(),
-            unconfirmed: found.replicated.range(first..).map(|(number, _)| *number).collect(),
-            channels: found.replicated,
+            unconfirmed: found.replicated.into_iter().filter(|(number, _)| *number >= first).collect(),
+            channels: BTreeMap::new(),
             own: found.own,
             is_elected: false,
             lag_pause: None,
@@ -307,31 +305,28 @@ impl Node {
             stream::Config::default(),
             &founding.meta(),
         ));
-        (self.watch, self.superseded, self.awaits_directory) = (ValueWatch::default(), Some(context.now.time()), true);
+        (self.watch, self.superseded) = (ValueWatch::default(), Some(context.now.time()));
+        self.unconfirmed.extend(std::mem::take(&mut self.channels));
     }
 
-    /// Sets the channels aside that a new directory lacks. Their absence from another history is no deletion.
+    /// Ends the unconfirmed channels that the directory lacks. Their absence from another history is no deletion.
     fn check_channels(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let SharedLog { store, groups, .. } = &*context.log;
-        let last: Option<u64> = directory::decode(store.committed_value(of, LAST_NUMBER));
-        let is_own = |aside: &Incarnation| store.meta_before_aside(*aside) == store.stream_meta(of);
-        // The last process may have ended anywhere between setting a directory aside and its channels.
-        let is_unfinished = self.watch.applied().is_none() && groups.aside().iter().any(is_own);
-        self.awaits_directory |= is_unfinished && last.is_none();
-        let upto = match self.awaits_directory {
-            true if last.is_some() || groups.is_current(of) => u64::MAX,
-            false if is_unfinished => last.unwrap_or(0),
-            _ => return,
+        let Some(replica) = store.replica(of).filter(|it| !self.unconfirmed.is_empty() && !it.is_incomplete()) else {
+            return;
         };
-        let entry = |number| directory::decode(store.committed_value(of, &directory::channel_key(number)));
-        let stays = |(number, name): &(u64, String)| {
-            *number > upto || entry(*number).is_some_and(|entry: ChannelEntry| entry.name == *name)
-        };
-        let unlisted: BTreeMap<_, _>;
-        (self.channels, unlisted) = std::mem::take(&mut self.channels).into_iter().partition(stays);
-        self.awaits_directory = false;
-        for (number, name) in unlisted {
-            context.tell_home(&name.clone(), Notice::SetAside { name, number });
+        let was_replaced = groups.aside().iter().any(|aside| store.meta_before_aside(*aside) == store.stream_meta(of));
+        let has_all = was_replaced && groups.is_current(of) && replica.unapplied().len() == 0;
+        let last: u64 = directory::decode(store.committed_value(of, LAST_NUMBER)).unwrap_or(0);
+        let entry =
+            |number| directory::decode::<ChannelEntry>(store.committed_value(of, &directory::channel_key(number)));
+        let judged = self.unconfirmed.extract_if(.., |(number, _)| has_all || *number <= last);
+        let unlisted = judged.filter(|(number, name)| entry(*number).is_none_or(|entry| entry.name != *name));
+        for (number, channel) in Vec::from_iter(unlisted) {
+            let name = channel.clone();
+            let notice =
+                if was_replaced { Notice::SetAside { name, number } } else { Notice::Withdraw { name, number } };
+            context.tell_home(&channel, notice);
         }
     }
 
@@ -447,7 +442,7 @@ impl Node {
         self.replica =
             Some(groups.create(context.now, store, group, &servers, birth, stream::Config::default(), &meta));
         self.creation = store.log().pending();
-        self.unconfirmed.retain(|number| *number > group.number);
+        self.unconfirmed.retain(|(number, _)| *number > group.number);
         self.say_at = context.now.tick();
     }
 
@@ -464,15 +459,8 @@ impl Node {
         if is_first || keys.iter().any(|key| key == NODES) {
             self.follow_nodes(context, of);
         }
-        let mut numbers = Vec::from_iter(keys.iter().filter_map(|key| directory::number_of(key)));
-        if !self.unconfirmed.is_empty() {
-            let last: u64 = directory::decode(context.log.store.committed_value(of, LAST_NUMBER)).unwrap_or(0);
-            numbers.extend(self.unconfirmed.extract_if(.., |number| *number <= last));
-            // A deletion comes before the next channel of its name.
-            numbers.sort_unstable();
-            numbers.dedup();
-        }
-        numbers.into_iter().for_each(|number| self.follow_channel(context, of, number));
+        let numbers = keys.iter().filter_map(|key| directory::number_of(key));
+        numbers.for_each(|number| self.follow_channel(context, of, number));
     }
 
     fn follow_nodes(&mut self, context: &mut Context<'_>, of: Incarnation) {
