@@ -25,7 +25,7 @@ pub(crate) const STATE: &[u8] = b"state.json";
 /// Begins the names of entries with consumers.
 pub(crate) const CONSUMERS: &[u8] = b"consumers/";
 /// How far a source was copied; it follows the messages. The headers are its index name, and the payload is the last
-/// number in the origin, a blank, and the identity of the origin.
+/// number in the origin, a blank, and the identity of the origin. With the number 0, the entry's time is an estimate.
 pub(crate) const SOURCE: &[u8] = b"source";
 /// The schedule on the subject in the payload is due at the entry's time; it follows that message.
 pub(crate) const SCHEDULE: &[u8] = b"schedule";

@@ -51,6 +51,11 @@ pub(crate) struct Position {
     #[prost(message, optional, tag = "7")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) inherited: Option<InheritedSearch>,
+    /// nats-server has left no trace of its last copy, and `time` is that of the stream's last message. It counts only for
+    /// an origin with limits: any other still has just what is to be copied.
+    #[prost(bool, tag = "8")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_estimate: bool,
 }
 
 /// Tells the copies of a replaced source.

@@ -368,6 +368,11 @@ impl Stored {
         }
         self.add_tail(&mut output, &mut sources);
         sources.entries().for_each(|entry| output.add(&entry));
+        if output.count < self.last.0.saturating_sub(self.config.first_seq.saturating_sub(1)) {
+            for name in self.config.sources.iter().map(|source| source.index_name()) {
+                sources.estimate(name.as_bytes(), self.last.1).iter().for_each(|entry| output.add(entry));
+            }
+        }
         output.writer.finish();
         output.hand_on(1);
         output.count

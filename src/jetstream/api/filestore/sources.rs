@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchiveEntry, SOURCE};
 use crate::storage::log::format::varint::{ReadError, Reader};
 use crate::wire::headers::header_value;
@@ -79,6 +80,13 @@ impl Sources {
     /// The memory that it takes.
     pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    /// The entry for a source without a known copy, in a stream that has removed messages and got its last one at `time`.
+    /// nats-server goes on from there.
+    pub(crate) fn estimate<'a>(&self, index_name: &'a [u8], time: Time) -> Option<ArchiveEntry<'a>> {
+        let entry = ArchiveEntry { name: SOURCE, time, seq: 0, headers: index_name, payload: b"0 " };
+        (!self.last.contains_key(index_name)).then_some(entry)
     }
 
     /// The entries of an archive that say it.

@@ -230,6 +230,9 @@ fn source_position(entry: &ArchiveEntry<'_>, keys: &HashMap<String, u64>) -> Opt
     let key = *keys.get(str::from_utf8(entry.headers).ok()?)?;
     let (seq, identity) = str::from_utf8(entry.payload).ok()?.split_once(' ')?;
     let seq = seq.parse().ok().filter(|seq| *seq <= SEQ_MAX && is_identity(identity.as_bytes()))?;
+    if seq == 0 && entry.time > 0 {
+        return Some((key, Position { time: entry.time, is_estimate: true, searched: Some(0), ..Position::default() }));
+    }
     Some((key, Position { last: seq, identity: identity.to_owned(), ..Position::default() }))
 }
 

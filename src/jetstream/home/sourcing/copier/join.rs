@@ -74,11 +74,14 @@ impl Copier {
     pub(super) fn join(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.ask_retention(now, out);
         out.push(Action::Joining);
-        if let Some(consumer) = &self.origin().consumer {
+        if let Some(consumer) = self.origin().consumer.clone() {
+            self.settle_estimate(false);
             let request = self.requests.reset(&consumer.name).expecting(None, "");
-            return self.ask(now, Step::Reset(consumer.deliver_subject.clone()), request, out);
+            return self.ask(now, Step::Reset(consumer.deliver_subject), request, out);
         }
-        let needs_description = self.dialect != Dialect::Identity || is_earlier_identity(&self.position.identity);
+        let needs_description = self.dialect != Dialect::Identity
+            || is_earlier_identity(&self.position.identity)
+            || self.position.is_estimate;
         if needs_description && self.is_described() {
             self.ask(now, Step::Describe, self.requests.describe(), out);
         } else {
@@ -202,7 +205,15 @@ impl Copier {
         self.choose_consumer(now, out);
     }
 
+    /// See [`Position::is_estimate`].
+    fn settle_estimate(&mut self, holds: bool) {
+        if std::mem::take(&mut self.position.is_estimate) && !holds {
+            self.position.time = 0;
+        }
+    }
+
     fn choose_consumer(&mut self, now: Tick, out: &mut Vec<Action>) {
+        self.settle_estimate(self.retention == Some(RetentionPolicy::Limits));
         if is_earlier_identity(&self.position.identity) && !self.is_described() {
             self.position.identity.clear();
         }
