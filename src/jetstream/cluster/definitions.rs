@@ -192,7 +192,7 @@ impl Session<'_, '_> {
         page
     }
 
-    fn write_definitions(&mut self, account: String, number: u64, changes: Vec<(String, Option<String>)>) {
+    pub(super) fn write_definitions(&mut self, account: String, number: u64, changes: Vec<(String, Option<String>)>) {
         let mut bytes = self.draft.directory.definitions.streams.get(&number).map_or(0, |size| size.bytes);
         for (name, record) in changes {
             let (key, record) = ([&prefix(number), name.as_bytes()].concat(), record.as_ref().map(String::as_bytes));

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 
 use super::files;
 use crate::cluster::nodes::reference;
-use crate::support::cluster::{ATTEMPT, Caller, Cluster, ELECTION, number_of};
+use crate::support::cluster::{ATTEMPT, Caller, Cluster, ELECTION, Snapshot, number_of};
 use crate::support::{wait_for, wait_until};
 
 /// The same three servers as nats-server, which runs, and as Leat.
@@ -129,4 +129,68 @@ fn a_node_that_is_given_up_brings_nothing_back() {
     leat[2].await_stderr("'A > GONE': the copy that was imported here is dropped");
     assert_eq!(shape(&leat, "ORDERS"), json!([3, 1, 6]));
     assert_eq!(caller.expect("STREAM.NAMES", &Value::Null)["streams"], json!(["ORDERS"]));
+}
+
+/// Starts Leat while the volume with the only copy of a stream is not mounted, and lets `mend` go on from there.
+fn without_a_volume(mend: impl Fn(&mut Cluster, usize, &dyn Fn())) -> u64 {
+    let dirs = [(); 3].map(|()| TempDir::new().expect("a temporary directory"));
+    let (mut former, mut leat) = both(&dirs);
+    former.caller(0).expect("STREAM.CREATE.ONE", &json!({ "name": "ONE" }));
+    former.caller(0).store("ONE", "first");
+    let holder = former.await_leader("ONE");
+    (0..3).for_each(|number| former.stop(number, libc::SIGINT));
+    let store = dirs[holder].path().join("store");
+    let volume = Snapshot::of(&store);
+    std::fs::remove_dir_all(&store).expect("the store should be removable");
+
+    (0..3).for_each(|number| leat.restart(number));
+    wait_until("health says why it waits", ELECTION, || {
+        (0..3).any(|number| leat[number].get("/healthz").body.contains("has come without its files"))
+    });
+    mend(&mut leat, holder, &|| volume.restore(&store));
+    leat.restart(holder);
+    leat.await_healthy();
+    leat.caller(0).store("ONE", "next")
+}
+
+#[test]
+fn a_volume_with_the_only_copy_is_waited_for() {
+    let bring_back = |leat: &mut Cluster, holder: usize, mount: &dyn Fn()| {
+        leat.kill(holder);
+        mount();
+    };
+    assert_eq!(without_a_volume(bring_back), 2);
+}
+
+#[test]
+fn a_volume_with_the_only_copy_can_be_given_up() {
+    let give_up = |leat: &mut Cluster, holder: usize, _: &dyn Fn()| {
+        let other = leat.others(holder)[0];
+        leat.system_caller(other).expect("SERVER.REMOVE", &json!({ "peer": format!("n{holder}") }));
+        wait_until("the others go on", ELECTION, || leat[other].get("/healthz").status == 200);
+    };
+    assert_eq!(without_a_volume(give_up), 1);
+}
+
+#[test]
+fn a_stream_that_has_removed_all_its_copies_does_not_make_them_again() {
+    let dirs = [(); 3].map(|()| TempDir::new().expect("a temporary directory"));
+    let (mut former, mut leat) = both(&dirs);
+    let mut caller = former.caller(0);
+    create(&mut caller, "ORIGIN", 0);
+    caller.expect("STREAM.CREATE.COPY", &json!({ "name": "COPY", "sources": [{ "name": "ORIGIN" }] }));
+    let copy = |caller: &mut Caller, text: &str, seq: u64| {
+        caller.insist("ORIGIN", &[], text);
+        wait_for("it is copied", ELECTION, || {
+            let answer = caller.request("STREAM.MSG.GET.COPY", &json!({ "seq": seq }));
+            data_encoding::BASE64.decode(answer["message"]["data"].as_str()?.as_bytes()).ok()
+        })
+    };
+    copy(&mut caller, "done", 1);
+    caller.expect("STREAM.PURGE.COPY", &Value::Null);
+    (0..3).for_each(|number| former.kill(number));
+
+    (0..3).for_each(|number| leat.restart(number));
+    leat.await_healthy();
+    assert_eq!(copy(&mut leat.caller(0), "next", 2), b"next");
 }

@@ -1,11 +1,12 @@
 //! Which streams and consumers a cluster of nats-server had, and which copy of each has all that was acknowledged.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::{InheritedConsumer, Legacies};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::archive::ConsumerState;
+use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::legacy::{ConsumerCopy, Definition, FormerStream, Legacy, Provenance, StreamCopy};
 
 /// What becomes of a stream.
@@ -15,6 +16,16 @@ pub(super) struct Choice<'a> {
     /// `None` if no server has files of it.
     pub(super) copy: Option<(ServerId, &'a StreamCopy)>,
     pub(super) consumers: Vec<InheritedConsumer>,
+}
+
+impl Choice<'_> {
+    /// One of the `unread` servers, if those may be the only ones with an acknowledged message of the stream.
+    pub(super) fn needed_of(&self, unread: &BTreeSet<ServerId>) -> Option<ServerId> {
+        let Definition { servers, config, .. } = &self.stream.definition;
+        let mut holders = servers.iter().copied().filter(|server| unread.contains(server));
+        let is_at_risk = self.copy.is_none() || 2 * holders.clone().count() > servers.len();
+        holders.next().filter(|_| is_at_risk && config.storage != StorageType::Memory)
+    }
 }
 
 /// The one whose log of the meta group would win an election.

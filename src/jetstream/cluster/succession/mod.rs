@@ -1,8 +1,8 @@
 //! A cluster takes over from one of nats-server, whose nodes have been imported each by itself.
 //!
 //! 1. A server with a [`Legacy`] never serves alone. It sends that to each meta leader.
-//! 2. The leader refuses all requests until it has heard every former node. One that comes with an empty directory, or that
-//!    an operator removes, has nothing.
+//! 2. The leader refuses all requests until it has heard every former node. One that an operator removes has nothing. So has
+//!    one with an empty directory, unless a stream may lose messages by that: its volume may only not be mounted.
 //! 3. It chooses ([`choice`]), and records each stream with an [`Inheritance`] for the server of its best copy, and with a
 //!    relocation to the servers that it had. Then it records that the succession is *settled*. A leader that follows one
 //!    who has not come so far chooses again, for the streams that are not recorded.
@@ -33,7 +33,7 @@ use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Catalog, Command};
 use crate::jetstream::legacy::{Definition, Legacy};
-use crate::jetstream::records::KnownStream;
+use crate::jetstream::records::{ConsumerRecord, KnownStream};
 use crate::shard::service::Outbox;
 use crate::storage::replication::Birth;
 use crate::storage::store::Store;
@@ -84,6 +84,8 @@ pub(super) struct Succession {
     heard: BTreeMap<ServerId, (u64, Box<Legacy>)>,
     /// The streams of the directory that it is the heir of.
     inherited: BTreeSet<u64>,
+    /// As the meta leader: a node with an empty directory, and a stream that needs its files.
+    missed: Option<(ServerId, StreamName)>,
     /// What it waits for, as the log was last told.
     obstacle: Option<String>,
     due: Tick,
@@ -199,6 +201,7 @@ impl Cluster {
     }
 
     fn choose(&mut self, desk: &mut Desk<'_>) {
+        self.succession.missed = None;
         let is_current = |id: &ServerId, boot: u64| self.peers.hello(*id).is_none_or(|hello| hello.boot == boot);
         self.succession.heard.retain(|id, (boot, _)| is_current(id, *boot) && !self.directory.is_removed(*id));
         let Some(leader) = self.leader.as_mut().filter(|it| !it.draft.directory.is_succession_settled()) else {
@@ -218,11 +221,21 @@ impl Cluster {
         let is_offered = |Choice { stream, .. }: &Choice<'_>| {
             offered.contains(&(stream.account.clone(), stream.definition.config.name.clone()))
         };
-        let choices =
-            choice::choose(&legacies).into_iter().filter(|choice| choice.copy.is_some() || !is_offered(choice));
+        let mut choices = choice::choose(&legacies);
+        choices.retain(|choice| choice.copy.is_some() || !is_offered(choice));
+        let mut empty = self.succession.nodes(&leader.draft.directory);
+        empty.retain(|id| !legacies.contains_key(id));
+        let missed = choices.iter().find_map(|choice| {
+            let name = (choice.stream.account.clone(), choice.stream.definition.config.name.clone());
+            Some((choice.needed_of(&empty)?, name))
+        });
+        if missed.is_some() {
+            self.succession.missed = missed;
+            return;
+        }
         let (catalog, mut session) = leader.split(desk, &self.peers);
         session.enter(Phase::Choosing);
-        choices.for_each(|choice| session.bequeath(catalog, choice, &legacies));
+        choices.into_iter().for_each(|choice| session.bequeath(catalog, choice, &legacies));
         session.enter(Phase::Settled);
     }
 
@@ -263,6 +276,14 @@ impl Cluster {
         }
         if !desk.server.options.is_clustered {
             return Some(format!("{WAITS}, and the configuration has no cluster block; add that again"));
+        }
+        if let Some((id, (account, stream))) = &self.succession.missed {
+            return Some(format!(
+                "{WAITS}, and {} has come without its files, which '{account} > {stream}' needs; start it with its \
+                 volume. If that is lost, send its peer_id to $JS.API.SERVER.REMOVE, and restart it when the others are \
+                 healthy. What only that server had is lost then",
+                self.describe_node(*id, &desk.server.name)
+            ));
         }
         let absent = self.succession.nodes(&self.directory).into_iter();
         let absent = absent.filter(|id| *id != self.peers.me && self.peers.hello(*id).is_none());
@@ -343,8 +364,16 @@ impl Session<'_, '_> {
         let salt = copy.and_then(|(_, copy)| copy.salt).unwrap_or_else(|| fastrand::u64(..));
         let mut assignment =
             Assignment::new(account.clone(), config.clone(), identity.created, vec![heir], Origin::Adopted);
+        let durables = consumers.iter().filter(|it| config.storage == StorageType::Memory && it.config.is_durable());
+        let definitions = Vec::from_iter(durables.map(|InheritedConsumer { created, config, .. }| {
+            (config.name.clone(), String::from_utf8(ConsumerRecord::new(&config.name, *created, config).encode()).ok())
+        }));
         assignment.inheritance = Some(Box::new(Inheritance { heir, salt, is_empty: copy.is_none(), consumers }));
         let number = self.assign(assignment);
+        // In memory no flush of the heir keeps them.
+        if !definitions.is_empty() {
+            self.write_definitions(account.clone(), number, definitions);
+        }
         // Servers that are lacking are replaced when the stream has a leader.
         if servers.iter().any(|id| *id != heir) {
             self.revise(number, None, servers);
