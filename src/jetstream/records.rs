@@ -24,6 +24,10 @@ pub(crate) struct StreamRecord<'a> {
     /// When it was restored: `created` is that of its backup then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<Time>,
+    /// When a cluster's stream in memory last began to number its messages. Clients see that as its creation, so copiers take
+    /// it for another stream; `created` stays in the names of the consumers of its own sources. A mirror gives no numbers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) began: Option<Time>,
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_restoring: bool,
@@ -39,13 +43,14 @@ pub(crate) struct StreamRecord<'a> {
 }
 
 /// The same, read.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct KnownStream {
     pub(crate) account: String,
     pub(crate) created: Time,
     pub(crate) config: StreamConfig,
     pub(crate) salt: Option<u64>,
     pub(crate) restored: Option<Time>,
+    pub(crate) began: Option<Time>,
     #[serde(default)]
     pub(crate) is_restoring: bool,
     #[serde(default)]
@@ -84,6 +89,7 @@ impl<'a> StreamRecord<'a> {
             config,
             salt: None,
             restored: None,
+            began: None,
             is_restoring: false,
             is_candidate: false,
             number: None,

@@ -15,7 +15,7 @@ use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
 use crate::auth::AccountNo;
-use crate::base::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::shard;
 use crate::shard::memory::Figures;
@@ -82,6 +82,8 @@ struct AckPlace {
     /// The home, by its place.
     home: usize,
     consumer: ConsumerKey,
+    /// See [`Home::renumbered_at`].
+    renumbered_at: Option<Time>,
 }
 
 /// How far a request or an acknowledgement has come.
@@ -539,7 +541,9 @@ impl JetStream {
         if matches!(payload, b"" | b"+ACK")
             && reply.is_empty()
             && let Some(last) = self.last_ack.as_ref().filter(|last| last.account == account)
-            && let Some(seq) = subject.strip_prefix(&*last.head).and_then(AckSubject::seq_behind_consumer)
+            && let Some(numbers) = subject.strip_prefix(&*last.head)
+            && let Some(seq) = AckSubject::seq_behind_consumer(numbers)
+            && last.renumbered_at.is_none_or(|at| AckSubject::time_behind_consumer(numbers) >= Some(at))
         {
             let acknowledge = |consumer: &mut Consumer| consumer.ack(now.tick(), seq);
             if logs[last.home].store.with_consumer(last.consumer, acknowledge).is_some() {
@@ -566,8 +570,8 @@ impl JetStream {
         }
         home.acknowledged(context, consumer, source, &ack, passed);
         let is_usual = home.is_acknowledged_plainly(consumer);
-        let head = subject[..ack.head_bytes].into();
-        self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer });
+        let (head, renumbered_at) = (subject[..ack.head_bytes].into(), home.renumbered_at(consumer));
+        self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer, renumbered_at });
     }
 
     /// A request.

@@ -53,22 +53,7 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
         let mut config = channel_config(&log.store, of)?;
         config.subjects.retain(|subject| !taken.overlaps(subject.as_bytes()));
         let account = DEFAULT_ACCOUNT.to_owned();
-        Some(known(
-            log.id,
-            of,
-            KnownStream {
-                account,
-                created,
-                config,
-                salt: None,
-                restored: None,
-                is_restoring: false,
-                is_candidate: false,
-                number: None,
-                revision: None,
-                is_channel: true,
-            },
-        ))
+        Some(known(log.id, of, KnownStream { account, created, config, is_channel: true, ..KnownStream::default() }))
     });
     let channels = channels.collect::<Vec<_>>();
     own.extend(channels);

@@ -41,6 +41,8 @@ pub(crate) enum Branch {
     AssignmentOvertaken,
     /// A consumer of a stream in memory is made from its definition.
     ConsumerRestored,
+    /// A replica in memory that is served finds that it has missed changes of definitions.
+    DefinitionsMissed,
 }
 
 #[cfg(test)]

@@ -313,6 +313,11 @@ impl<'a> AckSubject<'a> {
         number(deliveries).and(number(seq)).filter(|_| memchr::memchr_iter(b'.', rest).count() == 2)
     }
 
+    /// The time of the message, from the same tokens.
+    pub(crate) fn time_behind_consumer(rest: &[u8]) -> Option<Time> {
+        number(rest.split(|byte| *byte == b'.').nth(3)?)?.try_into().ok()
+    }
+
     /// `$JS.FC.<stream>.<consumer>.<token>`
     pub(crate) fn parse_flow_control(subject: &'a [u8]) -> Option<Self> {
         let (stream, rest) = split(subject.strip_prefix(FLOW_CONTROL)?)?;

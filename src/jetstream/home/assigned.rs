@@ -315,7 +315,7 @@ impl Home {
 }
 
 /// Stores the record of a stream whose configuration stays. Returns what commits that.
-fn save_record(context: &mut Context<'_>, of: Incarnation, entry: &StreamEntry) -> Pending {
+pub(super) fn save_record(context: &mut Context<'_>, of: Incarnation, entry: &StreamEntry) -> Pending {
     let config = context.draft(of).config().clone();
     context.store.force(context.now, Operation::UpdateStream { of, config, meta: &entry.record().encode() }).after
 }

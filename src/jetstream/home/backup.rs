@@ -192,7 +192,7 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
-        let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.created);
+        let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.shown_created());
         self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();

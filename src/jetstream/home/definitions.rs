@@ -1,20 +1,22 @@
 //! The durable consumers of a cluster's streams in memory. Their definitions outlast the messages, in the meta group.
 //!
-//! Each leader first reads what the meta group has. If the stream has begun anew, it creates those consumers before it
-//! serves; otherwise it corrects what differs. After that it writes each change, once its own group has committed that, and
-//! the client is answered when the meta group has it too.
+//! Each leader first reads what the meta group has. If the stream has begun anew, or goes on from a replica that has missed a
+//! write, it takes those consumers before it serves; otherwise it corrects what differs. After that it writes each change, once
+//! its own group has committed that, and the client is answered when the meta group has it too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::assigned::save_record;
 use super::operations::{Applied, Operation, Outcome};
 use super::{Asker, Context, Home, StreamEntry, Task, Timer};
 use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::answers::{Done, PauseAnswer};
-use crate::jetstream::api::config::stream::StorageType;
-use crate::jetstream::api::errors;
+use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType};
+use crate::jetstream::api::{errors, subjects};
 use crate::jetstream::cluster;
 use crate::jetstream::cluster::definitions::{Action, PAGE_BYTES, Reply, Request};
 use crate::jetstream::records::KnownConsumer;
@@ -23,8 +25,9 @@ use crate::storage::consumer::Origin;
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::ConsumerKey;
 
-/// The key of an empty value of a replica: its consumers were restored since it has begun anew.
-const RESTORED: &[u8] = b"restored";
+/// Writes are counted, in decimal digits. This is the key of the count among the values of a replica, which has none until its
+/// consumers are restored. It is also its name among the definitions: no consumer may have it, and it is on the first page.
+const SERIAL: &str = "\0 writes";
 
 /// How long an answer waits for the meta group. Clients give up after five seconds.
 const TIMEOUT_NS: i64 = 4_000_000_000;
@@ -42,6 +45,10 @@ pub(super) struct Definitions {
     writing: BTreeSet<String>,
     backlog: Backlog,
     phase: Phase,
+    /// See [`SERIAL`].
+    serial: u64,
+    /// The meta group has a later one, so its definitions replace those here.
+    is_behind: bool,
     /// See [`Request`].
     ticket: u64,
     writer: u64,
@@ -110,7 +117,8 @@ impl StreamEntry {
 
     /// The value for a stream that becomes a replica.
     pub(super) fn restoration_note(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        (self.config.storage == StorageType::Memory && self.revision.is_some()).then(|| (RESTORED.to_vec(), Vec::new()))
+        let serial = self.definitions.as_ref().filter(|_| self.revision.is_some())?.serial;
+        Some((SERIAL.into(), serial.to_string().into()))
     }
 
     /// Whether the meta group has its consumers as they are, or need not.
@@ -156,13 +164,25 @@ impl Home {
             known.config.is_durable().then_some((known.name, key.number))
         });
         let own = BTreeMap::from_iter(own);
-        let has_begun_anew =
-            if entry.is_replica { context.store.value(of, RESTORED).is_none() } else { entry.revision.is_none() };
+        let serial = entry.is_replica.then(|| context.store.value(of, SERIAL.as_bytes()).and_then(subjects::number));
+        let has_begun_anew = serial.map_or(entry.revision.is_none(), |serial| serial.is_none());
+        let serial = serial.flatten().unwrap_or(0);
         let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
         let (unread, (unwritten, writing), writer) =
             (own.keys().cloned().collect(), Default::default(), context.random.u64(..));
         let backlog = Backlog { usage: entry.usage(context), bytes: 0, writing_bytes: 0 };
-        let definitions = Definitions { own, unread, unwritten, writing, backlog, phase, ticket: 0, writer };
+        let definitions = Definitions {
+            own,
+            unread,
+            unwritten,
+            writing,
+            backlog,
+            phase,
+            serial,
+            is_behind: false,
+            ticket: 0,
+            writer,
+        };
         entry.definitions = Some(Box::new(definitions));
         entry.ask_meta_leader(context, Action::Read { after: String::new() });
     }
@@ -177,6 +197,9 @@ impl Home {
 
     pub(super) fn take_definitions(&mut self, context: &mut Context<'_>, Reply { number, ticket, page }: Reply) {
         let Some(of) = self.numbers.get(&number).copied() else { return };
+        if let Some((_, serial)) = page.iter().flatten().find(|(name, _)| name == SERIAL) {
+            self.take_serial(context, of, ticket, serial.parse().unwrap_or(0));
+        }
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let was_restoring = entry.is_restoring_consumers();
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket) else { return };
@@ -186,20 +209,51 @@ impl Home {
             return entry.ask_meta_leader(context, Action::Read { after: String::new() });
         };
         if let Some(after) = page.last().map(|(name, _)| name.clone()) {
-            page.into_iter().for_each(|(name, record)| definitions.take(context, of, name, record.as_bytes()));
+            let stream = (of, entry.config.retention);
+            for (name, record) in page.into_iter().filter(|(name, _)| name != SERIAL) {
+                definitions.take(context, stream, name, record.as_bytes());
+            }
             return entry.ask_meta_leader(context, Action::Read { after });
         }
         (definitions.phase, definitions.writing) = (Phase::Idle, BTreeSet::new());
+        if std::mem::take(&mut definitions.is_behind) {
+            (&definitions.unread - &definitions.unwritten)
+                .iter()
+                .for_each(|name| definitions.delete(context, of, name));
+        }
+        if was_restoring || entry.is_replica && context.store.value(of, SERIAL.as_bytes()).is_none() {
+            definitions.note_serial(context, of);
+        }
         definitions.unwritten.append(&mut definitions.unread);
         let rest = definitions.backlog.bytes.saturating_sub(std::mem::take(&mut definitions.backlog.writing_bytes));
         definitions.backlog.set(if definitions.unwritten.is_empty() { 0 } else { rest });
-        if entry.is_replica && context.store.value(of, RESTORED).is_none() {
-            context.store.force(context.now, Operation::Note { set: of, key: RESTORED, value: Some(b"") });
+        // An earlier Leat leaves no note in a stream that it has led, and would go on with the former identity.
+        let is_known_to_all = context.server.membership.version >= ClusterVersion::DEFINITIONS;
+        if was_restoring && is_known_to_all && entry.config.mirror.is_none() && !context.store.has_stored(of) {
+            entry.began = Some(context.now.time());
+            save_record(context, of, entry);
         }
         self.write_definitions(context, of);
         if was_restoring {
             self.take_up(context, of);
             self.tell_lead(context, of);
+        }
+    }
+
+    /// Ceases to serve a replica that has missed writes: all that had them have restarted.
+    fn take_serial(&mut self, context: &mut Context<'_>, of: Incarnation, ticket: u64, serial: u64) {
+        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket && it.serial < serial)
+        else {
+            return;
+        };
+        definitions.serial = serial;
+        if entry.is_replica {
+            if entry.account.is_some() {
+                reach(Branch::DefinitionsMissed);
+            }
+            (definitions.phase, definitions.is_behind) = (Phase::Restoring, true);
+            self.withhold(context, of);
         }
     }
 
@@ -223,6 +277,8 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(definitions) = &mut entry.definitions else { return };
         if matches!(definitions.phase, Phase::Idle) && !definitions.unwritten.is_empty() {
+            definitions.serial += 1;
+            definitions.note_serial(context, of);
             let pending = context.store.confirmation(context.now, of, Pending::NONE);
             definitions.phase = Phase::Committing(pending, definitions.next_write(context, of));
         }
@@ -298,9 +354,22 @@ impl Definitions {
     }
 
     /// Takes what the meta group has under a name.
-    fn take(&mut self, context: &mut Context<'_>, of: Incarnation, name: String, record: &[u8]) {
-        if matches!(self.phase, Phase::Restoring) && !self.own.contains_key(&name) {
-            self.own.extend(restore(context, of, record).map(|key| (name.clone(), key.number)));
+    fn take(
+        &mut self,
+        context: &mut Context<'_>,
+        (of, retention): (Incarnation, RetentionPolicy),
+        name: String,
+        record: &[u8],
+    ) {
+        let is_taken = matches!(self.phase, Phase::Restoring) && !self.unwritten.contains(&name);
+        if is_taken && self.is_behind && self.record(context, of, &name).is_some_and(|own| own != record) {
+            let key = ConsumerKey { stream: of, number: self.own[&name] };
+            if update(context, key, record).is_none() {
+                self.delete(context, of, &name);
+            }
+        }
+        if is_taken && !self.own.contains_key(&name) {
+            self.own.extend(restore(context, of, retention, record).map(|key| (name.clone(), key.number)));
         }
         self.unread.remove(&name);
         if self.record(context, of, &name) == Some(record) {
@@ -310,8 +379,22 @@ impl Definitions {
         }
     }
 
+    /// Of a stream that is not served.
+    fn delete(&mut self, context: &mut Context<'_>, of: Incarnation, name: &str) {
+        if let Some(number) = self.own.remove(name) {
+            context.store.force(context.now, Operation::DeleteConsumer(ConsumerKey { stream: of, number }));
+        }
+    }
+
+    fn note_serial(&self, context: &mut Context<'_>, of: Incarnation) {
+        if context.is_replica(of) {
+            let (key, serial) = (SERIAL.as_bytes(), self.serial.to_string());
+            context.store.force(context.now, Operation::Note { set: of, key, value: Some(serial.as_bytes()) });
+        }
+    }
+
     fn next_write(&mut self, context: &Context<'_>, of: Incarnation) -> Action {
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let (mut changes, mut bytes) = (vec![(SERIAL.to_owned(), Some(self.serial.to_string()))], 0);
         while bytes < PAGE_BYTES
             && let Some(name) = self.unwritten.pop_first()
         {
@@ -325,10 +408,21 @@ impl Definitions {
     }
 }
 
+/// Gives a consumer a later record, unless that is of another one with its name.
+fn update(context: &mut Context<'_>, key: ConsumerKey, meta: &[u8]) -> Option<Applied> {
+    let created = KnownConsumer::decode(context.store.consumer_meta(key)?)?.created;
+    let config = KnownConsumer::decode(meta).filter(|later| later.created == created)?.config.engine();
+    context.store.apply(context.now, Operation::UpdateConsumer { key, config, meta }).ok()
+}
+
 /// Creates a consumer from its record. It begins with the first message, unless its user has named a later one.
-fn restore(context: &mut Context<'_>, of: Incarnation, meta: &[u8]) -> Option<ConsumerKey> {
+fn restore(context: &mut Context<'_>, of: Incarnation, retention: RetentionPolicy, meta: &[u8]) -> Option<ConsumerKey> {
     reach(Branch::ConsumerRestored);
     let config = KnownConsumer::decode(meta)?.config;
+    // A work queue keeps its messages without one, and a copier that checks no identity would acknowledge what it passes over.
+    if config.sourcing && retention == RetentionPolicy::WorkQueue {
+        return None;
+    }
     let start = if config.copies() { 0 } else { config.opt_start_seq };
     let (config, origin) = (config.engine(), Origin::at(context.draft(of).first_seq().max(start)));
     match context.store.apply(context.now, Operation::CreateConsumer { of, config, origin, meta }) {

@@ -176,6 +176,7 @@ impl Home {
         let record = StreamRecord {
             salt: entry.salt,
             restored: entry.restored,
+            began: (engine.is_memory() && config.mirror.is_none()).then(|| context.now.time()),
             number: Some(number),
             revision: Some(revision),
             ..StreamRecord::new(account, created, config)

@@ -188,6 +188,7 @@ struct StreamEntry {
     /// It is a channel of NATS Streaming.
     is_channel: bool,
     /// As in its record.
+    began: Option<Time>,
     is_restoring: bool,
     is_candidate: bool,
     number: Option<u64>,

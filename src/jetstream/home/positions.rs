@@ -106,6 +106,11 @@ impl Positions {
         self.0.for_entry(context, of, [(&name(POSITION, key)[..], Some(position.encode_to_vec()))])
     }
 
+    /// A position as a value of a replica.
+    pub(super) fn for_replica(&self, key: u64, position: &Position) -> (Vec<u8>, Vec<u8>) {
+        self.0.for_replica(&name(POSITION, key), &position.encode_to_vec())
+    }
+
     /// Sets a position where no message is stored with that.
     pub(super) fn set(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, position: &Position) {
         self.0.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));

@@ -180,13 +180,17 @@ impl Home {
                 // Damage has taken the record of its deletion.
                 self.remove_consumer(context, older);
             }
+            let acks_by_flow = of_consumer.ack_policy == AckPolicy::FlowControl;
             self.add_consumer(context, key, &name, of_consumer, created);
+            let awaits_reset = acks_by_flow
+                && self.renumbered_at(key).is_some()
+                && context.store.consumer(key).is_some_and(|consumer| consumer.info().delivered.consumer_seq == 0);
             if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
                 // No client could come while it was withheld, and the engine tells only once.
                 context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
             }
             if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
-                push.is_told = true;
+                (push.is_told, push.awaits_reset) = (true, awaits_reset);
             }
         }
     }

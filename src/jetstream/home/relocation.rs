@@ -5,6 +5,7 @@ use super::operations::Operation;
 use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
+use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
 use crate::jetstream::cluster::{self, Assignment, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
@@ -52,6 +53,9 @@ impl Home {
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
+        // A stream in memory has had no notes.
+        let unnoted = entry.intake.sourcers.all_positions().filter(|_| entry.config.storage == StorageType::Memory);
+        let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
         let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
         self.assigned.get_mut(&of).expect("it has an assignment").conversion = conversion;
         // To its clients this is an election.

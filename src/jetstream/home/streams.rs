@@ -73,6 +73,7 @@ impl StreamEntry {
             salt: None,
             restored: None,
             is_channel: false,
+            began: None,
             is_restoring: false,
             is_candidate: false,
             number: None,
@@ -97,17 +98,34 @@ impl StreamEntry {
     /// A stream that the store has. It is not served yet.
     pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
         let KnownStream {
-            account, created, config, salt, restored, is_restoring, is_candidate, number, revision, ..
+            account,
+            created,
+            config,
+            salt,
+            restored,
+            began,
+            is_restoring,
+            is_candidate,
+            number,
+            revision,
+            ..
         } = known;
         let mut entry = Self::new(None, account.into(), config, created, domain);
-        (entry.salt, entry.restored, entry.is_candidate) = (salt, restored, is_candidate);
+        (entry.salt, entry.restored, entry.began, entry.is_candidate) = (salt, restored, began, is_candidate);
         (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
         entry
     }
 
+    /// The time of its creation, for clients and copiers.
+    pub(super) fn shown_created(&self) -> Time {
+        self.began.unwrap_or(self.created)
+    }
+
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
-        let Self { ref account_name, created, ref config, salt, restored, is_restoring, number, revision, .. } = *self;
+        let Self {
+            ref account_name, created, ref config, salt, restored, began, is_restoring, number, revision, ..
+        } = *self;
         let is_candidate = self.is_candidate;
         StreamRecord {
             account: account_name,
@@ -115,6 +133,7 @@ impl StreamEntry {
             config,
             salt,
             restored,
+            began,
             is_restoring,
             is_candidate,
             number,
@@ -465,7 +484,7 @@ impl Home {
         let info = StreamInfo {
             page: is_info.then_some(page),
             config: &shown(wish.config.as_ref().unwrap_or(&entry.config)),
-            created: WireTime(Some(entry.created)),
+            created: WireTime(Some(entry.shown_created())),
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
             cluster: self
@@ -505,7 +524,7 @@ impl Home {
         let info = StreamInfo {
             page: None,
             config: &entry.config,
-            created: WireTime(Some(entry.created)),
+            created: WireTime(Some(entry.shown_created())),
             state,
             domain: context.server.options.domain.as_deref(),
             cluster: self.stream_cluster_info(context, of),

@@ -72,7 +72,7 @@ const MISTAKES: &[Step] = steps![
 const RESTORES: &[Step] =
     steps![restore_all_volumes, restore_one_volume, restore_volume_of_grown_stream, force_recovery_and_return];
 
-const IN_MEMORY: &[Step] = steps![restart_all_of_memory_stream];
+const IN_MEMORY: &[Step] = steps![restart_all_of_memory_stream, restart_all_but_a_lagging_replica];
 
 impl World {
     /// Takes so many of the steps.
@@ -138,7 +138,9 @@ fn a_seed_repeats_exactly() {
 #[test]
 fn durable_consumers_outlast_their_messages() {
     withstands(3, Routes::ToAll, &[IN_MEMORY], 1);
-    reaches(&[Branch::ConsumerRestored], |seed| _ = simulate(seed, Routes::ToAll, IN_MEMORY, 1));
+    reaches(&[Branch::ConsumerRestored, Branch::DefinitionsMissed], |seed| {
+        _ = simulate(seed, Routes::ToAll, IN_MEMORY, 1)
+    });
 }
 
 #[test]

@@ -401,6 +401,37 @@ pub(super) fn restart_all_of_memory_stream(world: &mut World) {
     world.delete_stream(stream);
 }
 
+/// The only replica in memory that keeps running has missed changes of consumers. Those changes last.
+pub(super) fn restart_all_but_a_lagging_replica(world: &mut World) {
+    let stream = world.create_stream(Kind::Memory, 3);
+    world.find_servers(stream);
+    let (name, servers) = (world.streams[stream].name.clone(), world.streams[stream].servers.clone());
+    let define = |world: &mut World, consumer: &str, description: &str| {
+        let body = json!({ "stream_name": name, "config": { "durable_name": consumer, "description": description } });
+        world.insist("a consumer", |world| world.ask(APP, &format!("CONSUMER.CREATE.{name}.{consumer}"), &body));
+    };
+    ["changed", "deleted"].into_iter().for_each(|consumer| define(world, consumer, "old"));
+    world.network.isolate(&servers[..1]);
+    ["changed", "made"].into_iter().for_each(|consumer| define(world, consumer, "new"));
+    world.insist("a deletion", |world| {
+        match world.ask(APP, &format!("CONSUMER.DELETE.{name}.deleted"), &Value::Null) {
+            Err(error) if !error.contains("10014") => Err(error),
+            _ => Ok(()),
+        }
+    });
+    // Nothing that was under way reaches it any more.
+    world.run_for(20 * SECOND);
+    servers[1..].iter().for_each(|server| world.crash(*server, Crash::Kill));
+    world.heal();
+    world.insist("the latest consumers", |world| {
+        let list = world.ask(APP, &format!("CONSUMER.LIST.{name}"), &Value::Null)?;
+        let all = list["consumers"].as_array().into_iter().flatten();
+        let all = Value::from_iter(all.map(|it| json!([it["name"], it["config"]["description"]])));
+        (all == json!([["changed", "new"], ["made", "new"], [CONSUMER, null]])).then_some(()).ok_or(all.to_string())
+    });
+    world.delete_stream(stream);
+}
+
 /// One server gets the other binary. It can go back only while another one keeps the cluster's version down.
 pub(super) fn change_binary(world: &mut World) {
     let server = world.any(world.running());

@@ -9,6 +9,7 @@ mod backups;
 mod changes;
 mod exports;
 mod fleets;
+mod memory;
 mod outages;
 mod servers;
 mod settings;

@@ -6,7 +6,7 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::relocation::{await_servers, update};
-use super::{consume, create, create_consumer, fill, info};
+use super::{consume, contents, create, create_consumer, fetch, fill, info};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::{skip_on_peer, wait_until};
@@ -232,4 +232,73 @@ async fn workers_that_were_set_up_once_go_on() {
         let job = batch.expect("it is asked").next().await.expect("a job").expect("no error");
         assert_eq!(job.payload, "1");
     }
+}
+
+#[test]
+fn an_acknowledgement_from_before_a_restart_finishes_no_later_job() {
+    skip_on_peer("it goes by the number alone");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"storage": "memory", "retention": "workqueue"}));
+    create_consumer(&mut caller, "S", "C");
+    let take_two = |caller: &mut Caller| {
+        fill(caller, "S", 1..=2);
+        [(); 2].map(|()| fetch(caller, "S", "C").reply.expect("a delivery has a reply subject"))
+    };
+    let former = take_two(&mut caller);
+    restart_all(&mut cluster);
+    let mut caller = cluster.caller(cluster.await_leader("S"));
+    let [_, second] = take_two(&mut caller);
+    // The later ones of these take a shorter way.
+    [&former[0], &former[0], &second].iter().for_each(|ack| caller.client.send(format!("PUB {ack} 0\r\n\r\n")));
+    caller.reply_to(&second, &[], "+ACK", ELECTION).expect("it is confirmed");
+    assert_eq!(caller.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"], 1);
+    assert_eq!(info(&mut caller, "S")["state"]["first_seq"], 1);
+}
+
+#[test]
+fn a_queue_in_memory_that_gets_replicas_copies_no_job_again() {
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "ORIGIN", &json!({}));
+    let config = |replicas: u64| {
+        json!({"storage": "memory", "retention": "workqueue", "sources": [{"name": "ORIGIN"}],
+        "num_replicas": replicas})
+    };
+    create(&mut caller, "Q", &config(1));
+    create_consumer(&mut caller, "Q", "C");
+    caller.insist("ORIGIN", &[], "done");
+    assert_eq!(consume(&mut caller, "Q", "C"), "done");
+    update(&mut caller, "Q", &config(3));
+    await_servers(&mut caller, "Q", 3);
+    caller.insist("ORIGIN", &[], "next");
+    assert_eq!(consume(&mut caller, "Q", "C"), "next");
+}
+
+#[test]
+fn mirrors_of_and_in_memory_neither_lose_nor_repeat_after_a_restart() {
+    skip_on_peer("its mirror passes over the new messages");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "FILE", &json!({}));
+    create(&mut caller, "CACHE", &json!({"storage": "memory", "subjects": null, "mirror": {"name": "FILE"}}));
+    create(&mut caller, "END", &json!({"sources": [{"name": "CACHE"}]}));
+    create(&mut caller, "HELD", &json!({"storage": "memory", "retention": "interest"}));
+    create(&mut caller, "MIRROR", &json!({"subjects": null, "mirror": {"name": "HELD"}}));
+    wait_until("the mirror has a consumer", ELECTION, || info(&mut caller, "HELD")["state"]["consumer_count"] == 1);
+    define(&mut caller, "HELD", "later", json!({}));
+    caller.expect("CONSUMER.DELETE.HELD.later", &Value::Null);
+    for (origin, copy) in [("FILE", "END"), ("HELD", "MIRROR")] {
+        caller.insist(origin, &[], "old");
+        wait_until("it is copied", ELECTION, || contents(&mut caller, copy) == ["old"]);
+    }
+
+    restart_all(&mut cluster);
+    let mut caller = cluster.caller(0);
+    wait_until("the mirror says why it stops", ELECTION, || {
+        info(&mut caller, "MIRROR")["mirror"]["error"].to_string().contains("has begun again")
+    });
+    ["HELD", "FILE"].into_iter().for_each(|origin| _ = caller.store(origin, "new"));
+    wait_until("each is copied once", ELECTION, || contents(&mut caller, "END") == ["old", "new"]);
+    assert_eq!(contents(&mut caller, "HELD"), ["new"]);
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::ConsumerEntry;
 use super::pull::Asked;
 use crate::auth::AccountNo;
+use crate::base::clock::Time;
 use crate::config::values::duration;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::config::consumer::AckPolicy;
@@ -65,6 +66,26 @@ impl Home {
         self.consumers.get(&key).is_some_and(|entry| entry.config.ack_policy != AckPolicy::None)
     }
 
+    /// When the stream of a consumer began to number its messages anew, if the consumer is from before that.
+    pub(in crate::jetstream) fn renumbered_at(&self, key: ConsumerKey) -> Option<Time> {
+        self.streams
+            .get(&key.stream)?
+            .began
+            .filter(|began| self.consumers.get(&key).is_some_and(|it| it.created < *began))
+    }
+
+    /// Whether an acknowledgement is of a message that has had its number before that. Its time alone does not tell:
+    /// the clock of a later leader may be a little behind.
+    fn is_of_former_message(&self, context: &mut Context<'_>, key: ConsumerKey, seq: u64, numbers: &[u8]) -> bool {
+        let time =
+            self.renumbered_at(key).and_then(|at| AckSubject::time_behind_consumer(numbers).filter(|it| *it < at));
+        time.is_some_and(|time| {
+            let mut stored = None;
+            _ = context.store.get(key.stream, seq, |message| stored = Some(message.time));
+            stored != Some(time)
+        })
+    }
+
     /// Takes an acknowledgement.
     pub(in crate::jetstream) fn acknowledged(
         &mut self,
@@ -82,7 +103,9 @@ impl Home {
         let now = context.now.tick();
         let verdict = Verdict::read(payload);
         let seq = ack.seq;
+        let is_former = self.is_of_former_message(context, key, seq, &passed.subject[ack.head_bytes..]);
         let act = |consumer: &mut Consumer| match verdict {
+            _ if is_former => Reply::Known,
             Verdict::Ack | Verdict::Next(_) => consumer.ack(now, seq),
             Verdict::Nak(delay) => consumer.nak(context.now, seq, delay),
             Verdict::Progress => consumer.progress(now, seq),

@@ -8,8 +8,8 @@
 //! | limits | ephemeral, in memory and not listed; its name gets a random suffix | it gets another one |
 //! | interest, work queue | durable and listed; answers of flow control acknowledge | that one goes back to its ack floor |
 //!
-//! The answer names the *identity* of the stream, which differs for a stream that is created again. A request that
-//! expects another identity is refused, since its start sequence belongs to other messages.
+//! The answer names the *identity* of the stream, which differs for a stream that is created again, or in memory
+//! has begun anew. A request that expects another identity is refused, since its start sequence belongs to other messages.
 //!
 //! Older copiers get what they ask for. nats-server before 2.14 asks for a `direct` consumer without acknowledgements on
 //! every stream. Earlier versions of Leat choose the kind themselves, and begin its name with `JS_COPY_`.
@@ -39,7 +39,7 @@ fn identity(created: Time) -> String {
 
 /// The headers of an answer that names the identity of a stream.
 pub(super) fn identity_headers(stream: &StreamEntry) -> Vec<u8> {
-    format!("NATS/1.0\r\n{IDENTITY_HEADER}: {}\r\n\r\n", identity(stream.created)).into_bytes()
+    format!("NATS/1.0\r\n{IDENTITY_HEADER}: {}\r\n\r\n", identity(stream.shown_created())).into_bytes()
 }
 
 /// Turns what a copier asks for into the consumer that suits `stream`. `headers` are those of the request.
@@ -53,7 +53,7 @@ pub(super) fn adapt(
     random: &mut fastrand::Rng,
 ) -> Result<(), ApiError> {
     if let Some(expected) = header_value(headers, IDENTITY_HEADER).filter(|expected| !expected.is_empty()) {
-        let identity = identity(stream.created);
+        let identity = identity(stream.shown_created());
         if expected != identity.as_bytes() {
             return Err(ApiError::stream_identity(&identity));
         }
@@ -152,6 +152,8 @@ impl Home {
         make_durable(&mut config);
         let ceilings = ceilings(context.server, entry.account, &self.streams[&key.stream].config);
         let config = config.checked(&self.streams[&key.stream].config, None, &ceilings, false).ok()?;
+        let bytes = context.store.consumer_meta(key)?.len();
+        self.streams[&key.stream].has_room_for_definitions(context, bytes).then_some(())?;
         let (successor, _) = self.create_consumer(context, key.stream, &name, config, Origin::at(next)).ok()?;
         self.let_deliver(successor);
         Some(())

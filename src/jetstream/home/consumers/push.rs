@@ -34,6 +34,8 @@ pub(in crate::jetstream::home) struct Push {
     pub(in crate::jetstream::home) has_subscriber: bool,
     /// Whoever made the consumer knows it: messages may come.
     pub(in crate::jetstream::home) is_told: bool,
+    /// Its stream has begun anew, and whoever listens may still acknowledge the former numbers: nothing comes before a reset.
+    pub(in crate::jetstream::home) awaits_reset: bool,
     /// Whoever listens hears something so often, nanoseconds; zero for not.
     beat: i64,
     /// When something was sent last.
@@ -62,6 +64,7 @@ impl Push {
             member: None,
             has_subscriber: false,
             is_told: false,
+            awaits_reset: false,
             beat: config.idle_heartbeat,
             active_at: Tick::MIN,
             flow_control: config.flow_control.then_some(flow_control),
@@ -180,7 +183,7 @@ impl Home {
     ) {
         for key in std::mem::take(&mut self.leader.touched) {
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
-            let Some(push) = entry.push.as_mut().filter(|push| push.is_told) else { continue };
+            let Some(push) = entry.push.as_mut().filter(|push| push.is_told && !push.awaits_reset) else { continue };
             let config = &entry.config;
             let (subject, group) = (config.deliver_subject.as_bytes(), config.deliver_group.as_bytes());
             self.leader.pacing.forget(&mut entry.receivers);

@@ -280,6 +280,12 @@ impl Sourcers {
         if config.mirror.is_some() { (all.pop(), Vec::new()) } else { (None, all) }
     }
 
+    /// By key, whether the sourcers run or are suspended.
+    pub(in crate::jetstream::home) fn all_positions(&self) -> impl Iterator<Item = (u64, &Position)> {
+        let running = self.keys.iter().map(|key| (*key, self.by_key[key].copier.position()));
+        self.restored.iter().map(|(key, position)| (*key, position)).chain(running)
+    }
+
     /// The positions for a backup that has the messages up to `last`, and perhaps later ones.
     pub(in crate::jetstream::home) fn positions(&self, last: u64) -> ArchivedPositions {
         let archived =

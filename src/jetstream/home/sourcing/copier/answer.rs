@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::Mail;
+use crate::base::clock::Time;
 use crate::jetstream::api::config::origins::{IDENTITY_HEADER, is_identity};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::config::stream_rules::{NAME_BYTES_MAX, is_valid_name};
@@ -15,7 +16,7 @@ use crate::wire::headers::header_value;
 pub(super) struct Answer {
     error: Option<Refusal>,
     pub(super) config: Config,
-    /// When the stream was created.
+    /// When the stream or the consumer was created.
     pub(super) created: String,
     pub(super) state: State,
     /// The name of the consumer.
@@ -72,6 +73,10 @@ impl Answer {
     pub(super) fn error(&self) -> Option<ApiError> {
         let Refusal { code, err_code, ref description } = *self.error.as_ref()?;
         Some(ApiError { code, err_code, description: description.clone().into() })
+    }
+
+    pub(super) fn was_created_by(&self, time: Time) -> bool {
+        self.created.parse::<jiff::Timestamp>().is_ok_and(|created| created.as_nanosecond() <= time.into())
     }
 
     /// The message behind which the consumer begins; `None` if it has begun already.

@@ -301,7 +301,8 @@ impl Copier {
         let (floor, is_durable) = (answer.floor(), acks != Acks::None);
         let has_asked_for_more = self.is_estranged || self.position.floor.is_some();
         if let Err(error) = self.follow(&answer.identity, floor.unwrap_or(0), is_durable, out) {
-            if is_own {
+            // A consumer that has outlasted the messages of a stream in memory may be all that keeps the new ones.
+            if is_own && !answer.was_created_by(self.position.time) {
                 self.delete_consumer(&answer.name, Pending::NONE, out);
             }
             return self.fail(now, Some(error), out);
