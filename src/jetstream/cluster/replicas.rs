@@ -1,6 +1,6 @@
 //! This server's share of the directory: what its homes are told, and what the other servers are told of them.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, StreamName, StreamRecord};
@@ -59,7 +59,7 @@ pub(super) enum Trust {
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     /// The streams that homes answer for, and those for which that has changed since it was told.
-    led: HashSet<u64>,
+    led: BTreeSet<u64>,
     untold: BTreeSet<u64>,
     /// Assigned, and not yet flushed by their homes.
     pub(super) missing: BTreeSet<u64>,
