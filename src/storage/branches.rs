@@ -37,7 +37,7 @@ pub(crate) enum Branch {
     GroupInMemoryVerified,
     /// A replica is superseded.
     ReplicaSuperseded,
-    /// The meta leader takes over the members of a group that are later than its assignment.
+    /// The meta leader overrules the members of a group that are later than its assignment.
     AssignmentOvertaken,
     /// A consumer of a stream in memory is made from its definition.
     ConsumerRestored,

@@ -1,11 +1,11 @@
-//! Whether this server may believe its store about the streams that it serves alone.
+//! Whether this server may believe its store about the servers of its streams.
 //!
-//! A volume may have been set back or copied since it was written. A stream with several replicas finds that out from the
-//! others. One with a single replica has nobody to ask but the directory, so after a start it waits for that to be current,
-//! unless no meta leader is heard for a while.
+//! A volume may have been set back or copied since it was written, and a stream may have moved meanwhile. So after a start a
+//! single replica is not served, and one of several does not campaign, until the directory is current or no meta leader has been
+//! heard for a while.
 //!
 //! A store of a server with another name takes no part in the cluster, since its votes are those of that server. It serves
-//! such streams after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
+//! single replicas after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
 //! joins as a new one.
 
 use super::{Cluster, Desk};
@@ -14,7 +14,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::rules::{Rule, broken};
 
 /// How long a server waits for its cluster after a start.
-const TIMEOUT_NS: i64 = 5_000_000_000;
+pub(in crate::jetstream) const TIMEOUT_NS: i64 = 5_000_000_000;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -137,7 +137,6 @@ pub(in crate::jetstream) struct Lag {
 pub(in crate::jetstream) struct Overtaking {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) members_version: u64,
-    pub(in crate::jetstream) voters: Vec<ServerId>,
 }
 
 /// A stream that a server has from before it joined.

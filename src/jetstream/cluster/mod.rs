@@ -69,6 +69,7 @@ pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
+pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
@@ -159,7 +160,7 @@ pub(super) fn inherited(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Inherited(number));
 }
 
-/// Has the meta leader record members that its directory has lost.
+/// Has the meta leader overrule members that its directory has lost.
 pub(super) fn overtaken(out: &mut Outbox, overtaking: Overtaking) {
     report(out, HomeReport::Overtaken(overtaking));
 }

@@ -10,7 +10,7 @@ use super::directory::StreamRecord;
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
-use super::{Assignment, Cluster, Desk};
+use super::{Assignment, Cluster, Desk, Overtaking};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::document;
@@ -18,6 +18,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RecoverRequest};
 use crate::jetstream::catalog::Executive as _;
 use crate::jetstream::home::{Asker, post};
+use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Members;
 
 /// Most streams that an answer names.
@@ -158,6 +159,23 @@ impl Cluster {
 }
 
 impl Session<'_, '_> {
+    /// Forces its servers on a stream of which a replica has later members. The relocation that has made those was of a
+    /// directory which is lost, and these servers may have gone on without it.
+    pub(super) fn overtaken(&mut self, Overtaking { number, members_version }: Overtaking) {
+        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
+        let Some(StreamRecord::Assigned { assignment, boots }) = &mut record else { return };
+        if assignment.relocation.is_none() && assignment.members_version < members_version {
+            reach(Branch::AssignmentOvertaken);
+            let (account, name) = (&assignment.account, &assignment.config.name);
+            tracing::warn!(
+                "JetStream stream '{account} > {name}' has moved in another history, and that move is undone"
+            );
+            (assignment.members_version, assignment.arrived) = (members_version.saturating_add(Members::LEAP), None);
+            boots.clear();
+            self.record(number, record);
+        }
+    }
+
     /// Removes servers that are lost, and forces the streams that have no leader without them.
     pub(super) fn give_up(&mut self, lost: &[ServerId]) {
         let lost = Vec::from_iter(lost.iter().copied().filter(|id| !self.peers.is_online(*id)));

@@ -9,7 +9,7 @@ use super::directory::{StreamRecord, successor};
 use super::errands::{Purpose, unreachable};
 use super::leader::Session;
 use super::placement::Site;
-use super::{Arrival, Assignment, Lag, Origin, Overtaking};
+use super::{Arrival, Assignment, Lag, Origin};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -19,7 +19,6 @@ use crate::jetstream::api::requests::{self, MoveRequest, PeerRequest};
 use crate::jetstream::api::subjects::PeerAction;
 use crate::jetstream::catalog::{Catalog, Executive as _};
 use crate::jetstream::home::Asker;
-use crate::storage::branches::{Branch, reach};
 
 impl Session<'_, '_> {
     /// Records the next revision of an assignment. It is relocated if it does not have these `servers` in the end.
@@ -66,21 +65,6 @@ impl Session<'_, '_> {
             (assignment.servers, assignment.members_version) = (relocation.to, members_version);
             assignment.arrived = Some(self.desk.now.time());
             self.record(number, record);
-        }
-    }
-
-    /// Takes over the members of a group that are later than its assignment, and moves it back: the relocation that has made
-    /// them was of a directory which is lost.
-    pub(super) fn overtaken(&mut self, Overtaking { number, members_version, voters }: Overtaking) {
-        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
-        let Some(StreamRecord::Assigned { assignment, boots }) = &mut record else { return };
-        if assignment.relocation.is_none() && assignment.members_version < members_version && !voters.is_empty() {
-            reach(Branch::AssignmentOvertaken);
-            let servers = std::mem::replace(&mut assignment.servers, voters);
-            (assignment.members_version, assignment.arrived) = (members_version, None);
-            boots.clear();
-            self.record(number, record);
-            self.revise(number, None, servers);
         }
     }
 

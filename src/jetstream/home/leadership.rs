@@ -47,7 +47,10 @@ impl Home {
                 }
                 cluster::leads(context.out, number, false);
             }
-            Event::QuorumLost(_) => announce_leadership(context, of, false),
+            Event::QuorumLost(_) => {
+                self.report_later_members(context, of);
+                announce_leadership(context, of, false);
+            }
             Event::GoalReached { goal: revision, members_version, .. } => {
                 cluster::relocated(context.out, Arrival { number, revision, members_version });
             }

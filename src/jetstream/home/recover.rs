@@ -11,7 +11,8 @@ use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
-use crate::jetstream::cluster::Mode;
+use crate::jetstream::api::config::consumer::AckPolicy;
+use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
 use crate::jetstream::records::KnownConsumer;
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
@@ -73,6 +74,7 @@ impl Home {
         for of in std::mem::take(&mut self.unfinished) {
             context.store.force(context.now, Operation::DeleteStream(of));
         }
+        self.assigned.keys().for_each(|of| context.groups.await_members(*of, CONFIRMATION_TIMEOUT_NS));
         let mut all = self.streams.keys().copied().collect::<Vec<Incarnation>>();
         // A stream of the cluster may take the name of an older one.
         all.sort_unstable_by_key(|of| (self.streams[of].number, *of));
@@ -94,7 +96,10 @@ impl Home {
                 || !entry.is_replica && context.store.was_damaged()
                 || !context.server.membership.is_unconfirmed && has_one_voter()
         });
-        let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt;
+        // Either the directory here is about to catch up, or the meta leader is about to overrule these members.
+        let is_ahead =
+            !context.server.membership.is_unconfirmed && self.overtaking(context, of).is_some() && has_one_voter();
+        let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt && !is_ahead;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
         if account.is_some() && mode == Mode::Clustered && entry.definitions.is_none() {
             self.read_definitions(context, of);

@@ -123,20 +123,20 @@ impl Home {
     }
 
     /// Tells the meta leader if a group has later members than an assignment that wants no change, as after volumes were set
-    /// back. That is for its leader to say, unless the assignment's other servers cannot elect one.
+    /// back.
     pub(super) fn report_later_members(&self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(assignment) = self.assignment(of).filter(|it| it.relocation.is_none()) else { return };
-        let is_later = context.groups.seat(of).is_some_and(|seat| seat.members_version > assignment.members_version);
-        if is_later
-            && (self.streams.contains_key(&of) || assignment.servers.len() <= 2)
-            && let Some(status) = context.groups.status(context.now, &context.store, of)
-        {
-            let voters = status.members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
-            cluster::overtaken(
-                context.out,
-                Overtaking { number: assignment.number, members_version: status.members_version, voters },
-            );
-        }
+        self.overtaking(context, of).into_iter().for_each(|overtaking| cluster::overtaken(context.out, overtaking));
+    }
+
+    pub(super) fn overtaking(&self, context: &Context<'_>, of: Incarnation) -> Option<Overtaking> {
+        let assignment = self.assignment(of).filter(|it| it.relocation.is_none())?;
+        let status = context.groups.status(context.now, &context.store, of)?;
+        // Two histories give the same versions.
+        let is_other = status.members_version == assignment.members_version
+            && status.members.iter().any(|it| it.is_voter && !assignment.servers.contains(&it.id));
+        let members_version = status.members_version.saturating_add(is_other.into());
+        (members_version > assignment.members_version)
+            .then_some(Overtaking { number: assignment.number, members_version })
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.

@@ -13,12 +13,7 @@ impl World {
     /// Starts the members that are down, and waits until all is as it should be.
     pub(super) fn heal(&mut self) {
         self.network.isolate(&[]);
-        for server in self.members.clone() {
-            if self.servers[server].process.is_none() {
-                self.start(server);
-                self.run_a_while(2 * SECOND);
-            }
-        }
+        self.start_members();
         self.await_health();
         for stream in self.live_streams() {
             self.find_servers(stream);
@@ -31,6 +26,15 @@ impl World {
         }
         self.await_health();
         self.await_service(&self.running());
+    }
+
+    pub(super) fn start_members(&mut self) {
+        for server in self.members.clone() {
+            if self.servers[server].process.is_none() {
+                self.start(server);
+                self.run_a_while(2 * SECOND);
+            }
+        }
     }
 
     /// Of all members that run.

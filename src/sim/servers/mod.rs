@@ -173,3 +173,10 @@ fn there_is_one_history() {
     withstands(6, Routes::ToAll, &[RESTORES], 2);
     reaches(&[Branch::ReplicaSuperseded], |seed| _ = simulate(seed, Routes::ToAll, RESTORES, 2));
 }
+
+#[test]
+fn snapshots_disagree_on_members() {
+    const STEPS: &[Step] = steps![restore_across_moves];
+    withstands(2, Routes::ToAll, &[STEPS], 1);
+    reaches(&[Branch::AssignmentOvertaken], |seed| _ = simulate(seed, Routes::ToAll, STEPS, 1));
+}

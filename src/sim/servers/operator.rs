@@ -526,15 +526,35 @@ fn outlast_wrong_clock(world: &mut World, mistake: fn(&mut World, usize)) {
     world.delete_stream(stream);
 }
 
-/// All volumes are set back to snapshots that were taken a moment apart, and the newest starts last.
+/// All volumes are set back. Later snapshots have later terms than the earlier ones come to.
 pub(super) fn restore_all_volumes(world: &mut World) {
+    restore_snapshots(world, step_down);
+}
+
+/// All volumes are set back, and their snapshots disagree on the servers of a stream.
+pub(super) fn restore_across_moves(world: &mut World) {
+    let stream = world.any_further_stream();
+    let rescale = |world: &mut World| {
+        let replicas = world.any_replica_count();
+        world.scale(stream, replicas);
+        world.find_servers(stream);
+    };
+    world.heal();
+    restore_snapshots(world, rescale);
+    world.start_members();
+    world.await_health();
+    // Which number of replicas has lasted is not known.
+    rescale(world);
+}
+
+/// Sets all volumes back to snapshots that were taken a moment apart, and starts a majority with the oldest.
+fn restore_snapshots(world: &mut World, between: impl Fn(&mut World)) {
     let mut snapshots = Vec::new();
     for server in world.some_members(MEMBERS_MAX) {
         snapshots.push((server, world.servers[server].volume.snapshot()));
         world.run_a_while(3 * SECOND);
-        // Later snapshots have later terms than the earlier ones come to.
         if world.rng().bool() {
-            step_down(world);
+            between(world);
         }
     }
     for (server, snapshot) in &snapshots {
@@ -599,8 +619,12 @@ pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
     let server = world.streams[stream].servers[0];
     world.await_service_of(stream, &world.running());
     let snapshot = world.servers[server].volume.snapshot();
-    world.scale(stream, 3);
+    let replicas = world.rng().usize(2..=3);
+    world.scale(stream, replicas);
     world.heal();
+    if world.rng().bool() {
+        world.members.clone().into_iter().for_each(|server| world.crash(server, Crash::Kill));
+    }
     world.crash(server, Crash::Kill);
     world.servers[server].volume = snapshot;
     world.allow_loss(|stream| stream.servers == [server]);

@@ -369,9 +369,17 @@ impl Groups {
     /// Tells a replica of members that are known to be committed.
     pub(crate) fn learn_members(&mut self, now: &Clock, store: &mut Store, of: Incarnation, members: Members) {
         let cx = &mut context(now, store, &mut self.common);
-        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.learn_members(cx, members)) {
+        let Some(slot) = self.slots.get_mut(&of) else { return };
+        let was_unconfirmed = slot.group.unconfirmed_since.take().is_some();
+        if slot.group.learn_members(cx, members) || was_unconfirmed {
             self.touch(of);
         }
+    }
+
+    /// Keeps a replica that the store had at its start from campaigning before [`Groups::learn_members`], for so long at most.
+    /// On volumes that were set back, former members could commit beside the present ones.
+    pub(crate) fn await_members(&mut self, of: Incarnation, timeout_ns: i64) {
+        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.confirmation_timeout_ns = timeout_ns);
     }
 
     /// From now on this log leads only what no other can.

@@ -55,6 +55,8 @@ pub(super) struct Doubt {
     round: u64,
     /// This round has met a new boot of a server.
     has_met_start: bool,
+    /// See [`Group::loses_tie`].
+    has_met_tie: bool,
     /// The best of the last round that was believed. Until there is one, the replica takes no part.
     goal: Option<Report>,
     /// The highest that was reported.
@@ -112,6 +114,12 @@ impl Doubt {
         let is_new = self.server(id).is_some_and(|asked| asked.boot.replace(boot) != Some(boot));
         self.has_met_start |= is_new;
         is_new
+    }
+
+    /// A replica in memory that has emptied itself since its report counts as one that has restarted.
+    fn note_emptied(&mut self, id: ServerId) {
+        let had_entries = |asked: &Asked| asked.id == id && asked.report.is_some_and(|report| report.last != ORIGIN);
+        self.has_met_start |= self.servers.iter().any(had_entries);
     }
 
     /// The first of them are certain.
@@ -187,6 +195,7 @@ impl Group {
             servers: Vec::new(),
             round: 0,
             has_met_start: false,
+            has_met_tie: false,
             goal: None,
             term: 0,
             certain: 0,
@@ -279,6 +288,9 @@ impl Group {
         let (committed, is_leader) = (self.known_commit(cx), self.led_term == self.node.term());
         let lineage = self.whole_lineage(cx);
         self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members, lineage });
+        if round == 0 && self.is_memory(cx) {
+            self.doubt.iter_mut().for_each(|doubt| doubt.note_emptied(from));
+        }
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
             let seeks_after = self.seeks_after(cx).filter(|_| self.is_waiting_for_reports());
             self.send(cx, from, Body::Inquiry { round, seeks_after });
@@ -332,6 +344,14 @@ impl Group {
         else {
             return;
         };
+        if asker == cx.common.links.boot() && self.loses_tie(cx, from, &lineage, committed) {
+            // The other one may be in doubt too. So the longer history is given up only when it has asked once more.
+            let is_longer = (self.known_commit(cx).index, self.state.me) > (committed.index, from);
+            if !self.doubt.as_mut().is_some_and(|doubt| is_longer && !std::mem::replace(&mut doubt.has_met_tie, true)) {
+                self.give_way(cx);
+            }
+            return;
+        }
         if self.is_of_other_history(cx, &lineage, last.max(committed)) {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();

@@ -80,6 +80,11 @@ impl Following {
         self.await_votes(cx, 0);
     }
 
+    /// Other members get their own [`Event::QuorumLost`].
+    pub(super) fn await_quorum(&mut self, now: Tick) {
+        self.quorum_lost_at.get_or_insert(now + QUORUM_LOST_NS);
+    }
+
     /// Leaves an election the time that it needs: two flushes that take as long as the last one here. One that has lasted
     /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step,
     /// one for each campaign.
@@ -257,6 +262,11 @@ impl Group {
         let is_flushed = self.writes.is_empty() && !self.node.entries().has_unwritten();
         if self.is_waiting_for_reports() || !can_reach_majority || !is_flushed {
             return;
+        }
+        if let Some(end) =
+            self.unconfirmed_since.map(|it| it + self.confirmation_timeout_ns).filter(|end| cx.now < *end)
+        {
+            return wants.wake_at(end);
         }
         self.following.campaign_at = self.following.campaign_at.max(self.abstains_until());
         if self.following.campaign_at <= cx.now {

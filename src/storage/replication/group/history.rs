@@ -8,6 +8,7 @@
 //!   majority has goes on, however late the terms of another are.
 //! - If its leader lacks that entry, it is *superseded*: it takes no further part, and its user sets it aside and creates
 //!   an empty one. Nothing is merged. One in memory empties itself.
+//! - Two voters have no majority for either history. There the one in doubt is superseded, and of two in doubt the shorter.
 //!
 //! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
 //! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
@@ -115,6 +116,17 @@ impl Group {
         let own = self.last_committed(cx);
         let has_other = own.index <= at.index && lineage.has_other_at(own) && !broken(Rule::HistoriesMerged);
         has_other || self.is_contradicted(cx, lineage.ids().chain([at]))
+    }
+
+    /// Whether it is in doubt, and its only fellow voter has committed another history up to `committed`.
+    pub(super) fn loses_tie(&self, cx: &Context<'_>, other: ServerId, lineage: &Lineage, committed: EntryId) -> bool {
+        let (members, own) = (self.node.members(), self.last_committed(cx));
+        let is_pair = members.voters.len() == 2 && members.is_voter(other) && members.is_voter(self.state.me);
+        let differs = || {
+            own.index <= committed.index && lineage.has_other_at(own)
+                || self.is_contradicted(cx, [committed].into_iter())
+        };
+        is_pair && self.state.is_in_doubt && !lineage.is_empty() && committed != ORIGIN && differs()
     }
 
     /// Its history is not that of its group.

@@ -87,13 +87,21 @@ impl Group {
         }
         // A single voter knows of each change, unless its volume was set back. In memory no lineage tells the others that.
         let was_set_back = !is_forced && in_effect.voters[..] == [self.state.me] && in_effect.version < members.version;
+        // Likewise two voters: their members are committed only by both.
+        let has_missed_pairing =
+            members.voters.len() == 2 && members.is_voter(self.state.me) && in_effect.version < members.version;
+        // A leader that has deleted its replica wakes no follower.
+        let has_left = self.leader().is_some_and(|leader| is_forced || !members.has(leader));
         // What it has counted so far was of other voters.
-        if self.leading.is_some() || self.node.campaign_under_way().is_some() {
+        if has_left || self.leading.is_some() || self.node.campaign_under_way().is_some() {
             self.lose_leader(cx, ELECTION_NS);
         }
         self.node.learn_members(members);
         self.is_state_changed = true;
-        if is_forced {
+        if self.leader.is_none() {
+            self.following.await_quorum(cx.now);
+        }
+        if is_forced || has_missed_pairing && !self.is_memory(cx) {
             // A majority of these voters may lack what one of them has applied.
             self.record_doubt();
             self.begin_doubt(cx, &[]);

@@ -137,6 +137,10 @@ pub(super) struct Group {
     refused: Option<(EntryId, Tick)>,
     /// The operator was told of an entry that it does not understand.
     has_met_unknown: bool,
+    /// When it was opened, until its user has told it the members.
+    pub(super) unconfirmed_since: Option<Tick>,
+    /// It does not campaign for so long after that.
+    pub(super) confirmation_timeout_ns: i64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -215,7 +219,7 @@ impl Group {
             reach(Branch::TermLost);
             group.node.spend_vote(term);
         }
-        group.is_incomplete = replica.is_incomplete();
+        (group.is_incomplete, group.unconfirmed_since) = (replica.is_incomplete(), Some(cx.now));
         group.begin_doubt(cx, &[]);
         if group.is_memory(cx) {
             group.doubt_entries();
@@ -250,6 +254,8 @@ impl Group {
             abstention: None,
             refused: None,
             has_met_unknown: false,
+            unconfirmed_since: None,
+            confirmation_timeout_ns: 0,
         }
     }
 
