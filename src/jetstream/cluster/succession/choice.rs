@@ -19,12 +19,13 @@ pub(super) struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// One of the `unread` servers, if those may be the only ones with an acknowledged message of the stream.
-    pub(super) fn needed_of(&self, unread: &BTreeSet<ServerId>) -> Option<ServerId> {
+    /// One of the `nodes` whose files are not read, if such servers may be the only ones with an acknowledged message of the
+    /// stream. A server that was removed adds to the risk, and is not waited for.
+    pub(super) fn needed_of(&self, nodes: &BTreeSet<ServerId>, legacies: &Legacies<'_>) -> Option<ServerId> {
         let Definition { servers, config, .. } = &self.stream.definition;
-        let mut holders = servers.iter().copied().filter(|server| unread.contains(server));
-        let is_at_risk = self.copy.is_none() || 2 * holders.clone().count() > servers.len();
-        holders.next().filter(|_| is_at_risk && config.storage != StorageType::Memory)
+        let mut unread = servers.iter().copied().filter(|server| !legacies.contains_key(server));
+        let is_at_risk = self.copy.is_none() || 2 * unread.clone().count() > servers.len();
+        unread.find(|server| nodes.contains(server)).filter(|_| is_at_risk && config.storage != StorageType::Memory)
     }
 }
 
@@ -131,6 +132,19 @@ mod tests {
         let copies = Vec::from_iter(names.map(ServerId::of).into_iter().zip(copies));
         let (server, _) = best_of_stream(&definition, &copies)?;
         names.into_iter().find(|name| ServerId::of(name) == server)
+    }
+
+    #[test]
+    fn the_removal_of_one_server_does_not_end_the_wait_for_another() {
+        let servers @ [read, unmounted, removed] = ["a", "b", "c"].map(ServerId::of);
+        let definition =
+            Definition { identity: identity("group"), servers: servers.into(), config: Default::default() };
+        let stream = &FormerStream { account: String::new(), definition, consumers: Vec::new() };
+        let (copy, legacy) = (&StreamCopy::default(), &Legacy::default());
+        let choice = Choice { stream, copy: Some((read, copy)), consumers: Vec::new() };
+        assert_eq!(choice.needed_of(&[read, unmounted].into(), &[(read, legacy)].into()), Some(unmounted));
+        assert_eq!(choice.needed_of(&[read].into(), &[(read, legacy)].into()), None);
+        assert_eq!(choice.needed_of(&servers.into(), &[(read, legacy), (removed, legacy)].into()), None);
     }
 
     #[test]

@@ -223,11 +223,10 @@ impl Cluster {
         };
         let mut choices = choice::choose(&legacies);
         choices.retain(|choice| choice.copy.is_some() || !is_offered(choice));
-        let mut empty = self.succession.nodes(&leader.draft.directory);
-        empty.retain(|id| !legacies.contains_key(id));
+        let nodes = self.succession.nodes(&leader.draft.directory);
         let missed = choices.iter().find_map(|choice| {
             let name = (choice.stream.account.clone(), choice.stream.definition.config.name.clone());
-            Some((choice.needed_of(&empty)?, name))
+            Some((choice.needed_of(&nodes, &legacies)?, name))
         });
         if missed.is_some() {
             self.succession.missed = missed;
