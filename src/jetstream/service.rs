@@ -771,8 +771,8 @@ impl JetStream {
     }
 
     /// What the operator should mend, although the server is healthy.
-    pub(crate) fn warning(&self) -> Option<String> {
-        self.cluster.as_ref()?.warning()
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.cluster.iter().flat_map(|cluster| cluster.warnings())
     }
 
     /// Tells what monitoring asks for.

@@ -578,10 +578,7 @@ impl Cluster {
             self.delayed.leave_to(from);
         }
         if self.peers.is_foreign(from) && !was_foreign {
-            tracing::error!(
-                "JetStream of server {name:?} belongs to another cluster, and clusters never merge: both answer \
-                 clients. Remove the route, or start that server with an empty store"
-            );
+            tracing::error!("{}", peers::describe_foreign(&name));
         }
         if self.peers.is_online(from) && !was_online {
             let leads = self.peers.entry(from).leads.clone();

@@ -117,3 +117,11 @@ impl Peers {
         message.send(self.me, self.meta_leaders(), out);
     }
 }
+
+/// For the operator, of a server that [is foreign](Peers::is_foreign).
+pub(super) fn describe_foreign(name: &str) -> String {
+    format!(
+        "JetStream of server {name:?} belongs to another cluster, and clusters never merge: both answer clients. \
+         Remove the route, or start that server with an empty store"
+    )
+}

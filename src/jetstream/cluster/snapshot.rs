@@ -49,8 +49,9 @@ impl Cluster {
     }
 
     /// What the operator should mend, although this server serves.
-    pub(in crate::jetstream) fn warning(&self) -> Option<String> {
-        self.calendar.warning()
+    pub(in crate::jetstream) fn warnings(&self) -> impl Iterator<Item = String> {
+        let foreign = self.peers.hellos().filter(|(id, _)| self.peers.is_foreign(*id));
+        foreign.map(|(_, hello)| super::peers::describe_foreign(&hello.record.name)).chain(self.calendar.warning())
     }
 
     fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {

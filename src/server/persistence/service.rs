@@ -265,7 +265,10 @@ impl Service for Persistence {
         let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
         ServiceSnapshot {
             faults: self.logs.iter().flat_map(|log| log.faults(now)).chain(of_jetstream).collect(),
-            warnings: aside.chain(self.jetstream.as_ref().and_then(JetStream::warning)).collect(),
+            warnings: aside
+                .chain(self.jetstream.iter().flat_map(JetStream::warnings))
+                .chain(self.streaming.as_ref().and_then(|it| it.warning()))
+                .collect(),
             details,
         }
     }

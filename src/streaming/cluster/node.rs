@@ -151,6 +151,10 @@ impl Node {
         }
     }
 
+    pub(in crate::streaming) fn warning(&self) -> Option<String> {
+        self.calendar.warning()
+    }
+
     pub(in crate::streaming) fn snapshot(&self, now: &Clock, log: &SharedLog) -> NodeSnapshot {
         let role = match self.replica.and_then(|of| log.groups.status(now, &log.store, of)).map(|status| status.role) {
             _ if self.serves() => "Leader",

@@ -54,6 +54,11 @@ impl Streaming {
         node.as_ref().and_then(|node| node.fault(&logs[0])).or_else(|| replicas.fault(&self.places, logs))
     }
 
+    /// What the operator should mend, although the node is healthy.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.clustered.as_deref()?.node.as_ref()?.warning()
+    }
+
     /// Lets the node work, if it is of this shard, and has the service begin or end as it says.
     pub(super) fn with_node<T>(
         &mut self,

@@ -205,6 +205,7 @@ fn two_clusters_never_merge() {
     cluster.settings(3).routes = routes;
     cluster.restart(3);
     cluster[0].await_stderr("\"n3\" belongs to another cluster");
+    wait_until("health warns of it", ELECTION, || cluster[0].get("/healthz").body.contains("another cluster"));
     ["S", "T"].iter().for_each(|name| fill(&mut cluster.caller(0), name, 2..=2));
     for server in 0..4 {
         let held = cluster[server].get_json("/jsz");
