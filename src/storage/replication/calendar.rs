@@ -6,7 +6,7 @@
 //! | a majority of all servers agrees | that calendar: its own if it can be |
 //! | no majority agrees, but one has since its start | the same as before |
 //! | none has, but another server has seen one | the calendar of that server |
-//! | nobody has seen one | the earliest, by which nothing expires too soon |
+//! | nobody has seen one | the earliest so far, and it stamps messages by the latest: so nothing expires too soon, now or later |
 //!
 //! Its user carries [`Reading`]s between the servers. They are kept as offsets from the monotonic clock here, so they hold until
 //! a clock is set.
@@ -94,25 +94,27 @@ impl Calendar {
             (self.own, self.others) = Default::default();
         }
         let offset = *self.own.get_or_insert(now.local_offset());
-        self.steering.get_or_insert(Steering { offset, begins_anew: false });
+        self.steering.get_or_insert(Steering { offset, begins_anew: false, lead: 0 });
         was_set
     }
 
     /// What the shards are to go by, in a cluster of so many servers.
-    pub(crate) fn review(&mut self, servers: usize) -> Option<Steering> {
+    pub(crate) fn review(&mut self, now: &Clock, servers: usize) -> Option<Steering> {
         let (own, present, was_agreed) = (self.own?, self.steering?, self.is_agreed);
         let others = Vec::from_iter(self.others.values().map(|other| other.local));
         let agreed = (broken(Rule::OwnClockTrusted).then_some(own))
             .or_else(|| agreed(own, &others, servers))
             .or(was_agreed.then_some(present.offset))
             .or_else(|| self.others.values().filter_map(|other| other.agreed).min());
-        let offset = agreed.unwrap_or_else(|| others.into_iter().fold(own, i64::min));
+        let offset = agreed.unwrap_or_else(|| others.iter().copied().fold(own.min(present.offset), i64::min));
         let is_overruled = offset.abs_diff(own) > TOLERANCE_NS;
         let offset = if is_overruled { offset } else { own };
         let step = offset.abs_diff(present.offset);
+        let lead = now.lead_between(offset, others.into_iter().fold(own, i64::max));
+        let lead = if agreed.is_none() && lead.unsigned_abs() > TOLERANCE_NS { lead } else { 0 };
         // The readings of other servers vary with the link.
-        if step > if is_overruled { TOLERANCE_NS / 2 } else { 0 } {
-            self.steering = Some(Steering { offset, begins_anew: !was_agreed && step > TOLERANCE_NS });
+        if step > if is_overruled { TOLERANCE_NS / 2 } else { 0 } || lead != present.lead {
+            self.steering = Some(Steering { offset, begins_anew: !was_agreed && step > TOLERANCE_NS, lead });
         }
         self.is_agreed = agreed.is_some();
         if std::mem::replace(&mut self.is_overruled, is_overruled) != is_overruled {
@@ -163,26 +165,31 @@ mod tests {
     const SECOND: i64 = 1_000_000_000;
 
     /// One of three starts with the first offset and has the second when it hears the others, after a round trip. In seconds.
-    fn steering(own: [i64; 2], others: &[(i64, Option<i64>)], round_trip: i64) -> (i64, bool) {
+    fn steering(own: [i64; 2], others: &[(i64, Option<i64>)], round_trip: i64) -> (i64, bool, i64) {
         let mut calendar = Calendar::new("it");
         calendar.notice_setting(&Clock::new(Tick::default(), own[0] * SECOND));
-        let now = &Clock::new(Tick::new(round_trip * SECOND), (own[1] + round_trip) * SECOND);
+        let now = &Clock::new(Tick::new(round_trip * SECOND), (own[1] + round_trip) * SECOND).after_write(Some(0));
         calendar.notice_setting(now);
         for (name, (local, agreed)) in ["a", "b"].into_iter().zip(others) {
             let reading = Reading { local: local * SECOND, agreed: agreed.map(|agreed| agreed * SECOND) };
             calendar.hear(now, ServerId::of(name), Tick::default(), reading);
         }
-        let Steering { offset, begins_anew } = calendar.review(3).expect("it has begun");
-        (offset / SECOND, begins_anew)
+        let Steering { offset, begins_anew, lead } = calendar.review(now, 3).expect("it has begun");
+        calendar.retain(|_| false);
+        assert_eq!(calendar.review(now, 3).map(|it| it.offset), Some(offset), "it outlasts the links");
+        (offset / SECOND, begins_anew, lead / SECOND)
     }
 
     #[test]
     fn a_clock_that_is_wrong_at_the_start_has_no_lasting_effect() {
-        assert_eq!(steering([3600, 0], &[(0, None); 2], 0), (0, true), "it is corrected before the links are up");
-        assert_eq!(steering([-3600; 2], &[(0, Some(0))], 0), (0, true), "the third server is down");
-        assert_eq!(steering([3600; 2], &[(0, None)], 0), (0, true), "and the second has just started");
-        assert_eq!(steering([0; 2], &[(3600, None)], 0), (0, false), "and is the one that is ahead");
-        assert_eq!(steering([3600; 2], &[(0, None); 2], 10), (0, true), "its links are slow");
-        assert_eq!(steering([0; 2], &[(0, None); 2], 10), (0, false), "they are only slow");
+        assert_eq!(steering([3600, 0], &[(0, None); 2], 0), (0, true, 0), "it is corrected before the links are up");
+        assert_eq!(steering([-3600; 2], &[(0, Some(0))], 0), (0, true, 0), "the third server is down");
+        assert_eq!(steering([3600; 2], &[(0, None)], 0), (0, true, 3600), "and the second has just started");
+        assert_eq!(steering([0; 2], &[(3600, None)], 0), (0, false, 3600), "and is the one that is ahead");
+        assert_eq!(steering([0; 2], &[(999_999, None)], 0), (0, false, 86_400), "or far ahead");
+        assert_eq!(steering([0; 2], &[(-999_999, None)], 0), (-999_999, true, 999_999), "or far behind");
+        assert_eq!(steering([0, 3600], &[], 0), (0, false, 3600), "it is set ahead while it is alone");
+        assert_eq!(steering([3600; 2], &[(0, None); 2], 10), (0, true, 0), "its links are slow");
+        assert_eq!(steering([0; 2], &[(0, None); 2], 10), (0, false, 0), "they are only slow");
     }
 }

@@ -564,7 +564,7 @@ impl StreamEntry {
                 return Err(errors::SEQUENCE_MISSING);
             }
             message.rollup = rollup_of(said);
-            message.expires = ttl.map(|ttl| ttl.after(context.now.time()));
+            message.expires = ttl.map(|ttl| ttl.after(context.now.stamp()));
             message.id = said.id.map(hash);
             message.checks = checks_of(said, subject);
             if config.allow_msg_schedules && said.schedule.is_none() {

@@ -38,7 +38,7 @@ impl Decider<'_> {
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, Refused> {
         let Stamp { seq, time } = match message.numbering {
-            Numbering::Next => Stamp { seq: self.draft.last + 1, time: now.time() },
+            Numbering::Next => Stamp { seq: self.draft.last + 1, time: now.stamp() },
             Numbering::Copied(stamp) | Numbering::Restored(stamp) => stamp,
         };
         let stamp = Stamp { seq, time: self.time(time) };
@@ -82,7 +82,7 @@ impl Decider<'_> {
             };
             return Err(BatchRefused { index, refused: self.draft.refused(why) });
         }
-        let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
+        let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.stamp()) };
         let outcome = self.append(stamp, messages, None, recorder);
         outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
     }
