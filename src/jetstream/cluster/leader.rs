@@ -16,7 +16,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::answers;
-use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{Catalog, Command, Executive};
 use crate::jetstream::home::{Asker, post};
@@ -405,7 +405,10 @@ impl Session<'_, '_> {
         if self.candidates().iter().any(|it| servers.contains(&it.id) && !it.has_room(wanted, replaced)) {
             return Err(errors::no_room(wanted.1));
         }
-        if self.lack_majority(&servers, room) {
+        // The consumers of its mirrors and sources become durable, or else it would drop what they have yet to copy.
+        let adds_definitions = config.storage == StorageType::Memory && config.gets_interest_after(&assignment.config);
+        let is_share_full = self.desk.server.membership.shares.room_of(&assignment.account) == 0;
+        if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         self.revise(number, Some(config), servers);

@@ -14,7 +14,7 @@ use crate::base::version;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
-use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType, StreamConfig};
+use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
@@ -313,8 +313,7 @@ impl Home {
         config: StreamConfig,
         revision: Option<u64>,
     ) -> Pending {
-        let gets_interest = config.retention == RetentionPolicy::Interest
-            && self.streams[&of].config.retention != RetentionPolicy::Interest;
+        let gets_interest = config.gets_interest_after(&self.streams[&of].config);
         // Before the update, so that no crash leaves that without them.
         if gets_interest {
             self.make_copiers_durable(context, of);

@@ -169,6 +169,8 @@ fn an_account_has_a_share_of_the_smallest_memory_for_definitions() {
     assert!(refused >= 40, "{refused}");
     let answer = api.try_restore("AGAIN", &request, &chunks);
     assert!(answer["error"]["description"].as_str().is_some_and(|why| why.contains("its consumers")), "{answer}");
+    let interest = json!({"name": "S", "storage": "memory", "num_replicas": 1, "retention": "interest"});
+    assert_eq!(error_of(&cluster.caller(0).request("STREAM.UPDATE.S", &interest)), 10023, "copies would need room");
     (0..10).for_each(|number| _ = cluster.caller(0).expect(&format!("CONSUMER.DELETE.S.c{number}"), &Value::Null));
     wait_until("there is room again", ELECTION, || attempt(refused) == 0);
 }

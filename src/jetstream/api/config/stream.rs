@@ -254,6 +254,10 @@ impl StreamConfig {
         }
     }
 
+    pub(crate) fn gets_interest_after(&self, earlier: &Self) -> bool {
+        self.retention == RetentionPolicy::Interest && earlier.retention != RetentionPolicy::Interest
+    }
+
     pub(crate) fn is_compressed(&self) -> bool {
         self.compression == Compression::S2
     }

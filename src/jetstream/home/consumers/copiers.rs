@@ -130,6 +130,12 @@ impl Home {
             if let Some(name) = name.filter(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
                 // It stays as it is if the limits of the stream allow no other.
                 if self.add_successor(context, key, name).is_none() {
+                    let StreamEntry { account_name, config, .. } = &*self.streams[&of];
+                    tracing::warn!(
+                        "JetStream stream '{account_name} > {}' has no room for the durable consumer of a mirror or \
+                         source, which may miss messages: raise its limits, or set its retention back to limits",
+                        config.name
+                    );
                     continue;
                 }
             }
