@@ -25,7 +25,7 @@ pub(crate) struct StreamRecord<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<Time>,
     /// When a cluster's stream in memory last began to number its messages. Clients see that as its creation, so copiers take
-    /// it for another stream; `created` stays in the names of the consumers of its own sources. A mirror gives no numbers.
+    /// it for another stream; `created` stays in the names of the consumers of its own sources.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) began: Option<Time>,
     /// Its messages have not all come yet: if the server ends before that, it is to be deleted.

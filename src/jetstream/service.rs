@@ -569,7 +569,8 @@ impl JetStream {
             return home.flow_answered(context, consumer, subject, headers);
         }
         home.acknowledged(context, consumer, source, &ack, passed);
-        let is_usual = home.is_acknowledged_plainly(consumer);
+        // An empty mirror may be about to number its messages anew.
+        let is_usual = home.is_acknowledged_plainly(consumer) && context.store.has_stored(consumer.stream);
         let (head, renumbered_at) = (subject[..ack.head_bytes].into(), home.renumbered_at(consumer));
         self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer, renumbered_at });
     }

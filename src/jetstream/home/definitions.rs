@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use serde::{Deserialize, Serialize};
+
 use super::assigned::save_record;
 use super::operations::{Applied, Operation, Outcome};
 use super::{Asker, Context, Home, StreamEntry, Task, Timer};
-use crate::base::clock::Tick;
+use crate::base::clock::{Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::answers::{Done, PauseAnswer};
@@ -28,6 +30,8 @@ use crate::storage::store::ConsumerKey;
 /// Writes are counted, in decimal digits. This is the key of the count among the values of a replica, which has none until its
 /// consumers are restored. It is also its name among the definitions: no consumer may have it, and it is on the first page.
 const SERIAL: &str = "\0 writes";
+/// The name of a mirror's [`Numbering`] among the definitions.
+const NUMBERING: &str = "\0 numbering";
 
 /// How long an answer waits for the meta group. Clients give up after five seconds.
 const TIMEOUT_NS: i64 = 4_000_000_000;
@@ -52,6 +56,16 @@ pub(super) struct Definitions {
     /// See [`Request`].
     ticket: u64,
     writer: u64,
+    numbering: Option<Numbering>,
+}
+
+/// Whose numbers a mirror has. When it is refilled from the same origin, it is the same stream to those who copy it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Numbering {
+    /// The identity of the origin.
+    origin: String,
+    /// As in the mirror's record.
+    began: Option<Time>,
 }
 
 /// What a stream has added to [`Usage::unwritten_definitions`].
@@ -182,6 +196,7 @@ impl Home {
             is_behind: false,
             ticket: 0,
             writer,
+            numbering: None,
         };
         entry.definitions = Some(Box::new(definitions));
         entry.ask_meta_leader(context, Action::Read { after: String::new() });
@@ -229,14 +244,38 @@ impl Home {
         definitions.backlog.set(if definitions.unwritten.is_empty() { 0 } else { rest });
         // An earlier Leat leaves no note in a stream that it has led, and would go on with the former identity.
         let is_known_to_all = context.server.membership.version >= ClusterVersion::DEFINITIONS;
-        if was_restoring && is_known_to_all && entry.config.mirror.is_none() && !context.store.has_stored(of) {
-            entry.began = Some(context.now.time());
+        if was_restoring && is_known_to_all && !context.store.has_stored(of) {
+            let of_mirror = definitions.numbering.as_ref().and_then(|numbering| numbering.began);
+            entry.began = if entry.config.mirror.is_some() { of_mirror } else { Some(context.now.time()) };
             save_record(context, of, entry);
         }
+        self.review_numbering(context, of);
         self.write_definitions(context, of);
         if was_restoring {
             self.take_up(context, of);
             self.tell_lead(context, of);
+        }
+    }
+
+    /// Records the origin that a mirror has its first messages from. If that was another before, it numbers them anew.
+    pub(super) fn review_numbering(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.config.mirror.is_some()) else { return };
+        let is_read = |it: &&mut Definitions| !matches!(it.phase, Phase::Restoring | Phase::Comparing);
+        let Some(definitions) = entry.definitions.as_deref_mut().filter(is_read) else { return };
+        let known = definitions.numbering.as_ref().map(|numbering| &numbering.origin);
+        let origin = entry.intake.sourcers.all_positions().next().map(|(_, position)| &position.identity);
+        let Some(origin) = origin.filter(|it| !it.is_empty() && Some(*it) != known).cloned() else { return };
+        let is_renumbered = known.is_some();
+        if is_renumbered && context.store.has_stored(of) {
+            return;
+        }
+        entry.began = is_renumbered.then(|| context.now.time()).or(entry.began);
+        definitions.numbering = Some(Numbering { origin, began: entry.began });
+        definitions.unwritten.insert(NUMBERING.to_owned());
+        self.leader.redefined.insert(of);
+        if is_renumbered {
+            save_record(context, of, entry);
+            self.make_copiers_ask_again(context, of);
         }
     }
 
@@ -361,6 +400,10 @@ impl Definitions {
         name: String,
         record: &[u8],
     ) {
+        if name == NUMBERING {
+            self.numbering = self.numbering.take().or_else(|| serde_json::from_slice(record).ok());
+            return;
+        }
         let is_taken = matches!(self.phase, Phase::Restoring) && !self.unwritten.contains(&name);
         if is_taken && self.is_behind && self.record(context, of, &name).is_some_and(|own| own != record) {
             let key = ConsumerKey { stream: of, number: self.own[&name] };
@@ -398,7 +441,10 @@ impl Definitions {
         while bytes < PAGE_BYTES
             && let Some(name) = self.unwritten.pop_first()
         {
-            let record = self.record(context, of, &name).map(|record| String::from_utf8_lossy(record).into_owned());
+            let record = match &*name {
+                NUMBERING => serde_json::to_string(&self.numbering).ok(),
+                name => self.record(context, of, name).map(|record| String::from_utf8_lossy(record).into_owned()),
+            };
             bytes += name.len() + record.as_ref().map_or(0, String::len);
             self.writing.insert(name.clone());
             changes.push((name, record));

@@ -56,6 +56,10 @@ pub(crate) struct Position {
     #[prost(bool, tag = "8")]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_estimate: bool,
+    /// When the origin created the durable consumer that a mirror has last copied from.
+    #[prost(sfixed64, optional, tag = "9")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) consumer_created: Option<i64>,
 }
 
 /// Tells the copies of a replaced source.

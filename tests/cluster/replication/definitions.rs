@@ -285,22 +285,28 @@ fn mirrors_of_and_in_memory_neither_lose_nor_repeat_after_a_restart() {
     create(&mut caller, "FILE", &json!({}));
     create(&mut caller, "CACHE", &json!({"storage": "memory", "subjects": null, "mirror": {"name": "FILE"}}));
     create(&mut caller, "END", &json!({"sources": [{"name": "CACHE"}]}));
+    create(&mut caller, "MEMORY", &json!({"storage": "memory"}));
+    create(&mut caller, "LINK", &json!({"storage": "memory", "subjects": null, "mirror": {"name": "MEMORY"}}));
+    create(&mut caller, "KEPT", &json!({"sources": [{"name": "LINK"}]}));
     create(&mut caller, "HELD", &json!({"storage": "memory", "retention": "interest"}));
+    define(&mut caller, "HELD", "earlier", json!({}));
+    ["HELD", "FILE", "MEMORY"].into_iter().for_each(|origin| _ = caller.insist(origin, &[], "old"));
     create(&mut caller, "MIRROR", &json!({"subjects": null, "mirror": {"name": "HELD"}}));
-    wait_until("the mirror has a consumer", ELECTION, || info(&mut caller, "HELD")["state"]["consumer_count"] == 1);
-    define(&mut caller, "HELD", "later", json!({}));
-    caller.expect("CONSUMER.DELETE.HELD.later", &Value::Null);
-    for (origin, copy) in [("FILE", "END"), ("HELD", "MIRROR")] {
-        caller.insist(origin, &[], "old");
+    for copy in ["END", "KEPT", "MIRROR"] {
         wait_until("it is copied", ELECTION, || contents(&mut caller, copy) == ["old"]);
     }
+    caller.expect("CONSUMER.DELETE.HELD.earlier", &Value::Null);
+    // The meta group gets the origin of the mirror before this consumer.
+    define(&mut caller, "LINK", "later", json!({}));
 
     restart_all(&mut cluster);
     let mut caller = cluster.caller(0);
     wait_until("the mirror says why it stops", ELECTION, || {
         info(&mut caller, "MIRROR")["mirror"]["error"].to_string().contains("has begun again")
     });
-    ["HELD", "FILE"].into_iter().for_each(|origin| _ = caller.store(origin, "new"));
-    wait_until("each is copied once", ELECTION, || contents(&mut caller, "END") == ["old", "new"]);
+    ["HELD", "FILE", "MEMORY"].into_iter().for_each(|origin| _ = caller.store(origin, "new"));
+    for copy in ["END", "KEPT"] {
+        wait_until("each is copied once", ELECTION, || contents(&mut caller, copy) == ["old", "new"]);
+    }
     assert_eq!(contents(&mut caller, "HELD"), ["new"]);
 }

@@ -118,6 +118,20 @@ impl Home {
         self.reset_consumer(context, key, floor.min(copied) + 1)
     }
 
+    /// A stream that is served has got another identity. Its copiers hear nothing more, so they ask again and learn of it.
+    pub(in crate::jetstream::home) fn make_copiers_ask_again(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        for key in self.consumers_of(of) {
+            let entry = self.consumers.get_mut(&key).expect("the stream has named it");
+            if entry.config.ack_policy == AckPolicy::FlowControl {
+                entry.push.iter_mut().for_each(|push| push.awaits_reset = true);
+                self.unbind(context, key);
+                self.bind(context, key);
+            } else if entry.config.direct && entry.config.sourcing {
+                self.remove_consumer(context, key);
+            }
+        }
+    }
+
     /// A stream is about to get the retention `interest`. An ephemeral consumer would then remove each message by sending
     /// it, so the durable one that its copier will ask for takes its place. That holds also if nobody listens at present:
     /// the copy may be full, or its link down.

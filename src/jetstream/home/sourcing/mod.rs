@@ -203,7 +203,9 @@ impl Home {
     /// Carries out what a copier has asked for.
     fn carry_out(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
         let (sourcers, mut home) = self.sourcers(of).expect("only streams that are served have sourcers");
-        if let Some(seq) = sourcers.carry_out(context, &mut home, key) {
+        let skipped = sourcers.carry_out(context, &mut home, key);
+        self.review_numbering(context, of);
+        if let Some(seq) = skipped {
             self.skip_to(context, of, Stamp { seq, time: context.now.time() });
         }
     }

@@ -75,8 +75,8 @@ impl Answer {
         Some(ApiError { code, err_code, description: description.clone().into() })
     }
 
-    pub(super) fn was_created_by(&self, time: Time) -> bool {
-        self.created.parse::<jiff::Timestamp>().is_ok_and(|created| created.as_nanosecond() <= time.into())
+    pub(super) fn created_at(&self) -> Option<Time> {
+        self.created.parse::<jiff::Timestamp>().ok()?.as_nanosecond().try_into().ok()
     }
 
     /// The message behind which the consumer begins; `None` if it has begun already.

@@ -302,15 +302,16 @@ impl Copier {
         let has_asked_for_more = self.is_estranged || self.position.floor.is_some();
         if let Err(error) = self.follow(&answer.identity, floor.unwrap_or(0), is_durable, out) {
             // A consumer that has outlasted the messages of a stream in memory may be all that keeps the new ones.
-            if is_own && !answer.was_created_by(self.position.time) {
+            if is_own && answer.created_at().is_none_or(|created| Some(created) > self.position.consumer_created) {
                 self.delete_consumer(&answer.name, Pending::NONE, out);
             }
             return self.fail(now, Some(error), out);
         }
         // A configured consumer may have filters that its successor lacks.
         let durable_floor = floor.or(self.position.floor).filter(|_| is_durable && is_own);
-        if durable_floor != self.position.floor {
-            self.move_to(Position { floor: durable_floor, ..self.position.clone() }, out);
+        let consumer_created = answer.created_at().filter(|_| is_durable && is_own && is_mirror);
+        if (durable_floor, consumer_created) != (self.position.floor, self.position.consumer_created) {
+            self.move_to(Position { floor: durable_floor, consumer_created, ..self.position.clone() }, out);
         }
         // An ephemeral consumer begins before the position only if it was asked to, or the stream ends there.
         if let Some(floor) = floor.filter(|floor| !is_durable && *floor < self.position.last)
