@@ -1,11 +1,14 @@
 //! What the meta group has decided about one stream.
 
+use std::cmp::Ordering;
+
 use serde::{Deserialize, Serialize};
 
 use super::Inheritance;
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::{Placement, StreamConfig};
+use crate::storage::replication::Members;
 
 /// A stream of the cluster, and the servers that hold it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub(in crate::jetstream) struct Relocation {
     /// May be replaced before it is reached. Each server that it has named holds a replica until the end, as it may vote.
     pub(in crate::jetstream) to: Vec<ServerId>,
     pub(in crate::jetstream) began: Time,
+    /// The number of its first goal, or 0 if that is not known.
+    #[serde(default)]
+    pub(in crate::jetstream) first_revision: u64,
     /// What the configuration had before.
     pub(in crate::jetstream) num_replicas: i64,
     pub(in crate::jetstream) placement: Option<Placement>,
@@ -100,6 +106,23 @@ impl Assignment {
     /// The voters of [`Assignment::members_version`].
     pub(in crate::jetstream) fn voters(&self) -> &[ServerId] {
         self.relocation.as_ref().map_or(&self.servers, |relocation| &relocation.from)
+    }
+
+    pub(in crate::jetstream) fn has_voters_of(&self, members: &Members) -> bool {
+        members.voters == Members::new(members.version, self.voters(), &[]).voters
+    }
+
+    /// Whether a replica can have come to these members by this assignment or an earlier one. Any others are of a later
+    /// assignment, which may be of a directory that was lost when volumes were set back.
+    pub(in crate::jetstream) fn accounts_for(&self, members: &Members) -> bool {
+        match members.version.cmp(&self.members_version) {
+            Ordering::Less => true,
+            Ordering::Equal => self.has_voters_of(members),
+            Ordering::Greater => self.relocation.as_ref().is_some_and(|relocation| {
+                (relocation.first_revision..=self.revision).contains(&members.goal)
+                    && members.all().all(|member| self.servers.contains(&member))
+            }),
+        }
     }
 
     /// The servers that it has in the end.

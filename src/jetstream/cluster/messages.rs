@@ -132,10 +132,11 @@ pub(in crate::jetstream) struct Lag {
     pub(in crate::jetstream) current: Vec<ServerId>,
 }
 
-/// The group of a stream has later members than its assignment.
+/// A replica has members that its assignment does not [account for](Assignment::accounts_for).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::jetstream) struct Overtaking {
     pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) assignment_version: (u64, bool, u64),
     pub(in crate::jetstream) members_version: u64,
 }
 

@@ -414,7 +414,7 @@ impl Cluster {
                 }
             }
             Event::Superseded(_) => self.replace_directory(desk, of, cluster),
-            Event::Yields(_) | Event::GoalReached { .. } => {}
+            Event::Yields(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
         true
     }

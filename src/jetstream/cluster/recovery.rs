@@ -159,46 +159,43 @@ impl Cluster {
 }
 
 impl Session<'_, '_> {
-    /// Forces its servers on a stream of which a replica has later members. The relocation that has made those was of a
+    /// Forces its servers on a stream of which a replica is ahead of the latest assignment. Its members are then of a
     /// directory which is lost, and these servers may have gone on without it.
-    pub(super) fn overtaken(&mut self, Overtaking { number, members_version }: Overtaking) {
-        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
-        let Some(StreamRecord::Assigned { assignment, boots }) = &mut record else { return };
-        if assignment.relocation.is_none() && assignment.members_version < members_version {
-            reach(Branch::AssignmentOvertaken);
-            let (account, name) = (&assignment.account, &assignment.config.name);
-            tracing::warn!(
-                "JetStream stream '{account} > {name}' has moved in another history, and that move is undone"
-            );
-            (assignment.members_version, assignment.arrived) = (members_version.saturating_add(Members::LEAP), None);
-            boots.clear();
-            self.record(number, record);
-        }
+    pub(super) fn overtaken(&mut self, Overtaking { number, assignment_version, members_version }: Overtaking) {
+        let latest = self.draft.directory.assignment(number).filter(|it| it.version() == assignment_version);
+        let Some(Assignment { account, config, .. }) = latest else { return };
+        reach(Branch::AssignmentOvertaken);
+        let name = &config.name;
+        tracing::warn!("JetStream stream '{account} > {name}' has moved in another history, and that move is undone");
+        self.force(number, &[], members_version);
     }
 
     /// Removes servers that are lost, and forces the streams that have no leader without them.
     pub(super) fn give_up(&mut self, lost: &[ServerId]) {
         let lost = Vec::from_iter(lost.iter().copied().filter(|id| !self.peers.is_online(*id)));
         lost.iter().for_each(|id| self.record_removal(*id));
-        let records = self.draft.directory.records();
-        let stranded = records.filter(|(_, it)| it.assignment().is_some_and(|it| is_stranded(it, self.peers, &lost)));
-        for (number, mut record) in Vec::from_iter(stranded.map(|(number, record)| (number, record.clone()))) {
-            let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
-            let (voters, destination) =
-                (remaining(&assignment.servers, &lost), remaining(assignment.destination(), &lost));
-            if voters.is_empty() || !are_online(self.peers, &voters) {
-                continue;
+        let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
+        let stranded = Vec::from_iter(assignments.filter(|it| is_stranded(it, self.peers, &lost)).cloned());
+        for Assignment { account, config, number, servers, members_version, .. } in stranded {
+            let left = remaining(&servers, &lost);
+            if !left.is_empty() && are_online(self.peers, &left) {
+                let (name, count) = (config.name, left.len());
+                tracing::warn!("JetStream stream '{account} > {name}' is forced to go on with {count} of its replicas");
+                self.force(number, &lost, members_version);
             }
-            let (account, name) = (&assignment.account, &assignment.config.name);
-            tracing::warn!(
-                "JetStream stream '{account} > {name}' is forced to go on with {} of its replicas",
-                voters.len()
-            );
-            (assignment.servers, assignment.relocation) = (voters.clone(), None);
-            assignment.members_version += Members::LEAP;
-            boots.clear();
-            self.record(number, Some(record));
-            self.revise(number, None, if destination.is_empty() { voters } else { destination });
         }
+    }
+
+    /// Begins the epoch after that of `members_version`. All servers of the stream that are not `lost` vote in it, since
+    /// during a relocation any of them may have the best replica. That relocation begins again from there.
+    fn force(&mut self, number: u64, lost: &[ServerId], members_version: u64) {
+        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
+        let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+        let (voters, destination) = (remaining(&assignment.servers, lost), remaining(assignment.destination(), lost));
+        (assignment.servers, assignment.relocation, assignment.arrived) = (voters.clone(), None, None);
+        assignment.members_version = assignment.members_version.max(members_version).saturating_add(Members::LEAP);
+        boots.clear();
+        self.record(number, Some(record));
+        self.revise(number, None, if destination.is_empty() { voters } else { destination });
     }
 }

@@ -25,10 +25,11 @@ impl Session<'_, '_> {
     pub(super) fn revise(&mut self, number: u64, config: Option<StreamConfig>, servers: Vec<ServerId>) {
         let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
         let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+        assignment.revision = successor(assignment.revision, self.desk.now.time().unsigned_abs());
         let destination = assignment.destination();
         if servers.len() != destination.len() || servers.iter().any(|server| !destination.contains(server)) {
             let is_update = config.is_some();
-            let Assignment { account, config, servers: holders, relocation, .. } = &mut **assignment;
+            let Assignment { account, config, servers: holders, relocation, revision, .. } = &mut **assignment;
             let only_shrinks =
                 is_update && relocation.is_none() && servers.iter().all(|server| holders.contains(server));
             let name_of = |id| self.draft.directory.servers.get(id).map(|record| &*record.name).unwrap_or_default();
@@ -41,6 +42,7 @@ impl Session<'_, '_> {
                     from: holders.clone(),
                     to: Vec::new(),
                     began,
+                    first_revision: *revision,
                     num_replicas,
                     placement,
                     may_keep_any: false,
@@ -52,7 +54,6 @@ impl Session<'_, '_> {
             boots.clear();
         }
         config.into_iter().for_each(|config| assignment.config = config);
-        assignment.revision = successor(assignment.revision, self.desk.now.time().unsigned_abs());
         self.record(number, Some(record));
     }
 

@@ -29,7 +29,7 @@ pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
-    /// No directory that can be believed has it.
+    /// No directory that can be believed has it, or has confirmed its members since then.
     pub(super) is_unlisted: bool,
     pub(super) held: Held,
     /// While it is about to become a replica: its notes.
@@ -83,7 +83,7 @@ impl Home {
             *known = Some(assignment);
         }
         self.follow_relocation(context, of);
-        self.report_later_members(context, of);
+        self.check_members(context, of);
         if !self.streams.contains_key(&of) {
             return pending;
         }

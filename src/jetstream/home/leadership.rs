@@ -32,7 +32,6 @@ impl Home {
                 assigned.held.release(context.server);
                 self.open_assigned(context, of);
                 self.take_up(context, of);
-                self.report_later_members(context, of);
                 self.tell_lead(context, of);
                 announce_leadership(context, of, true);
             }
@@ -47,10 +46,8 @@ impl Home {
                 }
                 cluster::leads(context.out, number, false);
             }
-            Event::QuorumLost(_) => {
-                self.report_later_members(context, of);
-                announce_leadership(context, of, false);
-            }
+            Event::MembersChanged(_) => self.check_members(context, of),
+            Event::QuorumLost(_) => announce_leadership(context, of, false),
             Event::GoalReached { goal: revision, members_version, .. } => {
                 cluster::relocated(context.out, Arrival { number, revision, members_version });
             }

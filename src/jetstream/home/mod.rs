@@ -313,6 +313,8 @@ enum Timer {
     Room(Incarnation),
     /// Nobody may have come to send the backup that a stream of the cluster waits for.
     Unclaimed(Incarnation),
+    /// A replica may still have other members than its assignment.
+    Members(Incarnation),
     /// The group of a stream whose publishers wait may have committed nothing for long.
     Throttle(Incarnation),
     /// An answer may have waited too long for the meta group.
@@ -517,6 +519,7 @@ impl Home {
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
                 Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
+                Timer::Members(of) => self.settle_members(context, of),
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
                 Timer::Restore(of) => {

@@ -87,18 +87,14 @@ impl Home {
         let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
         let unconfirmed = self.assigned.get(&of).filter(|assigned| assigned.assignment.is_none());
         // Damage may have taken the record by which it has got a group, and the volume may be from before that.
-        let has_one_voter = || {
-            let status = context.groups.status(context.now, &context.store, of);
-            status.is_none_or(|it| it.members.iter().filter(|member| member.is_voter).count() == 1)
-        };
+        let has_one_voter = context.groups.members(of).is_none_or(|members| members.voters.len() == 1);
         let is_in_doubt = unconfirmed.is_some_and(|it| {
             it.is_unlisted
                 || !entry.is_replica && context.store.was_damaged()
-                || !context.server.membership.is_unconfirmed && has_one_voter()
+                || !context.server.membership.is_unconfirmed && has_one_voter
         });
         // Either the directory here is about to catch up, or the meta leader is about to overrule these members.
-        let is_ahead =
-            !context.server.membership.is_unconfirmed && self.overtaking(context, of).is_some() && has_one_voter();
+        let is_ahead = !context.server.membership.is_unconfirmed && self.is_ahead(context, of) && has_one_voter;
         let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt && !is_ahead;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
         if account.is_some() && mode == Mode::Clustered && entry.definitions.is_none() {

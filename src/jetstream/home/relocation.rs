@@ -2,12 +2,12 @@
 //! group, and a server that is needed no longer deletes its replica.
 
 use super::operations::Operation;
-use super::{Context, Home, Task};
+use super::{Context, Home, Task, Timer};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
-use crate::jetstream::cluster::{self, Assignment, Lag, Overtaking};
+use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, Members, calendar};
 use crate::storage::shared::describe_superseded;
@@ -82,7 +82,9 @@ impl Home {
 
     /// Has a group that is led here change its members, if its stream is to move.
     pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: Incarnation) {
-        if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of) {
+        if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of)
+            && !self.is_ahead(context, of)
+        {
             context.groups.set_goal(of, *revision, &relocation.to);
         }
     }
@@ -113,7 +115,10 @@ impl Home {
         let has_gone_on = last_time
             .zip(arrived)
             .is_some_and(|(last, arrived)| last > arrived.saturating_add_unsigned(calendar::TOLERANCE_NS));
-        if members_version == u64::MAX || is_of_epoch && !is_ahead && !has_gone_on {
+        // No move can have ended without the only voter.
+        let me = ServerId::of(&context.server.name);
+        let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
+        if members_version == u64::MAX || is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter {
             return self.discard(context, of);
         }
         if is_current || !is_ahead {
@@ -122,21 +127,40 @@ impl Home {
         Pending::NONE
     }
 
-    /// Tells the meta leader if a group has later members than an assignment that wants no change, as after volumes were set
-    /// back.
-    pub(super) fn report_later_members(&self, context: &mut Context<'_>, of: Incarnation) {
-        self.overtaking(context, of).into_iter().for_each(|overtaking| cluster::overtaken(context.out, overtaking));
+    /// Confirms the members of a replica if its voters are those of the assignment. Other voters may be a majority beside
+    /// those, on volumes that were restored to a later moment. So they leave a leader that has gone on the time to reach them.
+    pub(super) fn check_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
+        if assignment.accounts_for(members) && assignment.has_voters_of(members) {
+            return self.confirm_members(context, of);
+        }
+        let due = context.now.tick() + CONFIRMATION_TIMEOUT_NS;
+        context.groups.defer_confirmation(of, due);
+        self.leader.timers.insert((due, Timer::Members(of)));
     }
 
-    pub(super) fn overtaking(&self, context: &Context<'_>, of: Incarnation) -> Option<Overtaking> {
-        let assignment = self.assignment(of).filter(|it| it.relocation.is_none())?;
-        let status = context.groups.status(context.now, &context.store, of)?;
-        // Two histories give the same versions.
-        let is_other = status.members_version == assignment.members_version
-            && status.members.iter().any(|it| it.is_voter && !assignment.servers.contains(&it.id));
-        let members_version = status.members_version.saturating_add(is_other.into());
-        (members_version > assignment.members_version)
-            .then_some(Overtaking { number: assignment.number, members_version })
+    /// That time is over. Members that are ahead of the assignment go to the meta leader, which alone knows whether a
+    /// later one is on its way.
+    pub(super) fn settle_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
+        // A directory that was set aside may have had the same relocation, and the leader of this one may be away.
+        let is_of_lost_directory = self.assigned[&of].is_unlisted && context.groups.leader(of).is_none();
+        if is_of_lost_directory || !assignment.accounts_for(members) {
+            let (number, assignment_version) = (assignment.number, assignment.version());
+            let overtaking = Overtaking { number, assignment_version, members_version: members.version };
+            return cluster::overtaken(context.out, overtaking);
+        }
+        self.confirm_members(context, of);
+    }
+
+    fn confirm_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.assigned.get_mut(&of).expect("it has an assignment").is_unlisted = false;
+        context.groups.confirm_members(of);
+    }
+
+    /// Whether a replica has members that its assignment does not account for.
+    pub(super) fn is_ahead(&self, context: &Context<'_>, of: Incarnation) -> bool {
+        self.assignment(of).zip(context.groups.members(of)).is_some_and(|(it, members)| !it.accounts_for(members))
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.

@@ -373,7 +373,7 @@ impl Process {
                     forgetful.retain(|server, _| roster.members.contains(server));
                 }
                 Event::Superseded(_) => panic!("server {index}: group {group} has two histories"),
-                Event::LeaderChanged(_) | Event::QuorumLost(_) => {}
+                Event::LeaderChanged(_) | Event::MembersChanged(_) | Event::QuorumLost(_) => {}
             }
         }
     }

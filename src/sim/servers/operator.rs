@@ -531,13 +531,17 @@ pub(super) fn restore_all_volumes(world: &mut World) {
     restore_snapshots(world, step_down);
 }
 
-/// All volumes are set back, and their snapshots disagree on the servers of a stream.
+/// All volumes are set back, and their snapshots disagree on the servers of a stream. Some are taken while it moves.
 pub(super) fn restore_across_moves(world: &mut World) {
     let stream = world.any_further_stream();
     let rescale = |world: &mut World| {
         let replicas = world.any_replica_count();
         world.scale(stream, replicas);
-        world.find_servers(stream);
+        if world.rng().bool() {
+            world.run_a_while(50 * MS);
+        } else {
+            world.find_servers(stream);
+        }
     };
     world.heal();
     restore_snapshots(world, rescale);

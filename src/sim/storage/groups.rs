@@ -5,6 +5,7 @@
 
 mod ids;
 mod repair;
+mod restores;
 
 use std::collections::BTreeMap;
 

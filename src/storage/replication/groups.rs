@@ -324,6 +324,11 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
+    /// Those that are in effect at a replica.
+    pub(crate) fn members(&self, of: Incarnation) -> Option<&Members> {
+        self.group(of).map(Group::members)
+    }
+
     pub(crate) fn seat(&self, of: Incarnation) -> Option<Seat> {
         self.group(of).map(Group::seat)
     }
@@ -369,17 +374,29 @@ impl Groups {
     /// Tells a replica of members that are known to be committed.
     pub(crate) fn learn_members(&mut self, now: &Clock, store: &mut Store, of: Incarnation, members: Members) {
         let cx = &mut context(now, store, &mut self.common);
-        let Some(slot) = self.slots.get_mut(&of) else { return };
-        let was_unconfirmed = slot.group.unconfirmed_since.take().is_some();
-        if slot.group.learn_members(cx, members) || was_unconfirmed {
+        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.learn_members(cx, members)) {
             self.touch(of);
         }
     }
 
-    /// Keeps a replica that the store had at its start from campaigning before [`Groups::learn_members`], for so long at most.
-    /// On volumes that were set back, former members could commit beside the present ones.
+    /// Keeps a replica that the store had at its start from campaigning before [`Groups::confirm_members`], for so long at
+    /// most. On volumes that were set back, former members could commit beside the present ones.
     pub(crate) fn await_members(&mut self, of: Incarnation, timeout_ns: i64) {
         self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.confirmation_timeout_ns = timeout_ns);
+    }
+
+    /// That timeout counts from `since`.
+    pub(crate) fn defer_confirmation(&mut self, of: Incarnation, since: Tick) {
+        if let Some(unconfirmed) = self.slots.get_mut(&of).and_then(|slot| slot.group.unconfirmed_since.as_mut()) {
+            *unconfirmed = since;
+        }
+    }
+
+    /// The members of a replica are those that its user expects.
+    pub(crate) fn confirm_members(&mut self, of: Incarnation) {
+        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.unconfirmed_since.take().is_some()) {
+            self.touch(of);
+        }
     }
 
     /// From now on this log leads only what no other can.

@@ -110,6 +110,8 @@ pub(super) enum Body {
         /// The latest that are certain, and those in effect.
         members: Box<[Members; 2]>,
         lineage: Lineage,
+        /// Told only with a lineage.
+        claim: Claim,
     },
     /// The members of a later epoch than the receiver has named.
     Forced(Box<Members>),
@@ -166,6 +168,16 @@ pub(super) enum Step {
 
 /// The data that follows the fields of a message.
 pub(super) type Data = SmallVec<[Bytes; 2]>;
+
+/// Orders replicas with different histories, together with the ids of their servers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim {
+    /// One that is not in doubt asks nobody, so it never gives way to a claim.
+    pub(super) is_sure: bool,
+    /// That of its last message. Of restored volumes, those that have served since have the latest.
+    pub(super) last_time: u64,
+    pub(super) commit: u64,
+}
 
 impl Message {
     /// Whether it keeps its order with entries and chunks; other messages overtake those.
@@ -237,11 +249,14 @@ impl Message {
                 numbers(out, &[STRANDED, previous.term, previous.index]);
                 return put_entries(out, entries);
             }
-            Body::Report { boot, round, last, committed, is_leader, matched, members, lineage } => {
+            Body::Report { boot, round, last, committed, is_leader, matched, members, lineage, claim } => {
                 numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
                 numbers(out, &[is_leader.into(), matched]);
                 members.iter().for_each(|members| members.put(out));
                 lineage.put(out);
+                if !lineage.is_empty() {
+                    numbers(out, &[claim.is_sure.into(), claim.last_time, claim.commit]);
+                }
             }
             Body::Forced(members) => {
                 numbers(out, &[FORCED]);
@@ -330,6 +345,10 @@ impl Message {
                 matched: take_counter(reader)?,
                 members: Box::new([Members::take(reader)?, Members::take(reader)?]),
                 lineage: Lineage::take(reader)?,
+                claim: match reader.rest() {
+                    [] => Claim::default(),
+                    _ => Claim { is_sure: take_flag(reader)?, last_time: number(reader)?, commit: number(reader)? },
+                },
             },
             FORCED => Body::Forced(Box::new(Members::take(reader)?)),
             kind @ FETCH..=BEHIND => Body::Repair(number(reader)?, take_repair(kind, reader, keep)?),

@@ -36,10 +36,10 @@ pub(super) const ORIGIN: EntryId = EntryId { term: 0, index: 0 };
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Members {
     /// Counts the changes. The index of their entry would not do: the log of a group in memory may begin again.
-    pub(super) version: u64,
+    pub(crate) version: u64,
     /// The number of the goal that the last change was made for.
-    pub(super) goal: u64,
-    pub(super) voters: SmallVec<[ServerId; 3]>,
+    pub(crate) goal: u64,
+    pub(crate) voters: SmallVec<[ServerId; 3]>,
     pub(super) learners: SmallVec<[ServerId; 1]>,
 }
 
@@ -75,7 +75,7 @@ impl Members {
         self.version / Self::LEAP
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = ServerId> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = ServerId> {
         self.voters.iter().chain(&self.learners).copied()
     }
 

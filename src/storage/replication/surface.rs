@@ -55,6 +55,8 @@ pub(crate) enum Event {
     Follows(Incarnation),
     /// Another server leads, or none is known to. Comes after `Follows`, and before `Leads`.
     LeaderChanged(Incarnation),
+    /// Members of another version are in effect here.
+    MembersChanged(Incarnation),
     /// It has been without a leader for longer than elections take. Comes once until there is a leader again.
     QuorumLost(Incarnation),
     /// It leads, and members of this version are committed that are what a [goal](super::Groups::set_goal) wants.
@@ -72,6 +74,7 @@ impl Event {
         | Self::Yields(of)
         | Self::Follows(of)
         | Self::LeaderChanged(of)
+        | Self::MembersChanged(of)
         | Self::QuorumLost(of)
         | Self::Superseded(of)
         | Self::GoalReached { of, .. }) = self;

@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use super::frame::{self, Fitness, Item, Sender};
 use super::lineage::Lineage;
-use super::message::{Address, Body, Campaign, Message, Repair, Step};
+use super::message::{Address, Body, Campaign, Claim, Message, Repair, Step};
 use super::state::{Members, ORIGIN, State};
 use super::{Birth, GroupId, Groups, Limits, Transport, split};
 use crate::base::clock::Clock;
@@ -105,16 +105,21 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
                 Body::Repair(1, Repair::Supply(supplies[random.usize(..3)].clone()))
             }
         },
-        20 => Body::Report {
-            boot: 0,
-            round: random.u64(..3),
-            last: id(random),
-            committed: id(random),
-            is_leader: random.bool(),
-            matched: index(random),
-            members: Box::new([any_members(random), any_members(random)]),
-            lineage: lineage(random),
-        },
+        20 => {
+            let lineage = lineage(random);
+            let claim = Claim { is_sure: random.bool(), last_time: random.u64(..), commit: index(random) };
+            Body::Report {
+                boot: 0,
+                round: random.u64(..3),
+                last: id(random),
+                committed: id(random),
+                is_leader: random.bool(),
+                matched: index(random),
+                members: Box::new([any_members(random), any_members(random)]),
+                claim: if lineage.is_empty() { Claim::default() } else { claim },
+                lineage,
+            }
+        }
         _ => Body::Transfer(
             1,
             match random.u8(..7) {

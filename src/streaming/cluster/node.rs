@@ -288,7 +288,7 @@ impl Node {
             }
             Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
             Event::Superseded(of) => self.replace_directory(context, of),
-            Event::GoalReached { .. } => {}
+            Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
     }
 

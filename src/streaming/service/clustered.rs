@@ -269,7 +269,7 @@ impl Streaming {
                     tracing::warn!("STREAM: Channel {name:?} has no leader");
                 }
                 Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
-                Event::LeaderChanged(_) | Event::GoalReached { .. } => {}
+                Event::LeaderChanged(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
             }
         }
     }

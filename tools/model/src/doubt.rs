@@ -54,6 +54,11 @@ impl Doubt {
         self.met = self.met.with(server);
     }
 
+    /// A server asks in its first round.
+    pub fn note_first_round(&mut self, server: usize) {
+        self.has_met_start |= self.reports[server].is_some_and(|report| report.end != End::default());
+    }
+
     /// A server has restarted. This replica learns of that when they next speak.
     pub fn forget(&mut self, server: usize) {
         self.met = self.met.without(server);

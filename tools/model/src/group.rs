@@ -43,6 +43,7 @@ pub struct State {
     is_contradicted: bool,
     campaigns: u8,
     changes: u8,
+    doubts: u8,
     elections: u8,
     losses: u8,
 }
@@ -66,6 +67,8 @@ pub enum Step {
     Commit(usize),
     /// A server hears which members are committed: from its leader, or from the meta group.
     Learn(usize),
+    /// A server begins to doubt while it keeps running, and those who are in doubt hear it ask.
+    Doubt(usize),
     Inquire {
         asker: usize,
         other: usize,
@@ -174,6 +177,7 @@ impl Bounds {
             }
         }
         steps.push(Step::Learn(me));
+        steps.extend((state.doubts < self.doubts).then_some(Step::Doubt(me)));
         if replica.doubt.is_some() {
             steps.extend(others.iter().map(|other| Step::Inquire { asker: me, other }));
         } else if !replica.is_leader() && state.campaigns < self.campaigns && replica.voters().has(me) {
@@ -194,7 +198,7 @@ impl Bounds {
     /// `None` if nothing comes of the step.
     fn take(&self, state: &mut State, step: Step) -> Option<()> {
         let committed_members = state.members();
-        let State { replicas, committed, is_contradicted, campaigns, changes, elections, losses } = state;
+        let State { replicas, committed, is_contradicted, campaigns, changes, doubts, elections, losses } = state;
         match step {
             Step::Campaign(me) => {
                 *campaigns += 1;
@@ -260,6 +264,13 @@ impl Bounds {
             Step::Learn(me) => {
                 replicas[me].learn(committed_members);
                 replicas[me].review_doubt(me, self.broken);
+            }
+            Step::Doubt(me) => {
+                *doubts += 1;
+                replicas.iter_mut().flat_map(|replica| &mut replica.doubt).for_each(|it| it.note_first_round(me));
+                let mut doubt = Doubt::default();
+                doubt.learn_members(replicas[me].members());
+                (replicas[me].role, replicas[me].doubt) = (Role::Follower, Some(doubt));
             }
             Step::Inquire { asker: me, other: at } => {
                 let [asker, other] = replicas.get_disjoint_mut([me, at]).ok()?;

@@ -3,11 +3,16 @@
 //! The model restates the rules of `doubt.rs` and `members.rs` in `src/storage/replication/group`, so a change there needs
 //! one here. Its leaders make any change that a goal could ask for. It leaves out what only keeps a group from going on (known
 //! commits), and transfers, which are appends to it. It says nothing of whether a group makes progress; the simulator does.
+//!
+//! That group has one history. `rivals` is a model of its own for voters that have several.
 
 mod doubt;
 mod group;
 mod log;
+mod rivals;
 
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::process::ExitCode;
 
 use clap::builder::RangedU64ValueParser;
@@ -15,6 +20,7 @@ use clap::{Parser, ValueEnum};
 use stateright::{Checker, Model};
 
 use crate::log::{ENTRIES_MAX, SERVERS_MAX};
+use crate::rivals::Rivals;
 
 /// Checks that no committed entry is lost within these bounds, or prints a run that loses one.
 #[derive(Clone, Copy, Debug, Parser)]
@@ -37,6 +43,12 @@ struct Bounds {
     /// Restarts with a cut or wiped log
     #[arg(long, default_value_t = 2)]
     losses: u8,
+    /// How often a replica begins to doubt without a restart, as when it learns of members that it has missed
+    #[arg(long, default_value_t = 0)]
+    doubts: u8,
+    /// Each voter has its own history: checks that they do not all give way
+    #[arg(long)]
+    rivals: bool,
     /// A loss takes all entries, and leaves term and vote
     #[arg(long)]
     memory: bool,
@@ -52,6 +64,7 @@ struct Bounds {
 enum Broken {
     AnyLeaderTrusted,
     ChangeBehindOpenEntries,
+    FirstRoundUnnoticed,
     LearnersNotAsked,
     LossTakenForDelay,
     MajorityOfReports,
@@ -62,11 +75,18 @@ enum Broken {
 
 /// Returns how many states are safe, or a flaw and the steps to it.
 fn check(bounds: Bounds) -> Result<usize, String> {
+    if bounds.rivals { explore(Rivals(bounds), rivals::State::flaw) } else { explore(bounds, group::State::flaw) }
+}
+
+fn explore<M>(model: M, flaw: fn(&M::State) -> Option<&'static str>) -> Result<usize, String>
+where
+    M: Model<State: Clone + Eq + Hash + Send + Sync, Action: Clone + Eq + Debug> + Send + Sync + 'static,
+{
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let checker = bounds.checker().threads(threads).spawn_bfs().join();
+    let checker = model.checker().threads(threads).spawn_bfs().join();
     match checker.discoveries().into_values().next() {
         None => Ok(checker.unique_state_count()),
-        Some(run) => Err(format!("{}: {:?}", run.last_state().flaw().unwrap_or_default(), run.into_actions())),
+        Some(run) => Err(format!("{}: {:?}", flaw(run.last_state()).unwrap_or_default(), run.into_actions())),
     }
 }
 
@@ -98,6 +118,8 @@ mod tests {
             "--voters 3 --changes 1 --losses 1",
             "--voters 3 --memory --campaigns 2 --losses 1",
             "--voters 3 --memory",
+            "--voters 3 --doubts 1 --losses 1 --entries 2",
+            "--voters 3 --doubts 2 --rivals",
             "--voters 3 --delayed --campaigns 2 --losses 1",
         ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
@@ -108,6 +130,7 @@ mod tests {
     fn broken_rules_are_noticed() {
         for (flags, flaw) in [
             ("--broken any-leader-trusted --memory --campaigns 2", "a leader lacks"),
+            ("--broken first-round-unnoticed --rivals --doubts 1", "no history is left"),
             ("--broken loss-taken-for-delay --delayed", "a leader lacks"),
             ("--broken majority-of-reports", "a leader lacks"),
             ("--broken proposed-members-trusted --changes 1", "a leader lacks"),

@@ -14,7 +14,7 @@
 //!   that has led in this term or a later one and has run since: it has every entry that the replica has helped to commit.
 //!
 //! Its members are all that it or a report names, but for those of a version before one that is known to be committed: a
-//! server that was removed need not answer.
+//! server that was removed need not answer. Only the logs of voters count.
 //!
 //! A replica that no report names as a voter does with a majority of reports, so a server can join while another is down.
 //! The leader of the highest term must be among them: it alone may have promoted the replica, and still count what that
@@ -42,7 +42,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::lineage::Lineage;
-use crate::storage::replication::message::{Body, Message};
+use crate::storage::replication::message::{Body, Claim, Message};
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
@@ -55,8 +55,6 @@ pub(super) struct Doubt {
     round: u64,
     /// This round has met a new boot of a server.
     has_met_start: bool,
-    /// See [`Group::loses_tie`].
-    has_met_tie: bool,
     /// The best of the last round that was believed. Until there is one, the replica takes no part.
     goal: Option<Report>,
     /// The highest that was reported.
@@ -91,6 +89,8 @@ struct Report {
     committed: EntryId,
     /// The term of its sender, if that leads it or has led it.
     leads: Option<u64>,
+    /// If its sender has committed another history.
+    rival: Option<(Claim, ServerId)>,
 }
 
 impl Report {
@@ -116,10 +116,10 @@ impl Doubt {
         is_new
     }
 
-    /// A replica in memory that has emptied itself since its report counts as one that has restarted.
-    fn note_emptied(&mut self, id: ServerId) {
-        let had_entries = |asked: &Asked| asked.id == id && asked.report.is_some_and(|report| report.last != ORIGIN);
-        self.has_met_start |= self.servers.iter().any(had_entries);
+    /// A replica that has begun to doubt since its report counts as one that has restarted: it may be empty now.
+    fn note_first_round(&mut self, id: ServerId) {
+        let report = self.servers.iter().find(|asked| asked.id == id).and_then(|asked| asked.report);
+        self.has_met_start |= report.is_some_and(|it| it.last.max(it.committed) != ORIGIN || it.rival.is_some());
     }
 
     /// The first of them are certain.
@@ -172,15 +172,20 @@ impl Doubt {
         if std::mem::take(&mut self.has_met_start) && (is_in_doubt || self.goal.is_some()) {
             return self.begin_round();
         }
-        let mut goal = Report { last: ORIGIN, committed: self.committed, leads: None };
-        for (asked, report) in self.servers.iter().filter_map(|asked| Some((asked, asked.report?))) {
-            goal.committed = goal.committed.max(report.committed);
-            // Nobody could be elected with what only a learner has.
-            if self.stands(asked.voter_in) {
-                goal.last = goal.last.max(report.last);
-            }
+        let mut goal = Report { last: ORIGIN, committed: self.committed, leads: None, rival: None };
+        // Nobody could be elected with what only a learner has.
+        for report in self.servers.iter().filter(|asked| self.stands(asked.voter_in)).filter_map(|asked| asked.report) {
+            (goal.last, goal.committed) = (goal.last.max(report.last), goal.committed.max(report.committed));
         }
         self.goal = Some(goal);
+    }
+
+    /// Whether a round that is believed leaves this history no majority, and has shown a better claim.
+    fn is_outranked(&self, own: (Claim, ServerId), members: &Members) -> bool {
+        let rival = |voter| self.servers.iter().find(|asked| asked.id == voter)?.report?.rival;
+        self.has_enough_reports()
+            && !members.is_majority(|voter| rival(voter).is_none())
+            && members.voters.iter().any(|voter| rival(*voter) > Some(own))
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {
@@ -195,7 +200,6 @@ impl Group {
             servers: Vec::new(),
             round: 0,
             has_met_start: false,
-            has_met_tie: false,
             goal: None,
             term: 0,
             certain: 0,
@@ -286,10 +290,11 @@ impl Group {
         let last = self.reported_last(cx);
         let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
         let (committed, is_leader) = (self.known_commit(cx), self.led_term == self.node.term());
-        let lineage = self.whole_lineage(cx);
-        self.send(cx, from, Body::Report { boot, round, last, committed, is_leader, matched, members, lineage });
-        if round == 0 && self.is_memory(cx) {
-            self.doubt.iter_mut().for_each(|doubt| doubt.note_emptied(from));
+        let (lineage, claim) = (self.whole_lineage(cx), self.claim(cx));
+        let report = Body::Report { boot, round, last, committed, is_leader, matched, members, lineage, claim };
+        self.send(cx, from, report);
+        if round == 0 {
+            self.doubt.iter_mut().for_each(|doubt| doubt.note_first_round(from));
         }
         if let Some(round) = self.doubt.as_mut().and_then(|doubt| doubt.meet(from, boot).then_some(doubt.round)) {
             let seeks_after = self.seeks_after(cx).filter(|_| self.is_waiting_for_reports());
@@ -339,20 +344,23 @@ impl Group {
     }
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report { boot: asker, round, mut last, mut committed, is_leader, matched, mut members, lineage } =
-            message.body
+        let Body::Report {
+            boot: asker,
+            round,
+            mut last,
+            mut committed,
+            is_leader,
+            matched,
+            mut members,
+            lineage,
+            claim,
+        } = message.body
         else {
             return;
         };
-        if asker == cx.common.links.boot() && self.loses_tie(cx, from, &lineage, committed) {
-            // The other one may be in doubt too. So the longer history is given up only when it has asked once more.
-            let is_longer = (self.known_commit(cx).index, self.state.me) > (committed.index, from);
-            if !self.doubt.as_mut().is_some_and(|doubt| is_longer && !std::mem::replace(&mut doubt.has_met_tie, true)) {
-                self.give_way(cx);
-            }
-            return;
-        }
-        if self.is_of_other_history(cx, &lineage, last.max(committed)) {
+        let is_rival = !lineage.is_empty() && committed != ORIGIN && self.has_diverged_from(cx, &lineage, committed);
+        let rival = is_rival.then_some((claim, from));
+        if is_rival || self.is_of_other_history(cx, &lineage, last.max(committed)) {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();
         }
@@ -363,7 +371,7 @@ impl Group {
         // Any other later report would only move the goal.
         let (is_of_round, is_awaited) = (round == doubt.round, is_leader && doubt.awaits_leader());
         if let Some(asked) = doubt.server(from).filter(|asked| is_of_round && (asked.report.is_none() || is_awaited)) {
-            asked.report = Some(Report { last, committed, leads: is_leader.then_some(message.term) });
+            asked.report = Some(Report { last, committed, leads: is_leader.then_some(message.term), rival });
         }
         if doubt.goal.is_none() && message.term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();
@@ -384,6 +392,10 @@ impl Group {
         let was_waiting = doubt.goal.is_none();
         if doubt.has_enough_reports() {
             doubt.end_round(self.state.is_in_doubt);
+        }
+        if self.state.is_in_doubt && doubt.is_outranked((self.claim(cx), self.state.me), self.node.members()) {
+            self.doubt = Some(doubt);
+            return self.give_way(cx);
         }
         if was_waiting && (is_over || doubt.goal.is_some()) {
             self.node.spend_vote(doubt.term);

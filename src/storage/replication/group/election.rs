@@ -80,11 +80,6 @@ impl Following {
         self.await_votes(cx, 0);
     }
 
-    /// Other members get their own [`Event::QuorumLost`].
-    pub(super) fn await_quorum(&mut self, now: Tick) {
-        self.quorum_lost_at.get_or_insert(now + QUORUM_LOST_NS);
-    }
-
     /// Leaves an election the time that it needs: two flushes that take as long as the last one here. One that has lasted
     /// through a stall or a failure of the disk says nothing about the next, so slowness is believed step by step,
     /// one for each campaign.
@@ -245,6 +240,9 @@ impl Group {
     /// The visit of a replica that does not lead.
     pub(super) fn follow(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
         if self.leader.is_some() {
+            if self.unconfirmed_since.is_some() && self.is_current(&cx.common.links) {
+                self.unconfirmed_since = None;
+            }
             let due = (self.following.heard + ABSENCE_NS).max(cx.common.links.excused_until());
             if self.following.is_asleep() {
                 return;

@@ -8,7 +8,8 @@
 //!   majority has goes on, however late the terms of another are.
 //! - If its leader lacks that entry, it is *superseded*: it takes no further part, and its user sets it aside and creates
 //!   an empty one. Nothing is merged. One in memory empties itself.
-//! - Two voters have no majority for either history. There the one in doubt is superseded, and of two in doubt the shorter.
+//! - Perhaps no history has a majority, as with two voters. So a replica in doubt whose history cannot get one is superseded
+//!   by a voter with a better [`Claim`] to another. The best claim stays.
 //!
 //! Members that an operator has forced on a group begin an *epoch*, which each message names. Those that were left out may
 //! be a majority of the earlier one, so a message of another epoch has no effect but that the replica in the earlier one
@@ -20,7 +21,7 @@ use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Event;
 use crate::storage::replication::lineage::Lineage;
-use crate::storage::replication::message::{Address, Body};
+use crate::storage::replication::message::{Address, Body, Claim};
 use crate::storage::replication::state::{ORIGIN, is_as_good};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Notice};
@@ -111,22 +112,20 @@ impl Group {
         ids.any(contradicts) && !broken(Rule::HistoriesMerged)
     }
 
-    /// Whether a transfer that ends at `at` is of another history. It would keep the messages that are here.
-    pub(super) fn is_contradicted_by_transfer(&self, cx: &Context<'_>, lineage: &Lineage, at: EntryId) -> bool {
+    /// Whether a log that is committed up to `at` has something else there than is committed here.
+    pub(super) fn has_diverged_from(&self, cx: &Context<'_>, lineage: &Lineage, at: EntryId) -> bool {
         let own = self.last_committed(cx);
         let has_other = own.index <= at.index && lineage.has_other_at(own) && !broken(Rule::HistoriesMerged);
-        has_other || self.is_contradicted(cx, lineage.ids().chain([at]))
+        has_other || self.is_contradicted(cx, lineage.ids().filter(|id| id.index <= at.index).chain([at]))
     }
 
-    /// Whether it is in doubt, and its only fellow voter has committed another history up to `committed`.
-    pub(super) fn loses_tie(&self, cx: &Context<'_>, other: ServerId, lineage: &Lineage, committed: EntryId) -> bool {
-        let (members, own) = (self.node.members(), self.last_committed(cx));
-        let is_pair = members.voters.len() == 2 && members.is_voter(other) && members.is_voter(self.state.me);
-        let differs = || {
-            own.index <= committed.index && lineage.has_other_at(own)
-                || self.is_contradicted(cx, [committed].into_iter())
-        };
-        is_pair && self.state.is_in_doubt && !lineage.is_empty() && committed != ORIGIN && differs()
+    pub(super) fn claim(&self, cx: &Context<'_>) -> Claim {
+        let last_time = cx.store.stream(self.of).and_then(|stream| stream.last_time()?.try_into().ok());
+        Claim {
+            is_sure: !self.state.is_in_doubt,
+            last_time: last_time.unwrap_or(0),
+            commit: self.last_committed(cx).index,
+        }
     }
 
     /// Its history is not that of its group.

@@ -85,11 +85,10 @@ impl Group {
             self.give_way(cx);
             return false;
         }
-        // A single voter knows of each change, unless its volume was set back. In memory no lineage tells the others that.
-        let was_set_back = !is_forced && in_effect.voters[..] == [self.state.me] && in_effect.version < members.version;
-        // Likewise two voters: their members are committed only by both.
-        let has_missed_pairing =
-            members.voters.len() == 2 && members.is_voter(self.state.me) && in_effect.version < members.version;
+        // The change was not possible without this replica, so its volume was set back.
+        let me = self.state.me;
+        let was_needed = in_effect.voters[..] == [me] || !members.is_majority(|voter| voter != me);
+        let was_set_back = !is_forced && was_needed && in_effect.version < members.version;
         // A leader that has deleted its replica wakes no follower.
         let has_left = self.leader().is_some_and(|leader| is_forced || !members.has(leader));
         // What it has counted so far was of other voters.
@@ -98,10 +97,7 @@ impl Group {
         }
         self.node.learn_members(members);
         self.is_state_changed = true;
-        if self.leader.is_none() {
-            self.following.await_quorum(cx.now);
-        }
-        if is_forced || has_missed_pairing && !self.is_memory(cx) {
+        if is_forced || was_set_back && !self.is_memory(cx) {
             // A majority of these voters may lack what one of them has applied.
             self.record_doubt();
             self.begin_doubt(cx, &[]);
@@ -109,6 +105,7 @@ impl Group {
             self.ask_members();
         }
         if was_set_back && self.is_memory(cx) {
+            // No lineage would tell the others that it has gone its own way.
             self.begin_anew(cx);
         }
         true

@@ -121,6 +121,8 @@ pub(super) struct Group {
     is_superseded: bool,
     /// The leader that the users were told of, and since when.
     leader: Option<(ServerId, Time)>,
+    /// The version of the members that the users were told of.
+    members_version: u64,
     /// The last term that it has led since its log began, or 0.
     led_term: u64,
     following: Following,
@@ -137,7 +139,7 @@ pub(super) struct Group {
     refused: Option<(EntryId, Tick)>,
     /// The operator was told of an entry that it does not understand.
     has_met_unknown: bool,
-    /// When it was opened, until its user has told it the members.
+    /// When it was opened, until its user has confirmed the members or it has caught up with a leader.
     pub(super) unconfirmed_since: Option<Tick>,
     /// It does not campaign for so long after that.
     pub(super) confirmation_timeout_ns: i64,
@@ -233,6 +235,7 @@ impl Group {
             of,
             told: entries.applied(),
             node: node_of(&state, entries),
+            members_version: state.members.version,
             state,
             is_state_changed: false,
             vote_pending: Pending::NONE,
@@ -265,6 +268,10 @@ impl Group {
 
     pub(super) fn leader(&self) -> Option<ServerId> {
         self.leader.map(|(leader, _)| leader)
+    }
+
+    pub(super) fn members(&self) -> &Members {
+        self.node.members()
     }
 
     pub(super) fn seat(&self) -> Seat {
@@ -346,6 +353,9 @@ impl Group {
         self.note_flushes(cx);
         self.apply(cx);
         self.review_doubt(cx, &mut wants);
+        if self.is_superseded {
+            return Wants::default();
+        }
         if self.leading.is_some() {
             self.lead(cx, &mut wants);
             self.note_role(cx);
@@ -362,6 +372,10 @@ impl Group {
         if self.note_flushes(cx) {
             wants.again |= self.apply(cx) && self.leading.is_some();
             self.dispatch(cx);
+        }
+        if self.members_version != self.members().version {
+            self.members_version = self.members().version;
+            cx.common.events.push_back(Event::MembersChanged(self.of));
         }
         wants.polls |= self.node.entries().applied() < self.told && !self.is_incomplete;
         if wants.polls {

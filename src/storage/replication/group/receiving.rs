@@ -70,7 +70,8 @@ impl Group {
         at: EntryId,
         (members, lineage): (Members, Lineage),
     ) {
-        if self.is_contradicted_by_transfer(cx, &lineage, at) {
+        // A transfer would keep the messages that are here.
+        if self.has_diverged_from(cx, &lineage, at) || self.is_contradicted(cx, lineage.ids()) {
             return self.give_way(cx);
         }
         if self.may_have_other_history(cx, at, &members) {
