@@ -143,9 +143,7 @@ impl Home {
     /// later one is on its way.
     pub(super) fn settle_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
-        // A directory that was set aside may have had the same relocation, and the leader of this one may be away.
-        let is_of_lost_directory = self.assigned[&of].is_unlisted && context.groups.leader(of).is_none();
-        if is_of_lost_directory || !assignment.accounts_for(members) {
+        if self.is_ahead(context, of) {
             let (number, assignment_version) = (assignment.number, assignment.version());
             let overtaking = Overtaking { number, assignment_version, members_version: members.version };
             return cluster::overtaken(context.out, overtaking);
@@ -158,9 +156,13 @@ impl Home {
         context.groups.confirm_members(of);
     }
 
-    /// Whether a replica has members that its assignment does not account for.
+    /// Whether a replica has members that its assignment does not account for. A directory that was set aside may have had
+    /// the same relocation, so after that only another leader vouches for voters that have changed.
     pub(super) fn is_ahead(&self, context: &Context<'_>, of: Incarnation) -> bool {
-        self.assignment(of).zip(context.groups.members(of)).is_some_and(|(it, members)| !it.accounts_for(members))
+        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return false };
+        let follows = || context.groups.leader(of).is_some_and(|leader| leader != ServerId::of(&context.server.name));
+        !assignment.accounts_for(members)
+            || self.assigned[&of].is_unlisted && !assignment.has_voters_of(members) && !follows()
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.
