@@ -145,8 +145,8 @@ pub(crate) struct Steering {
     pub(crate) offset: i64,
     /// The machine's has been wrong since the start, so the labels begin anew, even if they go back.
     pub(crate) begins_anew: bool,
-    /// By so much it may be behind the true time.
-    pub(crate) lead: i64,
+    /// By so much it may be behind the true time, while the servers disagree.
+    pub(crate) uncertainty_ns: i64,
 }
 
 /// Both clocks, as they were read last.
@@ -160,10 +160,7 @@ pub struct Clock {
     /// The offset of the machine's calendar, and that of the one which counts instead.
     local_offset: i64,
     steered_offset: Option<i64>,
-    /// See [`Steering::lead`].
-    lead: i64,
-    /// See [`Clock::after_write`].
-    least_offset: i64,
+    uncertainty_ns: i64,
     /// Which labels were given when: from each of these on in a straight line. In order, and never empty.
     spans: VecDeque<Span>,
 }
@@ -199,16 +196,7 @@ impl Clock {
         let span = Span { tick: now, time: calendar, pace: 1 };
         let local_offset = calendar.saturating_sub(now.0);
         let spans = VecDeque::from([span]);
-        Self {
-            now,
-            time: calendar,
-            calendar,
-            local_offset,
-            steered_offset: None,
-            lead: 0,
-            least_offset: i64::MIN,
-            spans,
-        }
+        Self { now, time: calendar, calendar, local_offset, steered_offset: None, uncertainty_ns: 0, spans }
     }
 
     /// A clock whose ticks are what its labels say.
@@ -226,19 +214,6 @@ impl Clock {
             self.time = self.begin(Span { tick: self.now, time: latest + 1, pace: SLOWER });
         }
         self
-    }
-
-    /// This server has written something at `time` before its start, so a calendar that says less has gone back.
-    #[must_use]
-    pub(crate) fn after_write(self, time: Option<Time>) -> Self {
-        Self { least_offset: time.map_or(i64::MIN, |time| time.saturating_sub(self.now.0)), ..self }
-    }
-
-    /// The [lead](Steering::lead) among calendars with offsets from `earliest` to `latest`. One that is far ahead is taken to
-    /// be wrong, unless the earliest has gone back.
-    #[must_use]
-    pub(crate) fn lead_between(&self, earliest: i64, latest: i64) -> i64 {
-        latest.saturating_sub(earliest).min(if earliest < self.least_offset { i64::MAX } else { AHEAD_MAX_NS })
     }
 
     /// Reads both clocks.
@@ -268,12 +243,17 @@ impl Clock {
     }
 
     /// From the next reading on.
-    pub(crate) fn steer(&mut self, Steering { offset, begins_anew, lead }: Steering) {
+    pub(crate) fn steer(&mut self, Steering { offset, begins_anew, uncertainty_ns }: Steering) {
         if begins_anew {
-            let Self { local_offset, least_offset, .. } = *self;
-            *self = Self { local_offset, least_offset, ..Self::new(self.now, self.now.0.saturating_add(offset)) };
+            *self = Self { local_offset: self.local_offset, ..Self::new(self.now, self.now.0.saturating_add(offset)) };
         }
-        (self.steered_offset, self.lead) = (Some(offset), lead);
+        (self.steered_offset, self.uncertainty_ns) = (Some(offset), uncertainty_ns);
+    }
+
+    /// See [`Steering::uncertainty_ns`].
+    #[must_use]
+    pub(crate) fn uncertainty_ns(&self) -> i64 {
+        self.uncertainty_ns
     }
 
     /// By how much the machine's calendar was ahead of the monotonic clock at the last reading.
@@ -304,12 +284,6 @@ impl Clock {
     #[must_use]
     pub(crate) fn time(&self) -> Time {
         self.time
-    }
-
-    /// The label for a message that is stored now. No calendar that may prove right takes it for an old one.
-    #[must_use]
-    pub(crate) fn stamp(&self) -> Time {
-        self.time.saturating_add(self.lead)
     }
 
     /// When that label was given, as far as this clock was there; else by what the calendar said at the start.

@@ -50,6 +50,6 @@ impl Cluster {
             self.peers.broadcast(&Message::Time(TimeMessage::Ask { asked_at: desk.now.tick().nanos() }), desk.out);
         }
         self.calendar.retain(|server| !self.peers.is_foreign(server));
-        (mode == Mode::Clustered).then(|| self.calendar.review(desk.now, servers)).flatten()
+        (mode == Mode::Clustered).then(|| self.calendar.review(servers)).flatten()
     }
 }

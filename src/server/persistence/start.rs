@@ -208,9 +208,7 @@ pub(crate) fn start(
             (stores, Some(Arc::new(directory)))
         }
     };
-    let mut clock = clock
-        .go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max())
-        .after_write(stores.iter().filter_map(|(_, store)| store.written_at()).max());
+    let mut clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
     clock.read();
     if drops_set_aside {
         stores.iter_mut().for_each(|(log, store)| delete_set_aside(&clock, *log, store));

@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn publish(&mut self, server: usize, stream: usize) -> Result<(), String> {
+    pub(super) fn publish(&mut self, server: usize, stream: usize) -> Result<(), String> {
         let (client, now) = (self.network.next_connection(), self.network.stamp());
         let history = &mut self.streams[stream].history;
         let op = history.begin(client, now, Request::Publish(Publish::default()));

@@ -11,7 +11,7 @@ use crate::verify::{Answer, Filter, OpId, Publish, Query, Request};
 
 const TIMEOUT: u64 = SECOND;
 /// A message is sent again for so long after its first sending.
-const RESEND_TIME: u64 = 20 * SECOND;
+pub(super) const RESEND_TIME: u64 = 20 * SECOND;
 
 /// A client with one request in flight.
 #[derive(Default)]

@@ -66,6 +66,7 @@ const MISTAKES: &[Step] = steps![
     set_clock_ahead,
     start_with_wrong_clock,
     lead_with_wrong_clock,
+    restart_majority_with_wrong_clock,
     clone_volume,
     rename_server
 ];

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{ADMIN, APP};
+use super::load::RESEND_TIME;
 use super::server::{Crash, Service, Volume};
 use super::streams::{CONSUMER, Kind, Stream};
 use super::world::World;
@@ -505,6 +506,33 @@ pub(super) fn lead_with_wrong_clock(world: &mut World) {
     world.run_for(time);
     world.servers[servers[0]].clock_error = 0;
     world.is_paused = false;
+}
+
+/// All servers end, and two of three return with clocks that disagree. Nothing expires, and nothing is taken that could.
+pub(super) fn restart_majority_with_wrong_clock(world: &mut World) {
+    if world.members.len() > 3 {
+        return;
+    }
+    let stream = world.create_stream(Kind::Log, 3);
+    let (call, mut config) = (format!("STREAM.UPDATE.{}", world.streams[stream].name), world.streams[stream].config());
+    (config["max_age"], config["duplicate_window"]) = ((1800 * SECOND).into(), (2 * RESEND_TIME).into());
+    world.insist("an age", |world| world.ask(APP, &call, &config));
+    world.heal();
+    // The server that is ahead forgets the ids that it has at its start.
+    world.pause_load();
+    world.run_for(RESEND_TIME);
+    let servers = world.some_members(3);
+    servers.iter().for_each(|server| world.crash(*server, Crash::Kill));
+    world.servers[servers[0]].clock_error = [-3600, 3600][world.rng().usize(..2)] * SECOND as i64;
+    servers[..2].iter().for_each(|server| world.start(*server));
+    world.insist("a refusal", |world| {
+        let error = world.publish(servers[1], stream).expect_err("it could be old when the clocks agree");
+        error.contains("clocks of the servers disagree").then_some(()).ok_or(error)
+    });
+    world.servers[servers[0]].clock_error = 0;
+    world.heal();
+    world.check_streams();
+    world.delete_stream(stream);
 }
 
 /// The calendar of a follower is wrong for a while. Later messages have their true age when it leads.

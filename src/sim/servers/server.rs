@@ -205,9 +205,7 @@ impl Server {
             let jetstream = jetstream_options(&options);
             let clock = Clock::new(Tick::default(), calendar(network, self.clock_error));
             let (stores, added) = self.volume.open(&clock, shards);
-            let clock = clock
-                .go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max())
-                .after_write(stores.iter().filter_map(|(_, store)| store.written_at()).max());
+            let clock = clock.go_on_from(stores.iter().filter_map(|(_, store)| store.latest_time()).max());
             let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
             let instances = assemble(&clock, protocols, stores, added, shards as u16).expect("it is its own store");
             for (shard, (service, own)) in instances.into_iter().enumerate() {

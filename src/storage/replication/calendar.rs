@@ -6,7 +6,11 @@
 //! | a majority of all servers agrees | that calendar: its own if it can be |
 //! | no majority agrees, but one has since its start | the same as before |
 //! | none has, but another server has seen one | the calendar of that server |
-//! | nobody has seen one | the earliest so far, and it stamps messages by the latest: so nothing expires too soon, now or later |
+//! | nobody has seen one | the earliest so far, by which nothing expires too soon |
+//!
+//! In the last case a later calendar may prove right, and a message that is stored meanwhile would then be old at once. To
+//! label it by the latest would leave its stream in the future if that proves wrong. So streams are told how uncertain the time
+//! is, and refuse what that could cost much of its life.
 //!
 //! Its user carries [`Reading`]s between the servers. They are kept as offsets from the monotonic clock here, so they hold until
 //! a clock is set.
@@ -21,6 +25,8 @@ use crate::storage::rules::{Rule, broken};
 
 /// Calendars agree that differ by no more.
 pub(crate) const TOLERANCE_NS: u64 = 2_000_000_000;
+/// A smaller difference is that of clocks which are only not synchronised, and keeps nothing from being stored.
+const DRIFT_NS_MAX: i64 = 60_000_000_000;
 /// The own calendar counts as set when it has moved by more. A thread may be held up between its two readings.
 const STEP_NS: u64 = 100_000_000;
 
@@ -94,12 +100,12 @@ impl Calendar {
             (self.own, self.others) = Default::default();
         }
         let offset = *self.own.get_or_insert(now.local_offset());
-        self.steering.get_or_insert(Steering { offset, begins_anew: false, lead: 0 });
+        self.steering.get_or_insert(Steering { offset, begins_anew: false, uncertainty_ns: 0 });
         was_set
     }
 
     /// What the shards are to go by, in a cluster of so many servers.
-    pub(crate) fn review(&mut self, now: &Clock, servers: usize) -> Option<Steering> {
+    pub(crate) fn review(&mut self, servers: usize) -> Option<Steering> {
         let (own, present, was_agreed) = (self.own?, self.steering?, self.is_agreed);
         let others = Vec::from_iter(self.others.values().map(|other| other.local));
         let agreed = (broken(Rule::OwnClockTrusted).then_some(own))
@@ -110,14 +116,16 @@ impl Calendar {
         let is_overruled = offset.abs_diff(own) > TOLERANCE_NS;
         let offset = if is_overruled { offset } else { own };
         let step = offset.abs_diff(present.offset);
-        let lead = now.lead_between(offset, others.into_iter().fold(own, i64::max));
-        let lead = if agreed.is_none() && lead.unsigned_abs() > TOLERANCE_NS { lead } else { 0 };
+        let spread = others.into_iter().fold(own, i64::max).saturating_sub(offset);
+        let uncertainty_ns = if agreed.is_none() && spread > DRIFT_NS_MAX { spread } else { 0 };
         // The readings of other servers vary with the link.
-        if step > if is_overruled { TOLERANCE_NS / 2 } else { 0 } || lead != present.lead {
-            self.steering = Some(Steering { offset, begins_anew: !was_agreed && step > TOLERANCE_NS, lead });
+        if step > if is_overruled { TOLERANCE_NS / 2 } else { 0 } || uncertainty_ns != present.uncertainty_ns {
+            self.steering = Some(Steering { offset, begins_anew: !was_agreed && step > TOLERANCE_NS, uncertainty_ns });
         }
         self.is_agreed = agreed.is_some();
-        if std::mem::replace(&mut self.is_overruled, is_overruled) != is_overruled {
+        if std::mem::replace(&mut self.is_overruled, is_overruled) != is_overruled
+            || (uncertainty_ns > 0) != (present.uncertainty_ns > 0)
+        {
             match self.warning() {
                 Some(warning) => tracing::warn!("{warning}"),
                 None => tracing::info!("{} goes by the clock of this server again", self.user),
@@ -126,8 +134,15 @@ impl Calendar {
         self.steering
     }
 
-    /// While it does not go by the machine's calendar.
+    /// While it does not go by the machine's calendar, or the time is uncertain.
     pub(crate) fn warning(&self) -> Option<String> {
+        if let Some(seconds) = self.steering.map(|it| it.uncertainty_ns / 1_000_000_000).filter(|it| *it > 0) {
+            return Some(format!(
+                "{} refuses messages that could expire early: the clocks of the servers differ by {seconds} s, and no \
+                 majority agrees; set them right, or start the other servers",
+                self.user
+            ));
+        }
         let (own, steering) = self.own.zip(self.steering).filter(|_| self.is_overruled)?;
         let (user, seconds) = (self.user, own.saturating_sub(steering.offset) as f64 / 1e9);
         let remedy = if self.is_agreed { "set it right" } else { "no majority agrees, so check all clocks" };
@@ -168,16 +183,16 @@ mod tests {
     fn steering(own: [i64; 2], others: &[(i64, Option<i64>)], round_trip: i64) -> (i64, bool, i64) {
         let mut calendar = Calendar::new("it");
         calendar.notice_setting(&Clock::new(Tick::default(), own[0] * SECOND));
-        let now = &Clock::new(Tick::new(round_trip * SECOND), (own[1] + round_trip) * SECOND).after_write(Some(0));
+        let now = &Clock::new(Tick::new(round_trip * SECOND), (own[1] + round_trip) * SECOND);
         calendar.notice_setting(now);
         for (name, (local, agreed)) in ["a", "b"].into_iter().zip(others) {
             let reading = Reading { local: local * SECOND, agreed: agreed.map(|agreed| agreed * SECOND) };
             calendar.hear(now, ServerId::of(name), Tick::default(), reading);
         }
-        let Steering { offset, begins_anew, lead } = calendar.review(now, 3).expect("it has begun");
+        let Steering { offset, begins_anew, uncertainty_ns } = calendar.review(3).expect("it has begun");
         calendar.retain(|_| false);
-        assert_eq!(calendar.review(now, 3).map(|it| it.offset), Some(offset), "it outlasts the links");
-        (offset / SECOND, begins_anew, lead / SECOND)
+        assert_eq!(calendar.review(3).map(|it| it.offset), Some(offset), "it outlasts the links");
+        (offset / SECOND, begins_anew, uncertainty_ns / SECOND)
     }
 
     #[test]
@@ -186,8 +201,8 @@ mod tests {
         assert_eq!(steering([-3600; 2], &[(0, Some(0))], 0), (0, true, 0), "the third server is down");
         assert_eq!(steering([3600; 2], &[(0, None)], 0), (0, true, 3600), "and the second has just started");
         assert_eq!(steering([0; 2], &[(3600, None)], 0), (0, false, 3600), "and is the one that is ahead");
-        assert_eq!(steering([0; 2], &[(999_999, None)], 0), (0, false, 86_400), "or far ahead");
-        assert_eq!(steering([0; 2], &[(-999_999, None)], 0), (-999_999, true, 999_999), "or far behind");
+        assert_eq!(steering([0; 2], &[(-3600, None)], 0), (-3600, true, 3600), "or behind");
+        assert_eq!(steering([0; 2], &[(30, None)], 0), (0, false, 0), "or has only drifted");
         assert_eq!(steering([0, 3600], &[], 0), (0, false, 3600), "it is set ahead while it is alone");
         assert_eq!(steering([3600; 2], &[(0, None); 2], 10), (0, true, 0), "its links are slow");
         assert_eq!(steering([0; 2], &[(0, None); 2], 10), (0, false, 0), "they are only slow");

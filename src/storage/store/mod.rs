@@ -325,7 +325,6 @@ pub struct Store {
     access: Access,
     /// See [`Store::latest_time`].
     latest_time: Option<Time>,
-    written_at: Option<Time>,
 }
 
 impl Store {
@@ -385,7 +384,6 @@ impl Store {
             searches_ids: false,
             access: Access::ReadWrite,
             latest_time: None,
-            written_at: None,
         }
     }
 
@@ -481,11 +479,6 @@ impl Store {
     #[must_use]
     pub(crate) fn latest_time(&self) -> Option<Time> {
         self.latest_time
-    }
-
-    /// The time of the last write before the store was opened.
-    pub(crate) fn written_at(&self) -> Option<Time> {
-        self.written_at
     }
 
     pub(crate) fn stream_count(&self) -> usize {

@@ -112,9 +112,7 @@ impl Store {
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
-        let written_at = recovered.written_at;
-        let mut opened =
-            Self { latest_time: latest, written_at, access, ..Self::with_log(recovered.log, store, options) };
+        let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
         opening.streams.values_mut().filter(|slot| slot.replica.is_none()).for_each(|slot| slot.resume(now));
         opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {

@@ -166,6 +166,8 @@ pub enum RefusalReason {
     },
     /// An id within the window is of a message more than 2³¹ numbers back, and would be forgotten for this one.
     IdsTooFarApart,
+    /// The clocks of the servers disagree, and the message could expire early.
+    TimeUncertain,
     /// The log takes no more at present.
     Full,
     /// No such message.

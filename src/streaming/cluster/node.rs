@@ -242,9 +242,7 @@ impl Node {
         self.calendar.retain(|node| self.links.hellos().any(|(linked, _)| linked == node));
         // A node that has yet to join is no majority by itself.
         let nodes = if self.nodes.members.contains(&self.hello.name) { self.nodes.members.len() } else { usize::MAX };
-        if let Some(steering) =
-            self.calendar.review(context.now, nodes).filter(|new| self.steering.replace(*new) != Some(*new))
-        {
+        if let Some(steering) = self.calendar.review(nodes).filter(|new| self.steering.replace(*new) != Some(*new)) {
             Notice::Calendar(steering).send(None, context.out);
         }
     }

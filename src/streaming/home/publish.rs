@@ -100,6 +100,7 @@ impl Home {
             Err(refused) => {
                 let text = match refused.why {
                     RefusalReason::Full => errors::NO_SPACE,
+                    RefusalReason::TimeUncertain => errors::CLOCKS_DISAGREE,
                     _ => errors::INVALID_PUBLISH,
                 };
                 acknowledge(context.out, reply, guid, text.as_bytes());

@@ -413,6 +413,7 @@ pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
         RefusalReason::MaxBytes => ApiError::store("maximum bytes exceeded"),
         RefusalReason::MaxPerSubject => ApiError::store("maximum messages per subject exceeded"),
         RefusalReason::IdsTooFarApart => errors::IDS_TOO_FAR_APART,
+        RefusalReason::TimeUncertain => ApiError::store("the clocks of the servers disagree"),
         RefusalReason::Full => errors::INSUFFICIENT_RESOURCES,
         RefusalReason::NotFound | RefusalReason::DuplicateInBatch { .. } | RefusalReason::Unsettled => {
             errors::STREAM_NOT_FOUND
@@ -564,7 +565,7 @@ impl StreamEntry {
                 return Err(errors::SEQUENCE_MISSING);
             }
             message.rollup = rollup_of(said);
-            message.expires = ttl.map(|ttl| ttl.after(context.now.stamp()));
+            message.expires = ttl.map(|ttl| ttl.after(context.now.time()));
             message.id = said.id.map(hash);
             message.checks = checks_of(said, subject);
             if config.allow_msg_schedules && said.schedule.is_none() {

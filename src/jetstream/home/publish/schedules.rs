@@ -283,7 +283,10 @@ impl Home {
         match self.append(context, of, Messages::One(&message), Origin::Schedule { subject, next }) {
             Ok(_) => {}
             Err(Rejection::Later) => return Err(Delay::Undecided),
-            Err(Rejection::Quota(_) | Rejection::Refused { why: RefusalReason::Full, .. }) => {
+            Err(
+                Rejection::Quota(_)
+                | Rejection::Refused { why: RefusalReason::Full | RefusalReason::TimeUncertain, .. },
+            ) => {
                 return Err(Delay::NoRoom);
             }
             // What the stream's own limits refuse does not come.

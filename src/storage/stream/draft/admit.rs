@@ -38,7 +38,7 @@ impl Decider<'_> {
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, Refused> {
         let Stamp { seq, time } = match message.numbering {
-            Numbering::Next => Stamp { seq: self.draft.last + 1, time: now.stamp() },
+            Numbering::Next => Stamp { seq: self.draft.last + 1, time: now.time() },
             Numbering::Copied(stamp) | Numbering::Restored(stamp) => stamp,
         };
         let stamp = Stamp { seq, time: self.time(time) };
@@ -82,7 +82,7 @@ impl Decider<'_> {
             };
             return Err(BatchRefused { index, refused: self.draft.refused(why) });
         }
-        let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.stamp()) };
+        let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
         let outcome = self.append(stamp, messages, None, recorder);
         outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
     }
@@ -215,6 +215,9 @@ impl Decider<'_> {
         let size = config.accounting.size(&Parts::of(&message.record(last + 1, 0)));
         if message.unwanted {
             return Ok(Passed::Store { size });
+        }
+        if now.uncertainty_ns() > 0 && may_expire_early(now, message, config.max_age) {
+            return Err(RefusalReason::TimeUncertain);
         }
         if !self.stream.subjects.has_room() {
             return Err(RefusalReason::Full);
@@ -393,4 +396,11 @@ impl Decider<'_> {
         let of_subject = ahead.subjects.entry(message.subject).or_default();
         *of_subject = (of_subject.0 + 1, self.draft.last + ahead.count);
     }
+}
+
+/// Whether a message that gets its time here would lose more than a tenth of its life if the clock is behind.
+#[cold]
+fn may_expire_early(now: &Clock, message: &Inbound<'_>, max_age: Option<i64>) -> bool {
+    let mut lifetimes = message.expires.map(|time| time.saturating_sub(now.time())).into_iter().chain(max_age);
+    message.numbering == Numbering::Next && lifetimes.any(|lifetime| now.uncertainty_ns() > lifetime / 10)
 }

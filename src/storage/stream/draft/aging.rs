@@ -87,7 +87,7 @@ impl Decider<'_> {
         let subject = self.draft.queue.subject(details.subject).to_vec();
         let config = Arc::clone(&self.draft.config);
         if let Some(marker) = config.marker.as_deref().filter(|_| self.count_on(&subject) == 1) {
-            let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.stamp()) };
+            let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
             let (headers, expires) = (marker.headers.as_bytes(), Some(stamp.time.saturating_add(marker.lifetime)));
             let message = Inbound { subject: &subject, headers, expires, ..Inbound::default() };
             // Where there is no room for a marker there is none.
