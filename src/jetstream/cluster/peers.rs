@@ -29,11 +29,17 @@ pub(super) struct Peers {
     /// The id of the cluster, once this server is in one.
     pub(super) cluster: Option<u32>,
     all: BTreeMap<ServerId, Peer>,
+    last_boots: BTreeMap<ServerId, u64>,
 }
 
 impl Peers {
     pub(super) fn new(me: ServerId, cluster: Option<u32>) -> Self {
-        Self { me, cluster, all: [(me, Peer { is_linked: true, ..Peer::default() })].into() }
+        Self {
+            me,
+            cluster,
+            last_boots: BTreeMap::new(),
+            all: [(me, Peer { is_linked: true, ..Peer::default() })].into(),
+        }
     }
 
     /// A frame may overtake the news of its link, which comes by another shard.
@@ -42,7 +48,13 @@ impl Peers {
     }
 
     pub(super) fn remove(&mut self, id: ServerId) -> Option<Peer> {
+        self.last_boots.extend(self.last_boot(id).map(|boot| (id, boot)));
         self.all.remove(&id)
+    }
+
+    /// That of a server's latest hello, also if it cannot be reached any more.
+    pub(super) fn last_boot(&self, id: ServerId) -> Option<u64> {
+        self.hello(id).map(|hello| hello.boot).or(self.last_boots.get(&id).copied())
     }
 
     pub(super) fn hello(&self, id: ServerId) -> Option<&Hello> {

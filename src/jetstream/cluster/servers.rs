@@ -153,7 +153,8 @@ impl Session<'_, '_> {
                 format!("{}: '{account} > {name}' cannot do without the server", errors::PEER_REMAP.description);
             return Err(ApiError { description: description.into(), ..errors::PEER_REMAP });
         }
-        self.record_removal(server);
+        // The next leader may not have noticed its end yet, and must not take its last hello for that of a new start.
+        self.record_removal(server, self.peers.last_boot(server));
         self.enrol();
         Ok(())
     }
@@ -176,9 +177,10 @@ impl Session<'_, '_> {
         Err(ApiError { description: description.into(), ..errors::PEER_REMAP })
     }
 
-    pub(super) fn record_removal(&mut self, server: ServerId) {
+    /// It joins again when it is heard with another boot than this.
+    pub(super) fn record_removal(&mut self, server: ServerId, boot: Option<u64>) {
         let mut record = self.draft.directory.servers.get(&server).cloned().unwrap_or_default();
-        record.removed_boot = Some(self.peers.hello(server).map_or(0, |hello| hello.boot));
+        record.removed_boot = Some(boot.unwrap_or(0));
         self.record_server(server, record);
     }
 }
