@@ -112,11 +112,17 @@ impl Calendar {
             .or_else(|| agreed(own, &others, servers))
             .or(was_agreed.then_some(present.offset))
             .or_else(|| self.others.values().filter_map(|other| other.agreed).min());
-        let offset = agreed.unwrap_or_else(|| others.iter().copied().fold(own.min(present.offset), i64::min));
+        let [mut earliest, mut latest] = [i64::min, i64::max].map(|pick| others.iter().copied().fold(own, pick));
+        // A calendar that was heard once may be the right one, until those of a majority are close to each other.
+        if 2 * (others.len() + 1) <= servers || latest.saturating_sub(earliest) > DRIFT_NS_MAX {
+            earliest = earliest.min(present.offset);
+            latest = latest.max(present.offset.saturating_add(present.uncertainty_ns));
+        }
+        let offset = agreed.unwrap_or(earliest);
         let is_overruled = offset.abs_diff(own) > TOLERANCE_NS;
         let offset = if is_overruled { offset } else { own };
         let step = offset.abs_diff(present.offset);
-        let spread = others.into_iter().fold(own, i64::max).saturating_sub(offset);
+        let spread = latest.saturating_sub(offset);
         let uncertainty_ns = if agreed.is_none() && spread > DRIFT_NS_MAX { spread } else { 0 };
         // The readings of other servers vary with the link.
         if step > if is_overruled { TOLERANCE_NS / 2 } else { 0 } || uncertainty_ns != present.uncertainty_ns {
@@ -191,7 +197,7 @@ mod tests {
         }
         let Steering { offset, begins_anew, uncertainty_ns } = calendar.review(3).expect("it has begun");
         calendar.retain(|_| false);
-        assert_eq!(calendar.review(3).map(|it| it.offset), Some(offset), "it outlasts the links");
+        assert_eq!(calendar.review(3), Some(Steering { offset, begins_anew, uncertainty_ns }), "it outlasts the links");
         (offset / SECOND, begins_anew, uncertainty_ns / SECOND)
     }
 
@@ -203,6 +209,7 @@ mod tests {
         assert_eq!(steering([0; 2], &[(3600, None)], 0), (0, false, 3600), "and is the one that is ahead");
         assert_eq!(steering([0; 2], &[(-3600, None)], 0), (-3600, true, 3600), "or behind");
         assert_eq!(steering([0; 2], &[(30, None)], 0), (0, false, 0), "or has only drifted");
+        assert_eq!(steering([-3600, -5], &[(0, None)], 0), (-5, true, 0), "it is set nearly right");
         assert_eq!(steering([0, 3600], &[], 0), (0, false, 3600), "it is set ahead while it is alone");
         assert_eq!(steering([3600; 2], &[(0, None); 2], 10), (0, true, 0), "its links are slow");
         assert_eq!(steering([0; 2], &[(0, None); 2], 10), (0, false, 0), "they are only slow");
