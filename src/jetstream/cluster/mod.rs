@@ -870,12 +870,14 @@ impl Cluster {
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
+        let SharedLog { store, groups, .. } = &*desk.log;
         let membership = Membership {
             mode,
             cluster_name: cluster_name.to_owned(),
             version: self.directory.version,
             steering,
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
+            has_directory_aside: groups.aside().iter().any(|of| store.meta_before_aside(*of) == Some(META)),
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),

@@ -29,8 +29,10 @@ pub(super) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
     pub(super) assignment: Option<Box<Assignment>>,
-    /// No directory that can be believed has it, or has confirmed its members since then.
+    /// No directory that can be believed has it.
     pub(super) is_unlisted: bool,
+    /// The present directory has confirmed its members since the start.
+    pub(super) is_confirmed: bool,
     pub(super) held: Held,
     /// While it is about to become a replica: its notes.
     pub(super) conversion: Option<Set>,
@@ -44,6 +46,7 @@ impl Assigned {
             number,
             assignment: None,
             is_unlisted: false,
+            is_confirmed: false,
             held: Held::default(),
             conversion: None,
             inherited: Pending::NONE,
@@ -268,7 +271,7 @@ impl Home {
     pub(super) fn unlist(&mut self, context: &mut Context<'_>, number: u64) {
         let Some(of) = self.numbers.get(&number).copied() else { return };
         let assigned = self.assigned.get_mut(&of).expect("a number stands for a stream");
-        (assigned.is_unlisted, assigned.assignment) = (true, None);
+        (assigned.is_unlisted, assigned.is_confirmed, assigned.assignment) = (true, false, None);
         let Some(unlisted) = self.streams.get(&of) else { return };
         let hidden =
             self.streams.iter().filter(|(_, it)| it.account.is_none() && it.config.name == unlisted.config.name);

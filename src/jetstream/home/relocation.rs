@@ -152,7 +152,7 @@ impl Home {
     }
 
     fn confirm_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        self.assigned.get_mut(&of).expect("it has an assignment").is_unlisted = false;
+        self.assigned.get_mut(&of).expect("it has an assignment").is_confirmed = true;
         context.groups.confirm_members(of);
     }
 
@@ -160,9 +160,9 @@ impl Home {
     /// the same relocation, so after that only another leader vouches for voters that have changed.
     pub(super) fn is_ahead(&self, context: &Context<'_>, of: Incarnation) -> bool {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return false };
+        let is_suspect = context.server.membership.has_directory_aside && !self.assigned[&of].is_confirmed;
         let follows = || context.groups.leader(of).is_some_and(|leader| leader != ServerId::of(&context.server.name));
-        !assignment.accounts_for(members)
-            || self.assigned[&of].is_unlisted && !assignment.has_voters_of(members) && !follows()
+        !assignment.accounts_for(members) || is_suspect && !assignment.has_voters_of(members) && !follows()
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.
