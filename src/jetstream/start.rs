@@ -24,7 +24,7 @@ use crate::streaming;
 pub(crate) struct Known {
     pub(crate) key: PlaceKey,
     pub(crate) log: LogId,
-    of: Incarnation,
+    pub(crate) of: Incarnation,
     pub(crate) stream: KnownStream,
 }
 

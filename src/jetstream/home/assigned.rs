@@ -85,6 +85,7 @@ impl Home {
             context.store.set_compression(of, assignment.config.is_compressed());
             *known = Some(assignment);
         }
+        context.store.release_aging(of);
         self.follow_relocation(context, of);
         self.check_members(context, of);
         if !self.streams.contains_key(&of) {

@@ -233,6 +233,10 @@ impl<'a> StoreView<'a> {
         groups.learn_members(now, self.0, of, members);
     }
 
+    pub(super) fn release_aging(&mut self, of: Incarnation) {
+        self.0.hold_aging(of, false);
+    }
+
     /// See [`Store::with_consumer`].
     #[inline]
     pub(super) fn with_consumer<R>(&mut self, key: ConsumerKey, work: impl FnOnce(&mut Consumer) -> R) -> Option<R> {

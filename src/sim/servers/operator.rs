@@ -475,7 +475,7 @@ pub(super) fn set_clock_ahead(world: &mut World) {
 }
 
 pub(super) fn start_with_wrong_clock(world: &mut World) {
-    // What has no other replica goes by the only clock that there is.
+    // It forgets the ids that it has at its start, and only other replicas make up for that.
     if world.live_streams().iter().any(|stream| world.streams[*stream].replicas == 1) {
         return;
     }

@@ -4,11 +4,21 @@ use super::removing::Details;
 use super::*;
 use crate::storage::stream::change::Cause;
 
+impl Draft {
+    /// Keeps messages from expiring, or lets them again. Returns whether that is a change.
+    pub(crate) fn hold_aging(&mut self, is_held: bool) -> bool {
+        std::mem::replace(&mut self.is_aging_held, is_held) != is_held
+    }
+}
+
 impl Decider<'_> {
     /// When there is something to settle without a publish or a commit; `None` if never. Good after a settle that was
     /// [`Settled::Done`].
     #[must_use]
     pub(crate) fn next_deadline(&self, now: &Clock) -> Option<Tick> {
+        if self.draft.is_aging_held {
+            return None;
+        }
         let config = &self.draft.config;
         let oldest = config.max_age.and_then(|_| self.details(self.next_live(self.draft.aged_upto + 1)));
         let aged = oldest.and_then(|oldest| config.aged_at(now, oldest.time));

@@ -88,6 +88,8 @@ pub struct Draft {
     overdue: Seqs,
     /// The age limit has seen the messages up to here: those that live are exempt.
     aged_upto: u64,
+    /// See [`Draft::hold_aging`].
+    is_aging_held: bool,
     /// The last settle has left work that limits demand.
     is_behind: bool,
     /// Nothing more expires before the changes up to this number are applied.
@@ -152,6 +154,7 @@ impl Draft {
             lag: Lag::None,
             overdue: Seqs::default(),
             aged_upto: 0,
+            is_aging_held: false,
             is_behind: false,
             expired_upto: 0,
             missed_upto: 0,

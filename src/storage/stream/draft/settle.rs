@@ -176,7 +176,7 @@ impl Decider<'_> {
         // What a subject had too many of goes first: what has expired since was still one of them.
         self.enforce_subjects(&mut budget);
         self.draft.note_lag(now.tick());
-        if matches!(self.draft.lag, Lag::None | Lag::Endless) {
+        if matches!(self.draft.lag, Lag::None | Lag::Endless) && !self.draft.is_aging_held {
             more_expire = self.expire(now, &mut budget, recorder);
             self.record(&[], Urgency::Now, recorder);
             let before = self.draft.messages();
