@@ -574,6 +574,7 @@ impl Cluster {
         }
         let (was_foreign, was_online) = (self.peers.is_foreign(from), self.peers.is_online(from));
         let (name, is_meta_leader) = (hello.record.name.clone(), hello.is_meta_leader);
+        self.peers.entry(from).has_returned = self.directory.is_removed(from);
         if self.peers.entry(from).hello.replace(hello).is_none() && is_meta_leader {
             self.delayed.leave_to(from);
         }

@@ -15,6 +15,8 @@ pub(super) struct Peer {
     pub(super) is_linked: bool,
     pub(super) pieces: Pieces,
     pub(super) hello: Option<Hello>,
+    /// That came when the directory here had it as removed.
+    pub(super) has_returned: bool,
     /// The streams that it answers for.
     pub(super) leads: HashSet<u64>,
     /// Bytes on disk, and in memory.
@@ -29,17 +31,11 @@ pub(super) struct Peers {
     /// The id of the cluster, once this server is in one.
     pub(super) cluster: Option<u32>,
     all: BTreeMap<ServerId, Peer>,
-    last_boots: BTreeMap<ServerId, u64>,
 }
 
 impl Peers {
     pub(super) fn new(me: ServerId, cluster: Option<u32>) -> Self {
-        Self {
-            me,
-            cluster,
-            last_boots: BTreeMap::new(),
-            all: [(me, Peer { is_linked: true, ..Peer::default() })].into(),
-        }
+        Self { me, cluster, all: [(me, Peer { is_linked: true, ..Peer::default() })].into() }
     }
 
     /// A frame may overtake the news of its link, which comes by another shard.
@@ -48,13 +44,7 @@ impl Peers {
     }
 
     pub(super) fn remove(&mut self, id: ServerId) -> Option<Peer> {
-        self.last_boots.extend(self.last_boot(id).map(|boot| (id, boot)));
         self.all.remove(&id)
-    }
-
-    /// That of a server's latest hello, also if it cannot be reached any more.
-    pub(super) fn last_boot(&self, id: ServerId) -> Option<u64> {
-        self.hello(id).map(|hello| hello.boot).or(self.last_boots.get(&id).copied())
     }
 
     pub(super) fn hello(&self, id: ServerId) -> Option<&Hello> {

@@ -173,7 +173,7 @@ impl Session<'_, '_> {
     /// Removes servers that are lost, and forces the streams that have no leader without them.
     pub(super) fn give_up(&mut self, lost: &[ServerId]) {
         let lost = Vec::from_iter(lost.iter().copied().filter(|id| !self.peers.is_online(*id)));
-        lost.iter().for_each(|id| self.record_removal(*id, self.peers.hello(*id).map(|hello| hello.boot)));
+        lost.iter().for_each(|id| self.record_removal(*id));
         let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
         let stranded = Vec::from_iter(assignments.filter(|it| is_stranded(it, self.peers, &lost)).cloned());
         for Assignment { account, config, number, servers, members_version, .. } in stranded {

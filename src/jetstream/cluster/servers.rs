@@ -12,6 +12,7 @@ use super::Assignment;
 use super::directory::{Key, ServerRecord};
 use super::errands::unreachable;
 use super::leader::Session;
+use super::messages::Message;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -30,7 +31,11 @@ impl Session<'_, '_> {
                 continue;
             }
             let known = self.draft.directory.servers.get(&id);
-            if known != Some(&hello.record) && known.and_then(|known| known.removed_boot) != Some(hello.boot) {
+            let removed_boot = known.and_then(|known| known.removed_boot);
+            if removed_boot == Some(0) && peers.member(id).is_some_and(|peer| !peer.has_returned) {
+                // It was offline to the leader that has removed it, and its end may only not be noticed here.
+                peers.send(id, &Message::Linked, self.desk.out);
+            } else if known != Some(&hello.record) && removed_boot != Some(hello.boot) {
                 self.record_server(id, hello.record.clone());
             }
         }
@@ -153,8 +158,7 @@ impl Session<'_, '_> {
                 format!("{}: '{account} > {name}' cannot do without the server", errors::PEER_REMAP.description);
             return Err(ApiError { description: description.into(), ..errors::PEER_REMAP });
         }
-        // The next leader may not have noticed its end yet, and must not take its last hello for that of a new start.
-        self.record_removal(server, self.peers.last_boot(server));
+        self.record_removal(server);
         self.enrol();
         Ok(())
     }
@@ -177,10 +181,9 @@ impl Session<'_, '_> {
         Err(ApiError { description: description.into(), ..errors::PEER_REMAP })
     }
 
-    /// It joins again when it is heard with another boot than this.
-    pub(super) fn record_removal(&mut self, server: ServerId, boot: Option<u64>) {
+    pub(super) fn record_removal(&mut self, server: ServerId) {
         let mut record = self.draft.directory.servers.get(&server).cloned().unwrap_or_default();
-        record.removed_boot = Some(boot.unwrap_or(0));
+        record.removed_boot = Some(self.peers.hello(server).map_or(0, |hello| hello.boot));
         self.record_server(server, record);
     }
 }

@@ -324,7 +324,7 @@ impl Cluster {
         let (Ok(request), directory) = (session.read_peer(body), &session.draft.directory) else { return false };
         let mut unknown = self.succession.nodes(directory).into_iter().filter(|id| !directory.servers.contains_key(id));
         let named = unknown.find(|id| id.to_string() == request.peer_id || *id == ServerId::of(&request.peer));
-        named.inspect(|id| session.record_removal(*id, session.peers.last_boot(*id))).is_some()
+        named.inspect(|id| session.record_removal(*id)).is_some()
     }
 }
 
