@@ -227,6 +227,11 @@ impl JetStream {
         let Membership { mode, version, steering, is_unconfirmed, .. } = self.server.membership;
         logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version));
         steering.filter(|_| steering != former.steering).into_iter().for_each(|steering| out.steer_clock(steering));
+        if let Some(until) = self.server.membership.confirmation_deadline
+            && Some(until) != former.confirmation_deadline
+        {
+            self.homes.iter().zip(&mut *logs).for_each(|(home, log)| home.await_members(&mut log.groups, until));
+        }
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
             self.serve_accounts(now, logs, out);

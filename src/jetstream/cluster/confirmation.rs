@@ -2,7 +2,8 @@
 //!
 //! A volume may have been set back or copied since it was written, and a stream may have moved meanwhile. So after a start a
 //! single replica is not served, and one of several does not campaign, until the directory is current or no meta leader has been
-//! heard for a while.
+//! heard for a while. That wait begins anew with each further member that is heard, and is longer if they are a majority, which is
+//! about to elect one.
 //!
 //! A store of a server with another name takes no part in the cluster, since its votes are those of that server. It serves
 //! single replicas after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
@@ -15,6 +16,8 @@ use crate::storage::rules::{Rule, broken};
 
 /// How long a server waits for its cluster after a start.
 pub(in crate::jetstream) const TIMEOUT_NS: i64 = 5_000_000_000;
+/// A majority may be unable to elect a meta leader, as when one of its disks is new.
+const MAJORITY_TIMEOUT_NS: i64 = 2 * TIMEOUT_NS;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,10 +26,18 @@ pub(super) enum Confirmation {
     Unrequested,
     Awaited {
         until: Tick,
+        /// The most members that were online at once. A link that comes and goes does not prolong the wait.
+        members: usize,
     },
     /// The directory has been current.
     Received,
     TimedOut,
+}
+
+impl Confirmation {
+    pub(super) fn deadline(self) -> Option<Tick> {
+        if let Self::Awaited { until, .. } = self { Some(until) } else { None }
+    }
 }
 
 impl Cluster {
@@ -39,7 +50,7 @@ impl Cluster {
     pub(super) fn await_confirmation(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
         let (now, owner) = (desk.now.tick(), self.other_owner(desk));
         if self.confirmation == Confirmation::Unrequested {
-            self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS };
+            self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS, members: 1 };
         }
         if let Some((of, cluster)) = self.replica.zip(self.peers.cluster)
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
@@ -48,13 +59,19 @@ impl Cluster {
             self.replace_directory(desk, of, cluster);
             self.is_stirred = true;
         }
-        let Confirmation::Awaited { until } = self.confirmation else { return None };
+        let Confirmation::Awaited { until, members } = &mut self.confirmation else { return None };
         if self.replicas.has_been_current() {
             self.confirmation = Confirmation::Received;
             return None;
         }
-        if now < until && !broken(Rule::StoreBelievedAtOnce) {
-            return Some(until);
+        let online = self.peers.hellos().filter(|(id, _)| self.peers.is_online(*id)).count();
+        if online > *members && owner.is_none() {
+            let is_majority = 2 * online > self.directory.members().count();
+            let timeout_ns = if is_majority { MAJORITY_TIMEOUT_NS } else { TIMEOUT_NS };
+            (*until, *members, self.is_stirred) = (now + timeout_ns, online, true);
+        }
+        if now < *until && !broken(Rule::StoreBelievedAtOnce) {
+            return Some(*until);
         }
         if owner.is_some() || self.peers.meta_leaders().next().is_none() {
             (self.confirmation, self.is_stirred) = (Confirmation::TimedOut, true);

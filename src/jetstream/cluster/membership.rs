@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Relocation;
-use crate::base::clock::Steering;
+use crate::base::clock::{Steering, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{ClusterInfo, Desired, DesiredOrigin, DesiredPeer, PeerInfo};
@@ -30,6 +30,8 @@ pub(crate) struct Membership {
     pub(in crate::jetstream) version: ClusterVersion,
     /// See [`super::calendar`].
     pub(in crate::jetstream) steering: Option<Steering>,
+    /// While this server waits for its [confirmation](super::confirmation).
+    pub(in crate::jetstream) confirmation_deadline: Option<Tick>,
     /// The cluster has not [confirmed](super::confirmation) in time which streams this server has.
     pub(in crate::jetstream) is_unconfirmed: bool,
     /// This server keeps a directory of another history aside, so its replicas may be of that history too.

@@ -877,6 +877,7 @@ impl Cluster {
             cluster_name: cluster_name.to_owned(),
             version: self.directory.version,
             steering,
+            confirmation_deadline: self.confirmation.deadline(),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
             has_directory_aside: groups.aside().iter().any(|of| store.meta_before_aside(*of) == Some(META)),
             room_to_grow: self.peers.room_of_majority(servers),

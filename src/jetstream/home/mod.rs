@@ -369,6 +369,8 @@ pub(crate) struct Home {
     /// Streams that have changed in size.
     grown: Vec<Incarnation>,
     leader: Leader,
+    /// It has learnt the accounts once.
+    has_started: bool,
     /// For texts that are put together.
     scratch: Vec<u8>,
 }

@@ -10,6 +10,7 @@ use super::publish::schedules::{self, Schedules};
 use super::sourcing::Occasion;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
+use crate::base::clock::Tick;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
@@ -18,6 +19,7 @@ use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
 use crate::storage::consumer::RequestId;
 use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::replication::Groups;
 use crate::storage::store::{ConsumerKey, Store};
 
 impl Home {
@@ -65,6 +67,7 @@ impl Home {
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             grown: replicas.iter().map(|(of, _)| *of).collect(),
             leader: Default::default(),
+            has_started: false,
             scratch: Vec::new(),
         }
     }
@@ -74,11 +77,18 @@ impl Home {
         for of in std::mem::take(&mut self.unfinished) {
             context.store.force(context.now, Operation::DeleteStream(of));
         }
-        self.assigned.keys().for_each(|of| context.groups.await_members(*of, CONFIRMATION_TIMEOUT_NS));
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.await_members(context.groups, context.now.tick() + CONFIRMATION_TIMEOUT_NS);
+        }
         let mut all = self.streams.keys().copied().collect::<Vec<Incarnation>>();
         // A stream of the cluster may take the name of an older one.
         all.sort_unstable_by_key(|of| (self.streams[of].number, *of));
         all.into_iter().for_each(|of| self.review(context, of));
+    }
+
+    /// Keeps the replicas that are not confirmed from campaigning until then.
+    pub(in crate::jetstream) fn await_members(&self, groups: &mut Groups, until: Tick) {
+        self.assigned.keys().for_each(|of| groups.await_members(*of, until));
     }
 
     /// Begins or ceases to serve a stream, as the accounts and the server's mode have it.

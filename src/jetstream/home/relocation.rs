@@ -135,7 +135,7 @@ impl Home {
             return self.confirm_members(context, of);
         }
         let due = context.now.tick() + CONFIRMATION_TIMEOUT_NS;
-        context.groups.defer_confirmation(of, due);
+        context.groups.await_members(of, due + CONFIRMATION_TIMEOUT_NS);
         self.leader.timers.insert((due, Timer::Members(of)));
     }
 

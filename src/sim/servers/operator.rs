@@ -666,6 +666,14 @@ pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
     let publish = (format!("{}.0", world.streams[stream].name), String::new(), Vec::new());
     let answer = world.exchange((server, APP), &[publish]).remove(0).map(|reply| reply.json());
     assert!(answer.as_ref().is_none_or(|answer| answer["seq"].is_null()), "an old copy acknowledges: {answer:?}");
+    world.network.isolate(&[]);
+    // Servers that come one after the other need longer for an election than one waits alone.
+    for other in world.members.clone() {
+        if !world.running().contains(&other) {
+            world.start(other);
+            world.run_a_while(3 * SECOND);
+        }
+    }
     world.heal();
     world.check_streams();
     world.delete_stream(stream);

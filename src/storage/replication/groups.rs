@@ -379,22 +379,17 @@ impl Groups {
         }
     }
 
-    /// Keeps a replica that the store had at its start from campaigning before [`Groups::confirm_members`], for so long at
-    /// most. On volumes that were set back, former members could commit beside the present ones.
-    pub(crate) fn await_members(&mut self, of: Incarnation, timeout_ns: i64) {
-        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.confirmation_timeout_ns = timeout_ns);
-    }
-
-    /// That timeout counts from `since`.
-    pub(crate) fn defer_confirmation(&mut self, of: Incarnation, since: Tick) {
-        if let Some(unconfirmed) = self.slots.get_mut(&of).and_then(|slot| slot.group.unconfirmed_since.as_mut()) {
-            *unconfirmed = since;
+    /// Keeps a replica that the store had at its start from campaigning before [`Groups::confirm_members`], or before
+    /// `until`. On volumes that were set back, former members could commit beside the present ones.
+    pub(crate) fn await_members(&mut self, of: Incarnation, until: Tick) {
+        if let Some(end) = self.slots.get_mut(&of).and_then(|slot| slot.group.confirmation_deadline.as_mut()) {
+            *end = until.max(*end);
         }
     }
 
     /// The members of a replica are those that its user expects.
     pub(crate) fn confirm_members(&mut self, of: Incarnation) {
-        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.unconfirmed_since.take().is_some()) {
+        if self.slots.get_mut(&of).is_some_and(|slot| slot.group.confirmation_deadline.take().is_some()) {
             self.touch(of);
         }
     }

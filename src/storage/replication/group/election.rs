@@ -240,8 +240,8 @@ impl Group {
     /// The visit of a replica that does not lead.
     pub(super) fn follow(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
         if self.leader.is_some() {
-            if self.unconfirmed_since.is_some() && self.is_current(&cx.common.links) {
-                self.unconfirmed_since = None;
+            if self.confirmation_deadline.is_some() && self.is_current(&cx.common.links) {
+                self.confirmation_deadline = None;
             }
             let due = (self.following.heard + ABSENCE_NS).max(cx.common.links.excused_until());
             if self.following.is_asleep() {
@@ -261,9 +261,7 @@ impl Group {
         if self.is_waiting_for_reports() || !can_reach_majority || !is_flushed {
             return;
         }
-        if let Some(end) =
-            self.unconfirmed_since.map(|it| it + self.confirmation_timeout_ns).filter(|end| cx.now < *end)
-        {
+        if let Some(end) = self.confirmation_deadline.filter(|end| cx.now < *end) {
             return wants.wake_at(end);
         }
         self.following.campaign_at = self.following.campaign_at.max(self.abstains_until());

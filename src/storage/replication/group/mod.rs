@@ -139,10 +139,8 @@ pub(super) struct Group {
     refused: Option<(EntryId, Tick)>,
     /// The operator was told of an entry that it does not understand.
     has_met_unknown: bool,
-    /// When it was opened, until its user has confirmed the members or it has caught up with a leader.
-    pub(super) unconfirmed_since: Option<Tick>,
-    /// It does not campaign for so long after that.
-    pub(super) confirmation_timeout_ns: i64,
+    /// It does not campaign before. `None` once its user has confirmed the members, or it has caught up with a leader.
+    pub(super) confirmation_deadline: Option<Tick>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -221,7 +219,7 @@ impl Group {
             reach(Branch::TermLost);
             group.node.spend_vote(term);
         }
-        (group.is_incomplete, group.unconfirmed_since) = (replica.is_incomplete(), Some(cx.now));
+        (group.is_incomplete, group.confirmation_deadline) = (replica.is_incomplete(), Some(cx.now));
         group.begin_doubt(cx, &[]);
         if group.is_memory(cx) {
             group.doubt_entries();
@@ -257,8 +255,7 @@ impl Group {
             abstention: None,
             refused: None,
             has_met_unknown: false,
-            unconfirmed_since: None,
-            confirmation_timeout_ns: 0,
+            confirmation_deadline: None,
         }
     }
 
