@@ -34,8 +34,8 @@ pub(crate) struct Membership {
     pub(in crate::jetstream) confirmation_deadline: Option<Tick>,
     /// The cluster has not [confirmed](super::confirmation) in time which streams this server has.
     pub(in crate::jetstream) is_unconfirmed: bool,
-    /// This server keeps a directory of another history aside, so its replicas may be of that history too.
-    pub(in crate::jetstream) has_directory_aside: bool,
+    /// This server has had a directory of another history, so its replicas may be of that history too.
+    pub(in crate::jetstream) has_replaced_directory: bool,
     /// Bytes by which the meta group can grow, if that is known.
     pub(in crate::jetstream) room_to_grow: Option<u64>,
     /// How much of that the accounts may have for definitions.

@@ -431,6 +431,7 @@ impl Cluster {
             self.mirrors.touch(&former, record);
         }
         let servers = Vec::from_iter(self.peers.hellos().map(|(id, _)| id).filter(|id| self.peers.is_online(*id)));
+        desk.log.set_directory_replaced(desk.now, true);
         let SharedLog { store, groups, .. } = &mut *desk.log;
         groups.set_aside(desk.now, store, of);
         self.replica = Some(groups.create(
@@ -871,7 +872,6 @@ impl Cluster {
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
-        let SharedLog { store, groups, .. } = &*desk.log;
         let membership = Membership {
             mode,
             cluster_name: cluster_name.to_owned(),
@@ -879,7 +879,7 @@ impl Cluster {
             steering,
             confirmation_deadline: self.confirmation.deadline(),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
-            has_directory_aside: groups.aside().iter().any(|of| store.meta_before_aside(*of) == Some(META)),
+            has_replaced_directory: desk.log.has_replaced_directory(),
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),

@@ -118,7 +118,8 @@ impl Home {
         // No move can have ended without the only voter.
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
-        if members_version == u64::MAX || is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter {
+        let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
+        if members_version == u64::MAX || has_given_all {
             return self.discard(context, of);
         }
         if is_current || !is_ahead {
@@ -156,13 +157,18 @@ impl Home {
         context.groups.confirm_members(of);
     }
 
-    /// Whether a replica has members that its assignment does not account for. A directory that was set aside may have had
-    /// the same relocation, so after that only another leader vouches for voters that have changed.
+    /// Whether a replica may be of a directory that was set aside. That may have given out the same versions of members.
+    fn is_suspect(&self, context: &Context<'_>, of: Incarnation) -> bool {
+        context.server.membership.has_replaced_directory && !self.assigned[&of].is_confirmed
+    }
+
+    /// Whether a replica has members that its assignment does not account for. If it is suspect, only another leader
+    /// vouches for voters that have changed.
     pub(super) fn is_ahead(&self, context: &Context<'_>, of: Incarnation) -> bool {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return false };
-        let is_suspect = context.server.membership.has_directory_aside && !self.assigned[&of].is_confirmed;
         let follows = || context.groups.leader(of).is_some_and(|leader| leader != ServerId::of(&context.server.name));
-        !assignment.accounts_for(members) || is_suspect && !assignment.has_voters_of(members) && !follows()
+        !assignment.accounts_for(members)
+            || self.is_suspect(context, of) && !assignment.has_voters_of(members) && !follows()
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.

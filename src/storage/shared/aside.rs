@@ -2,11 +2,13 @@
 
 use super::{Quiet, SharedLog};
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{Incarnation, LogId, Urgency};
 use crate::storage::store::Store;
 
 /// So many of a log are named.
 const NAMED_MAX: usize = 16;
+/// In a set of its own, with a value of one byte: see [`SharedLog::has_replaced_directory`].
+const REPLACED_KEY: &[u8] = b"replaced directory";
 
 /// For the log, when a stream or channel of this `name` has just been set aside.
 pub(crate) fn describe_superseded(name: &str, log: LogId, of: Incarnation) -> String {
@@ -29,6 +31,18 @@ pub(crate) fn delete_set_aside(now: &Clock, LogId(log): LogId, store: &mut Store
 }
 
 impl SharedLog {
+    /// Whether the directory of a cluster was set aside here, so that any stream of the store may be of that other history.
+    /// The copy itself cannot tell: the operator may delete it before the streams have been compared.
+    pub(crate) fn has_replaced_directory(&self) -> bool {
+        self.store.sets().any(|set| self.store.value(set, REPLACED_KEY) == Some(&[1]))
+    }
+
+    pub(crate) fn set_directory_replaced(&mut self, now: &Clock, is_replaced: bool) {
+        let known = self.store.sets().find(|set| self.store.value(*set, REPLACED_KEY).is_some());
+        let set = known.unwrap_or_else(|| self.store.create_set());
+        self.store.put(now, set, REPLACED_KEY, &[is_replaced.into()], Urgency::Now).expect("sets are never deleted");
+    }
+
     /// `name_of` reads the meta of a stream.
     pub(crate) fn describe_aside(&self, name_of: impl Fn(&[u8]) -> Option<String>) -> impl Iterator<Item = String> {
         self.groups.aside().iter().take(NAMED_MAX).map(move |of| {

@@ -298,6 +298,7 @@ impl Node {
         );
         let founding = self.hello.standing.founding().expect("a node with a replica is a member");
         let servers = Vec::from_iter(self.members().map(|(id, _)| id));
+        context.log.set_directory_replaced(context.now, true);
         let SharedLog { store, groups, .. } = &mut *context.log;
         groups.set_aside(context.now, store, of);
         self.replica = Some(groups.create(
@@ -319,14 +320,19 @@ impl Node {
         let Some(replica) = store.replica(of).filter(|it| !self.unconfirmed.is_empty() && !it.is_incomplete()) else {
             return;
         };
-        let was_replaced = groups.aside().iter().any(|aside| store.meta_before_aside(*aside) == store.stream_meta(of));
+        let was_replaced = context.log.has_replaced_directory();
         let has_all = was_replaced && groups.is_current(of) && replica.unapplied().len() == 0;
         let last: u64 = directory::decode(store.committed_value(of, LAST_NUMBER)).unwrap_or(0);
         let entry =
             |number| directory::decode::<ChannelEntry>(store.committed_value(of, &directory::channel_key(number)));
         let judged = self.unconfirmed.extract_if(.., |(number, _)| has_all || *number <= last);
         let unlisted = judged.filter(|(number, name)| entry(*number).is_none_or(|entry| entry.name != *name));
-        for (number, channel) in Vec::from_iter(unlisted) {
+        let unlisted = Vec::from_iter(unlisted);
+        // The operator has dropped the copies, and all that is left is of this history.
+        if was_replaced && groups.aside().is_empty() && unlisted.is_empty() && self.unconfirmed.is_empty() {
+            context.log.set_directory_replaced(context.now, false);
+        }
+        for (number, channel) in unlisted {
             let name = channel.clone();
             let notice =
                 if was_replaced { Notice::SetAside { name, number } } else { Notice::Withdraw { name, number } };
