@@ -701,6 +701,7 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
+            .chain([self.calendar.deadline(desk.now)])
             .flatten()
             .min()
     }

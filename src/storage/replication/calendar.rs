@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::timing::RETRY_NS;
 use crate::base::clock::{Clock, Steering, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::storage::rules::{Rule, broken};
@@ -55,6 +56,8 @@ pub(crate) struct Calendar {
     own: Option<i64>,
     others: BTreeMap<ServerId, Offsets>,
     steering: Option<Steering>,
+    /// The latest offset of another server, or that was in use here, while the time is uncertain.
+    latest: Option<i64>,
     /// A majority has stood behind the steering.
     is_agreed: bool,
     is_overruled: bool,
@@ -62,7 +65,15 @@ pub(crate) struct Calendar {
 
 impl Calendar {
     pub(crate) fn new(user: &'static str) -> Self {
-        Self { user, own: None, others: BTreeMap::new(), steering: None, is_agreed: false, is_overruled: false }
+        Self {
+            user,
+            own: None,
+            others: BTreeMap::new(),
+            steering: None,
+            latest: None,
+            is_agreed: false,
+            is_overruled: false,
+        }
     }
 
     pub(crate) fn read(&self, now: &Clock) -> Reading {
@@ -92,6 +103,11 @@ impl Calendar {
         self.own.is_some_and(|own| own.abs_diff(now.local_offset()) > STEP_NS)
     }
 
+    /// When to ask that again although nothing happens: messages are refused until the clock is set right.
+    pub(crate) fn deadline(&self, now: &Clock) -> Option<Tick> {
+        self.steering.filter(|steering| steering.uncertainty_ns > 0).map(|_| now.tick() + RETRY_NS)
+    }
+
     /// To be called from the start on. Returns whether the machine's calendar was set. The readings of the others are
     /// forgotten then: it may be the monotonic clock that has stood still or drifted.
     pub(crate) fn notice_setting(&mut self, now: &Clock) -> bool {
@@ -113,10 +129,11 @@ impl Calendar {
             .or(was_agreed.then_some(present.offset))
             .or_else(|| self.others.values().filter_map(|other| other.agreed).min());
         let [mut earliest, mut latest] = [i64::min, i64::max].map(|pick| others.iter().copied().fold(own, pick));
-        // A calendar that was heard once may be the right one, until those of a majority are close to each other.
+        let remembered = self.latest.take();
+        // A calendar that was heard or used once may be the right one, until those of a majority are close to each other.
         if 2 * (others.len() + 1) <= servers || latest.saturating_sub(earliest) > DRIFT_NS_MAX {
-            earliest = earliest.min(present.offset);
-            latest = latest.max(present.offset.saturating_add(present.uncertainty_ns));
+            let known = others.iter().copied().chain(remembered).fold(present.offset, i64::max);
+            (earliest, latest, self.latest) = (earliest.min(present.offset), latest.max(known), Some(known));
         }
         let offset = agreed.unwrap_or(earliest);
         let is_overruled = offset.abs_diff(own) > TOLERANCE_NS;
@@ -213,5 +230,15 @@ mod tests {
         assert_eq!(steering([0, 3600], &[], 0), (0, false, 3600), "it is set ahead while it is alone");
         assert_eq!(steering([3600; 2], &[(0, None); 2], 10), (0, true, 0), "its links are slow");
         assert_eq!(steering([0; 2], &[(0, None); 2], 10), (0, false, 0), "they are only slow");
+    }
+
+    #[test]
+    fn a_lone_server_is_certain_again_when_its_clock_is_back() {
+        let mut calendar = Calendar::new("it");
+        let uncertainties = [0, 3600, 0].map(|seconds| {
+            calendar.notice_setting(&Clock::new(Tick::default(), seconds * SECOND));
+            calendar.review(3).expect("it has begun").uncertainty_ns / SECOND
+        });
+        assert_eq!(uncertainties, [0, 3600, 0]);
     }
 }
