@@ -285,6 +285,7 @@ forward! {
 // Consumers at work.
 forward! {
     fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;
+    fn expire_before_reading(now: &Clock, of: Incarnation);
     fn has_delivery_lease(now: &Clock, key: ConsumerKey) -> bool;
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;

@@ -174,7 +174,7 @@ impl Home {
         entry.charge.assign_to(number);
         entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         let config = entry.config.clone();
-        context.store.release_aging(of);
+        context.store.expire_before_reading(context.now, of);
         context.store.set_compression(of, config.is_compressed());
         self.names.entry(number).or_default().insert(config.name.as_bytes().into(), of);
         if context.is_replica(of) {

@@ -258,3 +258,40 @@ fn a_purge_removes_scattered_messages() {
         }
     }
 }
+
+/// More messages than one slice removes expire while their stream is not served, by its age limit or by their own time.
+#[test]
+fn readers_wait_for_what_has_expired_meanwhile() {
+    const LIFETIME: i64 = 100_000_000_000;
+    for (by_age, is_disk_stuck) in [(true, false), (false, false), (true, true)] {
+        let mut world = World::new(3, Faults::default(), Shape::Plain);
+        let config = stream::Config { max_age: by_age.then_some(LIFETIME), allow_expiry: true, ..Default::default() };
+        let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+        let made = world.store.create_consumer(&Clock::at(world.now), of, Default::default(), Origin::at(1), b"");
+        let (key, _) = made.expect("a valid consumer").expect("the stream is there");
+        let message =
+            Inbound { subject: b"s", expires: (!by_age).then_some(world.now + LIFETIME), ..Default::default() };
+        for _ in 0..50 {
+            (0..200).for_each(|_| _ = world.store.publish(&Clock::at(world.now), of, &message).expect("is taken"));
+            world.settle();
+        }
+        world.store.hold_aging(of, true);
+        world.now += 2 * LIFETIME;
+        world.settle();
+
+        world.store.expire_before_reading(&Clock::at(world.now), of);
+        assert!(!world.store.is_counted(key) && !world.store.is_current(of, &mut Default::default()));
+        let has_ended = (0..20_000).any(|_| {
+            if is_disk_stuck {
+                world.now += LIFETIME / 100;
+                world.turn();
+            } else {
+                world.step();
+            }
+            world.store.is_counted(key)
+        });
+        assert!(has_ended, "readers wait for ever");
+        let left = world.store.consumer_info(key).expect("is there").num_pending;
+        assert_eq!(left, if is_disk_stuck { 10_000 } else { 0 });
+    }
+}

@@ -169,8 +169,9 @@ impl Store {
     /// Whether the number of messages that a consumer has not delivered yet is known. Until then it delivers nothing.
     #[must_use]
     pub(crate) fn is_counted(&self, key: ConsumerKey) -> bool {
-        let slot = self.streams.get(&key.stream).and_then(|slot| slot.consumers.get(&key.number));
-        slot.is_none_or(|entry| entry.count.is_none() && entry.begins_after.is_none())
+        let Some(slot) = self.slot(key.stream) else { return true };
+        let entry = slot.consumers.get(&key.number);
+        entry.is_none_or(|entry| entry.count.is_none() && entry.begins_after.is_none() && !slot.awaits_expiry())
     }
 
     /// Whether some consumer of a stream wants messages of a subject.

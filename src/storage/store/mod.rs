@@ -45,6 +45,7 @@ mod cleaning;
 mod consumer_replay;
 mod consumers;
 mod delivery;
+mod expiry;
 mod format_state;
 mod key_values;
 mod memory;
@@ -224,6 +225,7 @@ struct StreamSlot {
     passed_below: u64,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
+    expiry_wait: Option<Box<expiry::ExpiryWait>>,
     /// Messages that may be needed no longer: see `interest.rs`.
     doubtful: Candidates,
     /// See [`Store::set_compression`].
@@ -589,6 +591,7 @@ impl StreamSlot {
             purged_below: 0,
             passed_below: 0,
             gathering: None,
+            expiry_wait: None,
             doubtful: Candidates::default(),
             compresses: false,
             got: u64::MAX,

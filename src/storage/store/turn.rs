@@ -57,6 +57,7 @@ impl Store {
                 Wake::Stream(of) => {
                     let before = self.bytes_of(of);
                     self.settle(now, of);
+                    self.review_expiry_wait(now, of);
                     self.note_size(of, before);
                 }
                 Wake::Consumer(key) if self.is_held_back(key) => self.dirty.push_back(wake),

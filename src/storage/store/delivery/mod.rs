@@ -78,7 +78,7 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.dirty = false;
-        let may_begin = entry.begins_after.is_none();
+        let may_begin = entry.begins_after.is_none() && !slot.awaits_expiry();
         #[cfg(test)]
         SERVED.set(SERVED.get() + 1);
         // Each delivery tells how many messages are left. Without filters the stream knows; with filters they are

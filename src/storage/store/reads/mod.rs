@@ -477,13 +477,6 @@ impl Store {
         }
     }
 
-    /// Keeps the messages of a stream from expiring, or lets them again.
-    pub(crate) fn hold_aging(&mut self, of: Incarnation, is_held: bool) {
-        if self.streams.get_mut(&of).is_some_and(|slot| slot.draft.hold_aging(is_held)) {
-            self.wake(Wake::Stream(of));
-        }
-    }
-
     /// Lets a stream do what its limits demand.
     pub(super) fn settle(&mut self, now: &Clock, of: Incarnation) {
         if let Some(slot) = self.streams.get_mut(&of) {

@@ -100,7 +100,11 @@ impl Store {
     /// Whether everything is committed that a client may have known of when it asked: publishes that were acknowledged
     /// early, and removals that no answer waits for. If not, ask again after the next turn.
     pub(crate) fn is_current(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
-        let expected = self.slot(of).map_or(Pending::NONE, |slot| slot.draft.expected());
+        let slot = self.slot(of);
+        if slot.is_some_and(|slot| slot.awaits_expiry()) {
+            return false;
+        }
+        let expected = slot.map_or(Pending::NONE, |slot| slot.draft.expected());
         // What is committed stays readable while the disk takes no writes.
         self.has_passed(of, barrier, expected) || self.log.fault().is_some()
     }
@@ -111,7 +115,12 @@ impl Store {
         !is_early || self.is_current(of, barrier)
     }
 
-    fn has_passed(&mut self, of: Incarnation, barrier: &mut Barrier, pending: Pending) -> bool {
+    pub(in crate::storage::store) fn has_passed(
+        &mut self,
+        of: Incarnation,
+        barrier: &mut Barrier,
+        pending: Pending,
+    ) -> bool {
         let pending = *barrier.0.get_or_insert(pending);
         self.expedite_commit(of, pending);
         self.is_committed(of, pending)

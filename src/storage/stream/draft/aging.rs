@@ -9,6 +9,24 @@ impl Draft {
     pub(crate) fn hold_aging(&mut self, is_held: bool) -> bool {
         std::mem::replace(&mut self.is_aging_held, is_held) != is_held
     }
+
+    /// Whether the age limit has something to remove, or has to read before it knows.
+    pub(crate) fn may_have_aged(&mut self, stream: &Stream, now: &Clock) -> bool {
+        let decider = self.on(stream);
+        let (config, oldest) = (&decider.draft.config, decider.next_live(decider.draft.aged_upto + 1));
+        let is_due = |details: Details<'_>| config.aged_at(now, details.time).is_some_and(|due| due <= now.tick());
+        config.max_age.is_some() && oldest <= decider.draft.last && decider.details(oldest).is_none_or(is_due)
+    }
+
+    /// Whether the stream still has a message whose own time had come by `time`.
+    pub(crate) fn has_expired(&self, stream: &Stream, time: Time) -> bool {
+        !self.config.sealed && stream.expiry.next().is_some_and(|next| next <= time)
+    }
+
+    /// The first changes when messages go because of their age, the second when because of their own time.
+    pub(crate) fn aging_progress(&self) -> (u64, u64) {
+        (self.aged_upto, self.expired_upto)
+    }
 }
 
 impl Decider<'_> {

@@ -1,0 +1,75 @@
+//! Messages that expire while nobody serves their stream. They are removed in slices, and readers wait for that.
+
+use super::{Barrier, ConsumerKey, Store, StreamSlot, Wake};
+use crate::base::clock::{Clock, Tick, Time};
+use crate::storage::log::Incarnation;
+
+/// Readers wait no longer for the next removal: the disk may be full, or a block unreadable.
+const PROGRESS_TIMEOUT_NS: i64 = 2_000_000_000;
+
+/// Readers of a stream wait for what had expired by `time`.
+#[derive(Debug)]
+pub(super) struct ExpiryWait {
+    time: Time,
+    /// Set when all those removals are decided.
+    barrier: Option<Barrier>,
+    progress: (u64, u64),
+    deadline: Tick,
+}
+
+impl StreamSlot {
+    #[inline]
+    pub(super) fn awaits_expiry(&self) -> bool {
+        self.expiry_wait.is_some()
+    }
+}
+
+impl Store {
+    /// Keeps the messages of a stream from expiring, or lets them again.
+    pub(crate) fn hold_aging(&mut self, of: Incarnation, is_held: bool) {
+        if self.streams.get_mut(&of).is_some_and(|slot| slot.draft.hold_aging(is_held)) && !is_held {
+            self.wake(Wake::Stream(of));
+        }
+    }
+
+    /// Ends a hold, and has consumers and gets wait until the messages that have expired by now are gone.
+    pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: Incarnation) {
+        self.hold_aging(of, false);
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let time = now.time_at(now.tick());
+        if slot.draft.may_have_aged(&slot.stream, now) || slot.draft.has_expired(&slot.stream, time) {
+            let (progress, deadline) = (slot.draft.aging_progress(), now.tick() + PROGRESS_TIMEOUT_NS);
+            slot.expiry_wait = Some(Box::new(ExpiryWait { time, barrier: None, progress, deadline }));
+            self.wake(Wake::Stream(of));
+        }
+    }
+
+    /// Follows each settle.
+    pub(super) fn review_expiry_wait(&mut self, now: &Clock, of: Incarnation) {
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(mut wait) = slot.expiry_wait.take() else { return };
+        let (progress, pending, armed) = (slot.draft.aging_progress(), slot.draft.pending(), slot.armed);
+        let has_expired = slot.draft.has_expired(&slot.stream, wait.time);
+        let may_have_aged = slot.draft.may_have_aged(&slot.stream, now);
+        let before = std::mem::replace(&mut wait.progress, progress);
+        if may_have_aged && before.0 != progress.0 || has_expired && before.1 != progress.1 {
+            wait.deadline = now.tick() + PROGRESS_TIMEOUT_NS;
+        }
+        if !has_expired && !may_have_aged {
+            wait.barrier.get_or_insert_default();
+        }
+        let is_over = wait.deadline <= now.tick()
+            || slot.is_follower()
+            || wait.barrier.as_mut().is_some_and(|barrier| self.has_passed(of, barrier, pending));
+        if is_over {
+            self.has_found = true;
+            return self
+                .consumers(of)
+                .collect::<Vec<ConsumerKey>>()
+                .into_iter()
+                .for_each(|key| self.wake_consumer(key));
+        }
+        self.arm(Wake::Stream(of), Some(armed.map_or(wait.deadline, |armed| armed.min(wait.deadline))));
+        self.streams.get_mut(&of).expect("it was there a moment ago").expiry_wait = Some(wait);
+    }
+}
