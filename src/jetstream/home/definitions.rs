@@ -30,7 +30,7 @@ use crate::storage::store::ConsumerKey;
 /// Writes are counted, in decimal digits. This is the key of the count among the values of a replica, which has none until its
 /// consumers are restored. It is also its name among the definitions: no consumer may have it, and it is on the first page.
 const SERIAL: &str = "\0 writes";
-/// The name of a mirror's [`Numbering`] among the definitions.
+/// The name of a mirror's [`MirrorOrigin`] among the definitions.
 const NUMBERING: &str = "\0 numbering";
 
 /// How long an answer waits for the meta group. Clients give up after five seconds.
@@ -56,12 +56,12 @@ pub(super) struct Definitions {
     /// See [`Request`].
     ticket: u64,
     writer: u64,
-    numbering: Option<Numbering>,
+    numbering: Option<MirrorOrigin>,
 }
 
 /// Whose numbers a mirror has. When it is refilled from the same origin, it is the same stream to those who copy it.
 #[derive(Debug, Serialize, Deserialize)]
-struct Numbering {
+struct MirrorOrigin {
     /// The identity of the origin.
     origin: String,
     /// As in the mirror's record.
@@ -270,7 +270,7 @@ impl Home {
             return;
         }
         entry.began = is_renumbered.then(|| context.now.time()).or(entry.began);
-        definitions.numbering = Some(Numbering { origin, began: entry.began });
+        definitions.numbering = Some(MirrorOrigin { origin, began: entry.began });
         definitions.unwritten.insert(NUMBERING.to_owned());
         self.leader.redefined.insert(of);
         if is_renumbered {

@@ -194,6 +194,11 @@ impl ConsumerConfig {
         !self.durable_name.is_empty()
     }
 
+    /// Whether a mirror or a source has asked for it, and holds no messages by it.
+    pub(crate) fn is_ephemeral_copier(&self) -> bool {
+        self.direct && self.sourcing
+    }
+
     /// Whether it serves a mirror or a source. No limit counts it, and it shares a work queue with other consumers.
     pub(crate) fn copies(&self) -> bool {
         self.direct || self.sourcing
@@ -256,7 +261,7 @@ impl ConsumerConfig {
             max_batch: count(self.max_batch),
             max_expires_ns: Some(self.max_expires).filter(|time| *time > 0),
             max_request_bytes: u64::try_from(self.max_bytes).ok().and_then(bytes),
-            memory: self.mem_storage && !self.is_durable() || self.direct && self.sourcing,
+            memory: self.mem_storage && !self.is_durable() || self.is_ephemeral_copier(),
             pins: self.priority_policy == PriorityPolicy::PinnedClient,
             copies: self.copies(),
             ..defaults

@@ -15,7 +15,7 @@
 //! every stream. Earlier versions of Leat choose the kind themselves, and begin its name with `JS_COPY_`.
 
 use super::push::Push;
-use super::{ConsumerEntry, ceilings, random_name};
+use super::{ceilings, random_name};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, reference_hash};
@@ -58,7 +58,7 @@ pub(super) fn adapt(
             return Err(ApiError::stream_identity(&identity));
         }
     }
-    if config.direct && config.sourcing && !config.name.is_empty() {
+    if config.is_ephemeral_copier() && !config.name.is_empty() {
         match stream.config.retention {
             RetentionPolicy::Limits => config.name = format!("{}-{}", config.name, random_name(random)),
             RetentionPolicy::Interest | RetentionPolicy::WorkQueue => make_durable(config),
@@ -126,7 +126,7 @@ impl Home {
                 entry.push.iter_mut().for_each(|push| push.awaits_reset = true);
                 self.unbind(context, key);
                 self.bind(context, key);
-            } else if entry.config.direct && entry.config.sourcing {
+            } else if entry.config.is_ephemeral_copier() {
                 self.remove_consumer(context, key);
             }
         }
@@ -136,9 +136,8 @@ impl Home {
     /// it, so the durable one that its copier will ask for takes its place. That holds also if nobody listens at present:
     /// the copy may be full, or its link down.
     pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let is_ephemeral = |entry: &ConsumerEntry| entry.config.direct && entry.config.sourcing;
         let keys = context.store.consumers(of);
-        let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| is_ephemeral(entry)));
+        let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| entry.config.is_ephemeral_copier()));
         for key in keys.collect::<Vec<_>>() {
             let name = self.consumers[&key].name.rsplit_once('-').map(|(name, _)| name.to_owned());
             if let Some(name) = name.filter(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
