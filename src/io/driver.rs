@@ -85,6 +85,8 @@ pub(crate) enum Order {
     StopListening(Sender<()>),
     /// Send the lame duck INFO to clients.
     AnnounceLameDuck,
+    /// Have the service give its work to other servers.
+    HandOver,
     /// Close so many connections.
     CloseSome(usize),
     /// Read what has arrived; answered when nothing of it is left.
@@ -362,7 +364,8 @@ impl Driver {
                 self.stop_listening()?;
                 let _ = done.send(());
             }
-            Order::AnnounceLameDuck => shard.announce_lame_duck(sockets),
+            Order::AnnounceLameDuck => shard.inform_clients(),
+            Order::HandOver => shard.hand_over_service(sockets),
             Order::CloseSome(count) => shard.close_some(sockets, count),
             Order::DrainInput(done) => {
                 shard.drain_input();

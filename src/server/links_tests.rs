@@ -88,8 +88,8 @@ fn frames_go_from_shard_to_shard_and_all_shards_hear_of_the_end() {
         let second = Node::start(options("second", dialling, &[first.route("127.0.0.1")]));
         first.await_greetings(&second);
         second.await_greetings(&first);
-        second.server.announce_lame_duck();
-        second.await_all("lame duck mode is told", |told| told.is_lame_duck && told.links.len() == 1);
+        second.server.hand_over(std::time::Duration::ZERO);
+        second.await_all("the stop is told", |told| told.is_leaving && told.links.len() == 1);
         drop(second);
         let peer = ServerId::of("second");
         first.await_all("the link is down", |told| told.links == [(peer, true), (peer, false)]);

@@ -244,8 +244,9 @@ impl Server {
         self.order_all(|| Order::AnnounceLameDuck);
     }
 
-    /// Waits until services have handed their work over to other servers, for at most `time`.
-    pub(crate) fn await_handover(&self, time: Duration) {
+    /// Has services give their work to other servers, and waits for that for at most `time`.
+    pub(crate) fn hand_over(&self, time: Duration) {
+        self.order_all(|| Order::HandOver);
         self.repeat_order(Order::CountHandovers, Instant::now() + time, || true);
     }
 

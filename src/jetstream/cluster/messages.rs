@@ -93,7 +93,7 @@ pub(super) struct Hello {
     pub(super) room_to_grow: u64,
     /// Leat 0.1.0 does not tell.
     pub(super) memory_limit: Option<u64>,
-    /// It is in lame duck mode.
+    /// It is about to stop.
     pub(super) is_leaving: bool,
     /// It has heard of its removal from the cluster, and has given up all streams and the lead.
     pub(super) has_left: bool,

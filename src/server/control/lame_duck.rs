@@ -4,17 +4,15 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{never, select};
 
-use super::Running;
 use super::signals::ControlEvent;
 use super::system::ReloadRequest;
+use super::{HANDOVER_TIME, Running};
 use crate::host::logging::Logging;
 
 /// Longest pause between two closes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Shortest pause: with many clients several are closed at once.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
-/// Longest wait for other servers to take over the streams that this one leads.
-const HANDOVER_TIME: Duration = Duration::from_secs(2);
 
 impl Running {
     /// Returns when all clients are gone, the time is up, or SIGINT came.
@@ -22,7 +20,7 @@ impl Running {
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         self.server.stop_listening();
         self.server.announce_lame_duck();
-        self.server.await_handover(HANDOVER_TIME);
+        self.server.hand_over(HANDOVER_TIME);
         if self.server.shared().connections() == 0 {
             return;
         }

@@ -53,8 +53,9 @@ use ft_group::Role;
 use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
 
-/// Longest wait for queued output after SIGTERM. The process is gone well within five seconds, and its successor waits
-/// that long for what it holds.
+/// Longest waits of a stop: for other servers to take over the streams that this one leads, and for queued output. The
+/// process is gone within five seconds, and its successor waits that long for what it holds.
+const HANDOVER_TIME: Duration = Duration::from_secs(2);
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Signals that wait for the control thread; more of one kind merge.
 const EVENTS_QUEUED: usize = 16;
@@ -360,14 +361,7 @@ impl Running {
             match event {
                 ControlEvent::Reopen => logging.reopen(),
                 ControlEvent::Reload => _ = self.reload(logging, read_again),
-                ControlEvent::Stop => break,
-                ControlEvent::Drain => {
-                    self.reloads = never();
-                    // While the clients here can still hear it.
-                    self.system.announce(Announcement::Shutdown);
-                    self.server.drain(DRAIN_TIME);
-                    break;
-                }
+                ControlEvent::Stop | ControlEvent::Drain => break,
                 ControlEvent::LameDuck => {
                     self.system.announce(Announcement::LameDuck);
                     self.run_as_lame_duck(logging);
@@ -378,7 +372,11 @@ impl Running {
         // Whoever asks for a reload from now on finds nobody there.
         self.reloads = never();
         tracing::info!("Initiating Shutdown...");
+        self.server.stop_listening();
+        self.server.hand_over(HANDOVER_TIME);
+        // While the clients here can still hear it.
         self.system.announce(Announcement::Shutdown);
+        self.server.drain(DRAIN_TIME);
         drop(self.ports_file.take());
         if let Some(monitor) = self.monitor.take() {
             monitor.stop();

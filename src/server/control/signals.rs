@@ -13,9 +13,9 @@ use signal_hook::iterator::{Handle, Signals};
 /// What a signal asks of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ControlEvent {
-    /// Stop now (SIGINT).
+    /// Stop, also in lame duck mode (SIGINT).
     Stop,
-    /// Flush what clients wait for, then stop (SIGTERM).
+    /// Stop, unless lame duck mode is doing that (SIGTERM).
     Drain,
     /// Close and reopen the log file (SIGUSR1).
     Reopen,

@@ -153,7 +153,7 @@ impl Service for Persistence {
         }
     }
 
-    fn enter_lame_duck(&mut self, _: &Clock, _: &mut Outbox) {
+    fn hand_over(&mut self, _: &Clock, _: &mut Outbox) {
         self.logs.iter_mut().for_each(|log| log.groups.hand_over_all());
     }
 

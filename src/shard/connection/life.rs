@@ -356,12 +356,6 @@ impl Shard {
         self.read_buffer = buffer;
     }
 
-    /// Tells all clients that understand it that the server is about to close, and the service.
-    pub(crate) fn announce_lame_duck<I: Io>(&mut self, io: &mut I) {
-        self.call_service(io, |service, now, out| service.enter_lame_duck(now, out));
-        self.inform_clients();
-    }
-
     /// Tells clients where else they could be connected.
     pub(crate) fn set_cluster(&mut self, cluster: Arc<ClusterNotice>) {
         self.cluster = cluster;
@@ -369,7 +363,7 @@ impl Shard {
     }
 
     /// Sends INFO to all clients that understand it.
-    fn inform_clients(&mut self) {
+    pub(crate) fn inform_clients(&mut self) {
         let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             let conn = &self.local.conns[slot];

@@ -19,7 +19,7 @@ pub(crate) struct Told {
     pub(crate) rosters: Vec<Roster>,
     pub(crate) links: Vec<(ServerId, bool)>,
     pub(crate) frames: Vec<(ServerId, Vec<u8>)>,
-    pub(crate) is_lame_duck: bool,
+    pub(crate) is_leaving: bool,
     backlogs: Vec<usize>,
 }
 
@@ -55,8 +55,8 @@ impl Service for Recorder {
         }
     }
 
-    fn enter_lame_duck(&mut self, _: &Clock, _: &mut Outbox) {
-        self.told.lock().unwrap().is_lame_duck = true;
+    fn hand_over(&mut self, _: &Clock, _: &mut Outbox) {
+        self.told.lock().unwrap().is_leaving = true;
     }
 
     fn turn(&mut self, _: &Clock, around: &mut Surroundings<'_>, _: &mut Outbox) -> Due {

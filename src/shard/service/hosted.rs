@@ -194,6 +194,11 @@ impl Shard {
         self.call_service(io, |service, now, out| service.roster_changed(now, roster, out));
     }
 
+    /// See [`Service::hand_over`].
+    pub(crate) fn hand_over_service<I: Io>(&mut self, io: &mut I) {
+        self.call_service(io, |service, now, out| service.hand_over(now, out));
+    }
+
     /// See [`Service::is_handing_over`].
     pub(crate) fn is_service_handing_over(&self) -> bool {
         self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())

@@ -339,12 +339,12 @@ pub trait Service {
         let _ = (now, from, frame, out);
     }
 
-    /// Lame duck mode begins. Clients have not been closed yet, and links stay until the service is stopped.
-    fn enter_lame_duck(&mut self, now: &Clock, out: &mut Outbox) {
+    /// The server is going to stop. Clients have not been closed yet, and links stay until the service is stopped.
+    fn hand_over(&mut self, now: &Clock, out: &mut Outbox) {
         let _ = (now, out);
     }
 
-    /// Whether it is still handing work over to peers. The end of lame duck mode waits for that, for a short time.
+    /// Whether it is still handing work over to peers. A stop waits for that, for a short time.
     fn is_handing_over(&self) -> bool {
         false
     }

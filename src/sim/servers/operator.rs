@@ -100,7 +100,7 @@ impl World {
         match self.rng().u8(..4) {
             0 => self.crash(server, Crash::Kill),
             1 => self.crash(server, Crash::PowerCut),
-            way => self.stop(server, way == 2),
+            _ => self.stop(server),
         }
     }
 
@@ -189,8 +189,7 @@ pub(super) fn reset_connections(world: &mut World) {
 /// Each server in turn, perhaps with another number of cores.
 pub(super) fn roll_out(world: &mut World) {
     for server in world.some_members(MEMBERS_MAX) {
-        let is_lame_duck = world.rng().bool();
-        world.stop(server, is_lame_duck);
+        world.stop(server);
         if world.rng().u8(..4) == 0 {
             world.servers[server].settings.shards = world.rng().usize(1..=3);
         }
@@ -337,7 +336,7 @@ pub(super) fn create_during_a_restart(world: &mut World) {
         return;
     }
     let servers = world.some_members(2);
-    world.stop(servers[0], false);
+    world.stop(servers[0]);
     let stream = world.create_stream(Kind::Log, 3);
     world.await_service(&world.running());
     world.crash(servers[1], Crash::Kill);
@@ -369,7 +368,7 @@ pub(super) fn restart_follower_in_memory(world: &mut World) {
     let &[down, restarted, _leader] = &world.streams[stream].servers[..] else { unreachable!("it has three replicas") };
     world.crash(down, Crash::Kill);
     world.await_service(&world.running());
-    world.stop(restarted, false);
+    world.stop(restarted);
     world.start(restarted);
     world.await_service_of(stream, &world.running());
 }
@@ -457,13 +456,13 @@ pub(super) fn upgrade(world: &mut World) {
 /// A member is started under another name. It stays out, and says whose store it has.
 pub(super) fn rename_server(world: &mut World) {
     let server = world.any(world.running());
-    world.stop(server, false);
+    world.stop(server);
     let name = std::mem::replace(&mut world.servers[server].settings.name, "renamed".to_owned());
     world.start(server);
     world.run_for(2 * SECOND);
     let reason = world.health(server).expect_err("its votes are those of another server");
     assert!(reason.contains(&format!("store is that of server {name:?}")), "{reason}");
-    world.stop(server, false);
+    world.stop(server);
     world.servers[server].settings.name = name;
 }
 
@@ -480,7 +479,7 @@ pub(super) fn start_with_wrong_clock(world: &mut World) {
         return;
     }
     outlast_wrong_clock(world, |world, follower| {
-        world.stop(follower, false);
+        world.stop(follower);
         world.servers[follower].clock_error = [-600, 600][world.rng().usize(..2)] * SECOND as i64;
         world.start(follower);
         world.await_health();
@@ -499,7 +498,7 @@ pub(super) fn lead_with_wrong_clock(world: &mut World) {
     world.pause_load();
     let servers = world.some_members(2);
     let down = world.rng().usize(1..=2);
-    servers[..down].iter().for_each(|server| world.stop(*server, false));
+    servers[..down].iter().for_each(|server| world.stop(*server));
     world.servers[servers[0]].clock_error = 3600 * SECOND as i64;
     world.start(servers[0]);
     let time = [MS, 8 * SECOND][world.rng().usize(..2)];
@@ -697,20 +696,20 @@ pub(super) fn clone_volume(world: &mut World) {
 /// A member is started without its `cluster` block. It serves nothing, and says why.
 pub(super) fn forget_cluster_block(world: &mut World) {
     let server = world.any(world.running());
-    world.stop(server, false);
+    world.stop(server);
     let routes = world.servers[server].settings.routes.take();
     world.start(server);
     world.run_for(2 * SECOND);
     let reason = world.health(server).expect_err("it cannot reach its cluster");
     assert!(reason.contains("no cluster block") && world.journal.has("no cluster block"), "{reason}");
-    world.stop(server, false);
+    world.stop(server);
     world.servers[server].settings.routes = routes;
 }
 
 /// All members are down, and the first to return has a new disk. It must not take itself for the only one.
 pub(super) fn return_first_with_new_disk(world: &mut World) {
     let servers = world.some_members(MEMBERS_MAX);
-    servers.iter().for_each(|server| world.stop(*server, false));
+    servers.iter().for_each(|server| world.stop(*server));
     world.wipe(servers[0]);
     world.start(servers[0]);
     world.run_for(3 * SECOND);

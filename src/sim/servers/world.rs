@@ -230,17 +230,17 @@ impl World {
     }
 
     /// Ends a server as a signal does.
-    pub(super) fn stop(&mut self, server: usize, is_lame_duck: bool) {
+    pub(super) fn stop(&mut self, server: usize) {
         type Order = fn(&mut Shard, &mut Host<'_>);
         type IsDone = fn(&mut Shard, &mut Host<'_>) -> bool;
         let phases: [(Order, IsDone); 4] = [
-            (|shard, host| shard.announce_lame_duck(host), |shard, _| !shard.is_service_handing_over()),
+            (|shard, host| shard.hand_over_service(host), |shard, _| !shard.is_service_handing_over()),
             (|shard, _| shard.drain_input(), |shard, _| shard.has_drained_input()),
             (|shard, host| shard.close_some(host, usize::MAX), |shard, host| shard.leave_neighbours(host) == 0),
             (|shard, host| shard.stop_service(host), |shard, _| shard.is_service_stopped()),
         ];
-        self.note(format_args!("stop n{server}{}", if is_lame_duck { " as a lame duck" } else { "" }));
-        for (phase, (order, is_done)) in phases.into_iter().enumerate().skip(usize::from(!is_lame_duck)) {
+        self.note(format_args!("stop n{server}"));
+        for (phase, (order, is_done)) in phases.into_iter().enumerate() {
             let (network, it) = (&mut self.network, &mut self.servers[server]);
             it.is_leaving = phase >= 2;
             it.shards().for_each(|shard| it.order(network, shard, order));
