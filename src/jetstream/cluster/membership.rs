@@ -44,6 +44,7 @@ pub(crate) struct Membership {
     pub(super) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.
     pub(super) elsewhere: Vec<(ServerId, String)>,
+    pub(super) tags: Vec<(ServerId, Vec<String>)>,
 }
 
 impl Membership {
@@ -57,6 +58,10 @@ impl Membership {
         let name = |id: &ServerId| self.name_of(*id).map_or_else(|| id.to_string(), |name| format!("{name:?}"));
         let names = Vec::from_iter(status.awaited.iter().map(name)).join(", ");
         (!names.is_empty()).then(|| format!("the replica here may have lost something, and waits for {names}; start what is down, or name what is lost to $JS.API.META.RECOVER"))
+    }
+
+    pub(in crate::jetstream) fn has_tags(&self, server: ServerId, wanted: &[String]) -> bool {
+        self.tags.iter().any(|(id, tags)| *id == server && wanted.iter().all(|tag| tags.contains(&tag.to_lowercase())))
     }
 
     /// The name of the cluster that a server is in.

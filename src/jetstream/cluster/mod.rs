@@ -872,6 +872,7 @@ impl Cluster {
         let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
+        let tags = records.iter().map(|(id, record)| (*id, record.tags.clone())).collect();
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
         let membership = Membership {
             mode,
@@ -884,6 +885,7 @@ impl Cluster {
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),
+            tags,
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
         match (self.membership.mode, mode) {

@@ -186,7 +186,7 @@ impl Cluster {
         }
         let mut fitting = self.peers.hellos().filter(|(id, hello)| {
             let is_in_cluster = cluster.is_empty() || cluster == desk.server.membership.cluster_of(*id);
-            let has_tags = tags.iter().all(|tag| hello.record.tags.contains(&tag.to_lowercase()));
+            let has_tags = self.membership.has_tags(*id, tags);
             let is_wanted =
                 if preferred.is_empty() { is_in_cluster && has_tags } else { hello.record.name == *preferred };
             *id != me && self.peers.is_online(*id) && is_wanted

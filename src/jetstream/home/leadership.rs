@@ -165,9 +165,13 @@ impl Home {
                 None => Err(format!("preferred server {name:?} not known")),
             }
         });
-        let preferred = preferred.transpose().map_err(|why| ApiError::no_successor(&why))?;
+        let mut preferred = preferred.transpose().map_err(|why| ApiError::no_successor(&why))?;
         if preferred.is_none() && !placement.tags.is_empty() {
-            return Err(ApiError::no_successor("a leader is not chosen by tags: name the preferred server"));
+            let tagged = status
+                .others()
+                .filter(|it| it.is_voter && !it.is_offline && server.membership.has_tags(it.id, &placement.tags));
+            let best = tagged.max_by_key(|member| member.is_current);
+            preferred = Some(best.ok_or_else(|| ApiError::no_successor("no replacement peer connected"))?.id);
         }
         let stepped = context.groups.step_down(context.now, of, preferred);
         stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))

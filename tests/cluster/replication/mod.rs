@@ -11,6 +11,7 @@ mod edges;
 mod features;
 mod founding;
 mod full_disks;
+mod handovers;
 mod histories;
 mod late_routes;
 mod manual;

@@ -65,7 +65,8 @@ impl Group {
         Ok(())
     }
 
-    /// The preferred voter if it can lead, else one with space that keeps up, else the one that has most.
+    /// The preferred voter if it can lead, else one with space that keeps up, else the one that has most. Among equals
+    /// the lead goes round.
     fn successor(&self, now: Tick, links: &Links, preferred: Option<ServerId>) -> Option<ServerId> {
         let followers = self.leading.iter().flat_map(|leading| &leading.followers);
         let present = followers.filter(|follower| follower.transfer.is_none() && self.is_present(now, links, follower));
@@ -75,7 +76,8 @@ impl Group {
                 && self.node.matched(*id) > 0
         });
         let has = |id| if self.keeps_up(now, links, id) { u64::MAX } else { self.node.matched(id) };
-        able.max_by_key(|id| (Some(*id) == preferred, self.fitness_of(links, *id), has(*id), Reverse(self.rank(*id))))
+        let distance = |id| self.rank(id).wrapping_sub(self.rank(self.state.me));
+        able.max_by_key(|id| (Some(*id) == preferred, self.fitness_of(links, *id), has(*id), Reverse(distance(*id))))
     }
 
     /// Whether it leads, and is giving that up or could.
