@@ -19,6 +19,8 @@ impl ClusterVersion {
     pub(crate) const HISTORIES: Self = Self(2);
     /// The meta group keeps the definitions of consumers in memory.
     pub(crate) const DEFINITIONS: Self = Self(2);
+    /// Servers pause their clients for a leader that hands over.
+    pub(crate) const PAUSES: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

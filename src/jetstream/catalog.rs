@@ -163,6 +163,12 @@ pub(super) enum Command {
         number: u64,
         successor: ServerId,
     },
+    /// In a cluster: the clients of that stream are paused, and all that they had sent has come.
+    Yield {
+        account: String,
+        name: String,
+        number: u64,
+    },
 }
 
 /// How a stream has come to go on without this server.
@@ -192,6 +198,7 @@ impl Command {
             | Self::Unlist { .. }
             | Self::Disown { .. }
             | Self::Definitions { .. }
+            | Self::Yield { .. }
             | Self::HandOver { .. } => return None,
         })
     }
@@ -205,6 +212,7 @@ impl Command {
             | Self::Unlist { account, name, .. }
             | Self::Disown { account, name, .. }
             | Self::Definitions { account, name, .. }
+            | Self::Yield { account, name, .. }
             | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");

@@ -128,3 +128,26 @@ pub(super) fn of_leader(server: &Server, account: &str, config: &StreamConfig) -
     }
     patterns
 }
+
+/// All that clients send to a stream or its consumers, or ask about them.
+pub(super) fn all_of_stream(server: &Server, account: &str, config: &StreamConfig) -> Vec<Vec<u8>> {
+    let calls =
+        [("STREAM.*", ""), ("STREAM.*.*", ""), ("CONSUMER.*", ""), ("CONSUMER.*", ".>"), ("CONSUMER.*.*", ".*")];
+    let calls = calls.iter().flat_map(|(call, rest)| api_subjects(server, &format!("{call}.{}{rest}", config.name)));
+    let of_leader = of_leader(server, account, config).into_iter().map(|(_, pattern)| pattern);
+    calls.chain(of_leader).chain(config.subjects.iter().map(|subject| subject.clone().into_bytes())).collect()
+}
+
+/// The requests that clients commonly send to the meta leader.
+pub(super) fn of_meta_leader(server: &Server) -> Vec<Vec<u8>> {
+    let calls = [
+        "INFO",
+        "STREAM.NAMES",
+        "STREAM.LIST",
+        "STREAM.INFO.*",
+        "STREAM.CREATE.*",
+        "STREAM.UPDATE.*",
+        "STREAM.DELETE.*",
+    ];
+    calls.iter().flat_map(|call| api_subjects(server, call)).collect()
+}

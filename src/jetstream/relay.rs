@@ -5,7 +5,7 @@ use super::cluster::{Claim, HomeReport, Membership, Mirror, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
-use crate::shard::service::ReturnPath;
+use crate::shard::service::{PausedSubjects, ReturnPath};
 
 /// Their first byte is not below this: NATS Streaming has the others.
 pub(crate) const KINDS: u8 = 64;
@@ -30,6 +30,8 @@ const MIRROR: u8 = KINDS + 17;
 const FENCE_RAISED: u8 = KINDS + 18;
 const ROUTE: u8 = KINDS + 19;
 const CLAIMS: u8 = KINDS + 20;
+const PAUSE: u8 = KINDS + 21;
+const RESUME: u8 = KINDS + 22;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +92,10 @@ pub(super) enum RelayMessage<'a> {
     Route(RouteProgress),
     /// To all: other servers have taken up these requests.
     Claims(Vec<Claim>),
+    /// To all: the group with this number is changing its leader, and its clients are to wait.
+    Pause(u64, Box<PausedSubjects>),
+    /// To all: that is over.
+    Resume(u64),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -161,6 +167,11 @@ impl<'a> RelayMessage<'a> {
                 out.push(CLAIMS);
                 serde_json::to_writer(out, claims).expect("plain strings and numbers always serialise");
             }
+            Self::Pause(number, subjects) => {
+                out.push(PAUSE);
+                serde_json::to_writer(out, &(number, subjects)).expect("plain strings and numbers always serialise");
+            }
+            Self::Resume(number) => out.extend([&[RESUME], &number.to_le_bytes()[..]].concat()),
             Self::Mirror(change) => {
                 out.push(MIRROR);
                 serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
@@ -216,6 +227,8 @@ impl<'a> RelayMessage<'a> {
             FENCE_RAISED => Self::FenceRaised,
             ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),
             CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
+            PAUSE => serde_json::from_slice(rest).map(|(number, subjects)| Self::Pause(number, subjects)).ok()?,
+            RESUME => Self::Resume(u64::from_le_bytes(*rest.first_chunk()?)),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),

@@ -69,6 +69,8 @@ pub(crate) struct JetStream {
     uncommitted: Uncommitted,
     /// Changes that the catalog is to hear of, each when a flush of the log at that place has come.
     unreported: Vec<(Change, usize, Pending)>,
+    /// Pauses of clients that have begun since the last turn. A read that was under way has not heeded them.
+    new_pauses: Vec<u64>,
     /// What [waits](JetStream::is_early) for the next configuration.
     early_relays: Vec<(Source, Box<[u8]>)>,
 }
@@ -168,6 +170,7 @@ impl JetStream {
             random: fastrand::Rng::new(),
             uncommitted: Uncommitted::default(),
             unreported: Vec::new(),
+            new_pauses: Vec::new(),
             early_relays: Vec::new(),
         }
     }
@@ -418,6 +421,11 @@ impl JetStream {
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
             Some(RelayMessage::Claims(claims)) => _ = self.claims.add(now.tick(), claims),
+            Some(RelayMessage::Pause(number, subjects)) => {
+                out.pause_clients(number, subjects);
+                self.new_pauses.push(number);
+            }
+            Some(RelayMessage::Resume(number)) => out.resume_clients(number),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
@@ -749,6 +757,7 @@ impl JetStream {
         self.audits.look(around.interest);
         self.purges.report_flushed(logs, out);
         self.report_commits(logs, out);
+        self.new_pauses.drain(..).for_each(|number| cluster::paused(out, number));
         let mut deadline =
             self.with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest)).flatten();
         for (home, log) in self.homes.iter_mut().zip(logs) {

@@ -336,7 +336,7 @@ impl Local {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let input = match &conn.input {
             Input::Empty => 0,
-            Input::Partial(bytes) => bytes.len(),
+            Input::Partial(bytes) | Input::Paused(bytes) => bytes.len(),
             Input::Block { block, .. } => block.len(),
         };
         let bytes = if conn.closing.is_some() { 0 } else { input + conn.out.pending() };

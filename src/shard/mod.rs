@@ -88,6 +88,7 @@ pub use turn::Next;
 use self::connection::admission::Admission;
 use self::connection::blocks::BlockPool;
 use self::connection::buffers::Buffers;
+use self::connection::client_pauses::ClientPauses;
 use self::connection::conn::{Conn, Sub};
 use self::connection::timers::Timers;
 use self::links::batch::Origin;
@@ -379,6 +380,7 @@ pub struct Shard {
     peers: Peers,
     local: Local,
     admission: Admission,
+    client_pauses: ClientPauses,
     /// Connections that may have something to read or room to write.
     ready: Vec<ConnSlot>,
     /// Empty between turns: the list that is worked off while the next one fills.
@@ -461,6 +463,7 @@ impl Shard {
             neighbours: Neighbours::default(),
             peers: Peers::default(),
             admission: Admission::default(),
+            client_pauses: ClientPauses::default(),
             cluster: Arc::default(),
             local,
             ready: Vec::new(),

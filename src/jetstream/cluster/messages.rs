@@ -41,6 +41,10 @@ pub(super) enum Message {
     Claim(Claim),
     /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),
+    /// To all: the sender is about to [hand over](super::handovers) the group with this number.
+    Pause(u64),
+    /// Back to who has sent that.
+    Paused(u64),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
     /// See [`super::calendar`].

@@ -27,6 +27,7 @@
 //! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
+//! | `handovers.rs` | clients wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
@@ -42,6 +43,7 @@ mod directory;
 mod errands;
 mod fences;
 mod founding;
+mod handovers;
 mod leader;
 mod membership;
 mod messages;
@@ -74,6 +76,7 @@ use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
+use self::handovers::{Handovers, META_GROUP};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
@@ -119,6 +122,8 @@ pub(super) const META: &[u8] = b"jetstream meta group";
 pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     RestoreEnded { number: u64, is_complete: bool },
+    HandoverPlanned(u64),
+    Paused(u64),
     Relocated(Arrival),
     Lagging(Lag),
     Overtaken(Overtaking),
@@ -133,6 +138,16 @@ pub(super) enum HomeReport {
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
 pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
     report(out, HomeReport::Leads { number, is_leading });
+}
+
+/// Has all servers pause the clients of a stream. [`Command::Yield`] follows.
+pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::HandoverPlanned(number));
+}
+
+/// A shard has paused the clients of a group.
+pub(super) fn paused(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::Paused(number));
 }
 
 /// Has the meta leader delete a stream whose restore has failed.
@@ -269,6 +284,7 @@ pub(super) struct Cluster {
     succession: Succession,
     unserved: Unserved,
     balance: Balance,
+    handovers: Handovers,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -326,6 +342,7 @@ impl Cluster {
             succession,
             unserved: Unserved::default(),
             balance: Balance::default(),
+            handovers: Handovers::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -374,6 +391,7 @@ impl Cluster {
             self.calendar.retain(|server| server != id);
             usage::forget(&desk.server.accounts, &peer);
             self.errands.server_lost(desk, &self.peers, id);
+            self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer.leads);
             self.leaders_changed(peer.leads);
         }
     }
@@ -388,6 +406,7 @@ impl Cluster {
         match event {
             Event::Leads(_) => {
                 tracing::info!("Self is new JetStream cluster metadata leader");
+                desk.log.groups.announce_handover(of);
                 self.follow_directory(desk);
                 let leader = self.leader.insert(Leader::new(of, cluster, &self.directory));
                 leader.split(desk, &self.peers).1.enrol();
@@ -396,6 +415,7 @@ impl Cluster {
                     system::announce(desk, account, self.peers.me, &status);
                 }
             }
+            Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP),
             Event::Follows(_) => self.cease_to_lead(desk),
             Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
@@ -466,7 +486,7 @@ impl Cluster {
                 self.take_time(desk, from, message);
                 self.is_stirred = true;
             }
-            Message::Hello(hello) => self.greeted(desk.now, from, *hello),
+            Message::Hello(hello) => self.greeted(desk, from, *hello),
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
                 lost.retain(|number| leads.remove(number));
@@ -480,6 +500,7 @@ impl Cluster {
                 if self.peers.is_online(from) {
                     gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
                 }
+                self.handovers.led(desk, &gained);
                 self.leaders_changed(gained.into_iter().chain(lost));
             }
             Message::Usage { held, accounts } => {
@@ -513,6 +534,8 @@ impl Cluster {
             Message::RestoreEnded { number, is_complete: false } => {
                 self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
             }
+            Message::Pause(number) => self.handovers.pause(desk, &self.directory, number, Some(from)),
+            Message::Paused(number) => self.handovers.server_paused(number, from),
             Message::Recover(verdict) => self.recover(desk, verdict),
             Message::Relocated(arrival) => {
                 self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.arrived(arrival));
@@ -568,10 +591,12 @@ impl Cluster {
         }
     }
 
-    fn greeted(&mut self, now: &Clock, from: ServerId, hello: Hello) {
+    fn greeted(&mut self, desk: &mut Desk<'_>, from: ServerId, hello: Hello) {
         self.is_stirred = true;
         if !hello.is_meta_leader {
             self.briefed.retain(|leader| *leader != from);
+        } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
+            self.handovers.led(desk, &[META_GROUP]);
         }
         let (was_foreign, was_online) = (self.peers.is_foreign(from), self.peers.is_online(from));
         let (name, is_meta_leader) = (hello.record.name.clone(), hello.is_meta_leader);
@@ -586,7 +611,7 @@ impl Cluster {
             let leads = self.peers.entry(from).leads.clone();
             self.leaders_changed(leads);
             if self.directory.load(from).replicated > 0 {
-                self.balance.plan(now);
+                self.balance.plan(desk.now);
             }
         }
     }
@@ -609,6 +634,8 @@ impl Cluster {
             HomeReport::RestoreEnded { number, is_complete } => {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
             }
+            HomeReport::HandoverPlanned(number) => self.handovers.plan(number),
+            HomeReport::Paused(number) => self.handovers.shard_paused(number),
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),
@@ -690,6 +717,9 @@ impl Cluster {
             }
         }
         self.replicas.tell(&self.peers, desk.out);
+        for number in self.handovers.turn(desk, &self.peers, self.directory.version) {
+            self.continue_handover(desk, number);
+        }
         if self.replicas.has_been_current() {
             self.definitions.send(desk, &self.peers, &self.directory);
         }
@@ -701,9 +731,17 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(desk.now)])
+            .chain([self.calendar.deadline(desk.now), self.handovers.deadline()])
             .flatten()
             .min()
+    }
+
+    fn continue_handover(&self, desk: &mut Desk<'_>, number: u64) {
+        if let Some(of) = self.replica.filter(|_| number == META_GROUP) {
+            desk.log.groups.continue_handover(of);
+        } else if let Some((account, name)) = self.directory.record(number).map(|record| record.name()) {
+            desk.command(None, Command::Yield { account, name, number });
+        }
     }
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.
@@ -711,7 +749,7 @@ impl Cluster {
         let is_stirred = self.is_stirred && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
         let is_behind = self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of));
-        self.is_active && (is_stirred || is_released || is_behind)
+        self.is_active && (is_stirred || is_released || is_behind || self.handovers.goes_on())
     }
 
     /// Reads what the meta group has committed, and tells the homes.

@@ -5,7 +5,7 @@
 //! still commit their messages.
 
 use super::consumers::pull::status;
-use super::{Asker, Context, Home, Task, post};
+use super::{Asker, Context, Home, Leader, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
@@ -30,11 +30,13 @@ impl Home {
         match event {
             Event::Leads(_) => {
                 assigned.held.release(context.server);
+                context.groups.announce_handover(of);
                 self.open_assigned(context, of);
                 self.take_up(context, of);
                 self.tell_lead(context, of);
                 announce_leadership(context, of, true);
             }
+            Event::HandoverPlanned(_) => cluster::plan_handover(context.out, number),
             Event::Yields(_) => {
                 if let Some((entry, account)) = self.streams.get(&of).and_then(|entry| Some((entry, entry.account?))) {
                     self.resubscribe(context, account, of, Some(&entry.config), None);
@@ -106,6 +108,14 @@ impl Home {
         self.leader.pacing.cut_off(of);
         self.leader.backups.end_all(context, of, LEADERSHIP_CHANGE);
         self.end_throttle(context, of);
+    }
+
+    /// Lets the handovers go on that would drop no work.
+    pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
+        let Leader { yielding, undecided, tasks, .. } = &mut self.leader;
+        let is_finished =
+            |of: &mut Incarnation| !undecided.contains(of) && tasks.iter().all(|task| task.stream() != Some(*of));
+        yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));
     }
 
     /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.

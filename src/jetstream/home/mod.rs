@@ -390,6 +390,8 @@ struct Leader {
     updates_without_room: Allowance,
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
+    /// Streams that are handed over when their backlog and their tasks are done.
+    yielding: Vec<Incarnation>,
     /// Streams with [`Definitions`] that may have something to write.
     redefined: BTreeSet<Incarnation>,
     /// Streams that may have atomic batches which are not complete.
@@ -549,6 +551,7 @@ impl Home {
         for of in std::mem::take(&mut self.leader.undecided) {
             self.decide(context, of);
         }
+        self.yield_finished(context);
         self.leader.log_pressure.follow(&context.store, context.out);
         let mut undecided = self.leader.undecided.iter().filter_map(|of| self.streams.get(of));
         if !undecided.any(|entry| !entry.is_replica && entry.intake.backlog.is_long()) {

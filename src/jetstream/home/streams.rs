@@ -182,6 +182,10 @@ impl Home {
                     self.hand_over(context, number, successor);
                     Pending::NONE
                 }
+                Command::Yield { number, .. } => {
+                    self.leader.yielding.extend(self.numbers.get(&number));
+                    Pending::NONE
+                }
                 other => unreachable!("{other:?} names the number of an account"),
             };
         };
@@ -210,6 +214,7 @@ impl Home {
             | Command::Unlist { .. }
             | Command::Disown { .. }
             | Command::Definitions { .. }
+            | Command::Yield { .. }
             | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")
             }

@@ -6,7 +6,7 @@
 //! |---|---|---|---|
 //! | `stage` is `Undecided` | stops | | with the verdict about the login (`finish_logins`) |
 //! | `held` | stops | stops | when the spill lists that hold its messages are empty (`settle`) |
-//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`), and its large message is admitted (`admission.rs`) |
+//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`), its pause is over (`client_pauses.rs`), and its large message is admitted (`admission.rs`) |
 //! | `stall` | stops for this turn | | with the turn, which makes a pause of it (`pause_stalled`) |
 //! | `stalled_until` | stops | | at that time (`Timer::StallEnd`) |
 //! | `gated_until` | 16 KiB a millisecond | | at that time |
@@ -52,6 +52,8 @@ pub(crate) enum Input {
     Empty,
     /// Part of a line or of a small message.
     Partial(Vec<u8>),
+    /// The rest of a read, from a command on that waits for the end of a [pause](super::client_pauses).
+    Paused(Vec<u8>),
     /// Part of a large message, read into a block of its own: all of the command from its first byte.
     Block {
         /// `want` bytes, of which `filled` have arrived.

@@ -105,6 +105,15 @@ impl Shard {
         let (before, looks, uncopied) = (self.local.counters, self.local.looks, self.local.buffers.uncopied_bytes);
         let conn = &mut self.local.conns[slot];
         let more = match std::mem::take(&mut conn.input) {
+            Input::Paused(kept) => {
+                let used = self.run(io, slot, &kept);
+                self.keep(slot, &kept, used);
+                true
+            }
+            Input::Block { block, filled, want } if filled == want => {
+                self.finish_block(io, slot, block);
+                true
+            }
             Input::Block { block, filled, want } => self.read_block(io, slot, block, filled, want),
             Input::Empty => self.read(io, slot, Vec::new()),
             Input::Partial(kept) => self.read(io, slot, kept),
@@ -203,12 +212,25 @@ impl Shard {
             }
             return more;
         }
-        self.release_input(slot);
         block.truncate(want);
-        let whole = self.local.buffers.blocks.share(block);
-        self.run_shared(io, slot, &whole);
+        self.finish_block(io, slot, block);
         // The line of the next command may be here already.
         more
+    }
+
+    /// A large message that has to wait keeps its reservation.
+    fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
+        if !self.client_pauses.is_empty()
+            && self.local.conns[slot].neighbour.is_none()
+            && let Ok(Step::Done(command, want)) = parse(&block, &self.limits(slot))
+            && self.pause_before(slot, &command)
+        {
+            self.local.conns[slot].input = Input::Block { block, filled: want, want };
+            return;
+        }
+        self.release_input(slot);
+        let whole = self.local.buffers.blocks.share(block);
+        self.run_shared(io, slot, &whole);
     }
 
     /// Executes all whole commands of `bytes`; gives how many bytes they took.
@@ -238,6 +260,10 @@ impl Shard {
             }
             match parse(&bytes[at..], &limits) {
                 Ok(Step::Done(command, used)) => {
+                    if self.pause_before(slot, &command) {
+                        self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
+                        return bytes.len();
+                    }
                     at += used;
                     let options_may_change = self.execute(io, slot, command, None);
                     self.flush_if_large(io);
@@ -283,13 +309,13 @@ impl Shard {
     }
 
     /// Whether publishes of this connection need nothing but delivery (no `+OK`, no strict look at subjects, no
-    /// mapping, no trace), and the permissions that are to be asked first, if there are any.
+    /// mapping, no trace, no pause), and the permissions that are to be asked first, if there are any.
     fn publishes_plainly(&self, slot: ConnSlot) -> (bool, Option<PermissionsId>) {
         let conn = &self.local.conns[slot];
         let options = &conn.options;
         let is_mapped = self.accounts[conn.account.index()].maps;
         let is_exact = options.verbose || options.pedantic || is_mapped || self.local.traces;
-        (conn.stage == Stage::Open && !is_exact, conn.rules())
+        (conn.stage == Stage::Open && !is_exact && !self.may_be_paused(conn.account), conn.rules())
     }
 
     /// Executes the one command of a completed block.

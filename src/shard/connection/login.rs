@@ -130,7 +130,7 @@ impl Shard {
             }
             let kept = match std::mem::take(&mut conn.input) {
                 Input::Empty => Vec::new(),
-                Input::Partial(kept) => kept,
+                Input::Partial(kept) | Input::Paused(kept) => kept,
                 Input::Block { .. } => unreachable!("no block is begun while a login is undecided"),
             };
             if conn.closing.is_none() && !kept.is_empty() && !broken(Rule::InputForgotten) {

@@ -18,6 +18,7 @@
 pub(crate) mod admission;
 pub(crate) mod blocks;
 pub(crate) mod buffers;
+pub(crate) mod client_pauses;
 pub(crate) mod commands;
 pub(crate) mod conn;
 pub(crate) mod input;

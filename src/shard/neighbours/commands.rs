@@ -86,7 +86,7 @@ impl Shard {
                 Some(switch) => self.hear_switch(slot, &switch),
                 None => self.report(io, slot, Event::Info(json.to_vec())),
             },
-            Command::Ping => self.say(slot, b"PONG\r\n"),
+            Command::Ping => self.answer_ping(io, slot),
             Command::Pong => self.take_pong(io, slot),
             Command::Error(text) => self.hear_error(io, slot, text),
             Command::Oversized(subject) => super::log_oversized("A subscription or message of another server", subject),

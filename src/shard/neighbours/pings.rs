@@ -62,6 +62,13 @@ impl Shard {
         self.send_ping(slot);
     }
 
+    /// The PONG comes behind all interest so far, and behind the PINGs that the service has asked for.
+    pub(super) fn answer_ping<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        self.attend_service(io);
+        self.tell_neighbours();
+        self.say(slot, b"PONG\r\n");
+    }
+
     pub(super) fn take_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         match self.local.neighbour(slot).unanswered.pings.pop_front().flatten() {
             None => self.take_own_pong(io, slot),

@@ -201,7 +201,7 @@ impl Shard {
 
     /// See [`Service::is_handing_over`].
     pub(crate) fn is_service_handing_over(&self) -> bool {
-        self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
+        !self.client_pauses.is_empty() || self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
     }
 
     pub(crate) fn is_service_stopping(&self) -> bool {
@@ -415,6 +415,8 @@ impl Shard {
                     let signal = if is_on { Signal::Suspend } else { Signal::Resume };
                     self.send_signal(source.shard, signal(source.conn, source.cid));
                 }
+                ServiceAction::PauseClients(number, subjects) => self.client_pauses.begin(number, subjects.clone()),
+                ServiceAction::ResumeClients(number) => self.resume_clients(number),
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);
                     let Subscription { account, tag, pattern, of_own_shard } = subscription;

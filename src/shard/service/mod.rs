@@ -61,6 +61,7 @@ pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 pub use roster::{Peer, Roster};
 
+pub(crate) use crate::shard::connection::client_pauses::PausedSubjects;
 pub use crate::wire::frames::FRAME_BYTES_MAX;
 
 use crate::auth::AccountNo;

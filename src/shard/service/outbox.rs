@@ -9,6 +9,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::parts::append_parts;
 use crate::base::server_id::ServerId;
 use crate::shard::connection::blocks::BlockPool;
+use crate::shard::connection::client_pauses::PausedSubjects;
 use crate::wire::frames::FRAME_BYTES_MAX;
 use crate::wire::message::{Message, Tail, push_arguments};
 
@@ -41,6 +42,8 @@ enum RecordedAction {
     SteerClock(Steering),
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
+    PauseClients(u64, Box<PausedSubjects>),
+    ResumeClients(u64),
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
@@ -96,6 +99,10 @@ pub(crate) enum ServiceAction<'a> {
     },
     /// Stop reading a connection, or undo that.
     SetSuspended { source: Source, is_on: bool },
+    /// Have the clients of this shard wait that publish to these subjects.
+    PauseClients(u64, &'a PausedSubjects),
+    /// End the pause with this number.
+    ResumeClients(u64),
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
@@ -297,6 +304,15 @@ impl Outbox {
         self.entries.push(RecordedAction::SetSuspended { source, is_on });
     }
 
+    /// Begins a [pause](crate::shard::connection::client_pauses), which holds from the service's next turn on at the latest.
+    pub(crate) fn pause_clients(&mut self, number: u64, subjects: Box<PausedSubjects>) {
+        self.entries.push(RecordedAction::PauseClients(number, subjects));
+    }
+
+    pub(crate) fn resume_clients(&mut self, number: u64) {
+        self.entries.push(RecordedAction::ResumeClients(number));
+    }
+
     fn text(&mut self, text: &[u8]) -> u32 {
         self.bytes.extend_from_slice(text);
         text.len() as u32
@@ -404,6 +420,8 @@ impl Outbox {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
+            RecordedAction::PauseClients(number, ref subjects) => ServiceAction::PauseClients(number, subjects),
+            RecordedAction::ResumeClients(number) => ServiceAction::ResumeClients(number),
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
             RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),

@@ -373,7 +373,10 @@ impl Process {
                     forgetful.retain(|server, _| roster.members.contains(server));
                 }
                 Event::Superseded(_) => panic!("server {index}: group {group} has two histories"),
-                Event::LeaderChanged(_) | Event::MembersChanged(_) | Event::QuorumLost(_) => {}
+                Event::HandoverPlanned(_)
+                | Event::LeaderChanged(_)
+                | Event::MembersChanged(_)
+                | Event::QuorumLost(_) => {}
             }
         }
     }

@@ -48,6 +48,11 @@ impl Client {
         Self { socket, input: Vec::new(), number: 0, id, is_lost: false }
     }
 
+    /// Beside its inbox, and only once.
+    pub(super) fn subscribe(&self, network: &mut Network, subject: &str) {
+        network.send(self.socket, format!("SUB {subject} 2\r\n").into_bytes());
+    }
+
     pub(super) fn close(self, network: &mut Network) {
         network.close(self.socket, 0);
     }

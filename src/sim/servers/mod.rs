@@ -10,6 +10,7 @@
 //! - a stream acknowledges whenever a majority of its servers runs, and after each step all servers become healthy;
 //! - [`crate::verify`] finds nothing in the history of a stream, up to a step that may lose its messages (`streams`);
 //! - under each of its replicas as leader a stream has the same messages, with all that were acknowledged since then;
+//! - a planned change of the leader fails no request and repeats no job (`witness`);
 //! - what was deleted stays deleted;
 //! - durable consumers stay, also where their streams are in memory;
 //! - when streams are empty and their ids have expired, no replica holds either, in memory or on disk.
@@ -33,6 +34,7 @@ mod operator;
 mod server;
 mod streams;
 mod topology;
+mod witness;
 mod world;
 
 use self::operator::Routes;
@@ -180,4 +182,13 @@ fn snapshots_disagree_on_members() {
     const STEPS: &[Step] = steps![restore_across_moves];
     withstands(2, Routes::ToAll, &[STEPS], 1);
     reaches(&[Branch::AssignmentOvertaken], |seed| _ = simulate(seed, Routes::ToAll, STEPS, 1));
+}
+
+#[test]
+fn planned_changes_go_unnoticed() {
+    for seed in seeds(4) {
+        let mut world = World::new(seed);
+        world.found(Routes::ToAll);
+        witness::change_leaders_unnoticed(&mut world);
+    }
 }

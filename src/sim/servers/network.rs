@@ -16,6 +16,7 @@ pub(super) enum Event {
     Topology,
     Worker(usize),
     Publisher,
+    Witness,
 }
 
 /// One end of a connection.

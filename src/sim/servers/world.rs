@@ -13,6 +13,7 @@ use super::network::{Event, Network, Owner};
 use super::server::{Crash, Host, Server, Service, Settings};
 use super::streams::{Kind, Stream};
 use super::topology::Topology;
+use super::witness::Witness;
 use super::{MS, SECOND};
 use crate::base::cluster_version::ClusterVersion;
 use crate::monitor::pages::healthz::{HealthzParams, healthz};
@@ -38,6 +39,7 @@ pub(super) struct World {
     /// That of servers which are added.
     pub(super) version: ClusterVersion,
     pub(super) publisher: Publisher,
+    pub(super) witness: Option<Witness>,
     topology: Topology,
     workers: Vec<Worker>,
 }
@@ -59,6 +61,7 @@ impl World {
             journal: Journal::begin(),
             version: ClusterVersion::LATEST,
             publisher: Publisher::default(),
+            witness: None,
             topology: Topology::default(),
             workers: (0..WORKERS).map(|_| Worker::default()).collect(),
         }
@@ -110,6 +113,7 @@ impl World {
                 Owner::Nobody => {}
             },
             Event::Publisher => self.publisher.act(network, servers),
+            Event::Witness => self.witness.iter_mut().for_each(|witness| witness.act(network)),
             Event::Worker(index) => work(index, network, servers),
             Event::Topology => {
                 self.topology.step(servers, network);

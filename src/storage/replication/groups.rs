@@ -363,6 +363,19 @@ impl Groups {
             && self.step_down(now, of, Some(successor)).is_ok()
     }
 
+    /// Asks for [`Event::HandoverPlanned`] before the present lead is handed over.
+    pub(crate) fn announce_handover(&mut self, of: Incarnation) {
+        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.announce_handover());
+    }
+
+    /// Answers that event. Without this the handover goes on after a second.
+    pub(crate) fn continue_handover(&mut self, of: Incarnation) {
+        if let Some(slot) = self.slots.get_mut(&of) {
+            slot.group.continue_handover();
+            self.touch(of);
+        }
+    }
+
     /// Has a leader change the members until they are `voters`; the first of these is its preferred successor. It forgets
     /// the goal with its lead. Once a change for a goal is committed, goals with lower numbers have no effect.
     pub(crate) fn set_goal(&mut self, of: Incarnation, number: u64, voters: &[ServerId]) {

@@ -48,6 +48,9 @@ pub(crate) enum Birth {
 pub(crate) enum Event {
     /// It leads, and has applied all entries: the stream may be changed.
     Leads(Incarnation),
+    /// It has a successor, and serves until its user [is ready](super::Groups::continue_handover). Comes only on
+    /// [request](super::Groups::announce_handover).
+    HandoverPlanned(Incarnation),
     /// It is about to hand over: nothing new should be taken. What was decided until the end of this turn is still
     /// committed and may be answered. `Follows` comes next.
     Yields(Incarnation),
@@ -71,6 +74,7 @@ impl Event {
     #[must_use]
     pub(crate) fn of(self) -> Incarnation {
         let (Self::Leads(of)
+        | Self::HandoverPlanned(of)
         | Self::Yields(of)
         | Self::Follows(of)
         | Self::LeaderChanged(of)

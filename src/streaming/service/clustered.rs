@@ -269,7 +269,10 @@ impl Streaming {
                     tracing::warn!("STREAM: Channel {name:?} has no leader");
                 }
                 Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
-                Event::LeaderChanged(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
+                Event::HandoverPlanned(_)
+                | Event::LeaderChanged(_)
+                | Event::MembersChanged(_)
+                | Event::GoalReached { .. } => {}
             }
         }
     }

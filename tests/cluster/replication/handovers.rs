@@ -1,7 +1,13 @@
 //! Planned changes of the leader: where the lead goes, and that clients notice nothing.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use async_nats::jetstream::consumer::push;
+use async_nats::jetstream::{self, Context};
+use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::create;
@@ -27,4 +33,48 @@ fn the_lead_goes_round_or_to_a_server_with_the_tags() {
     assert_eq!(step_down(&cluster, &by_tag), leaders[1]);
     let refusal = cluster.caller(0).request("STREAM.LEADER.STEPDOWN.S", &by_tag);
     assert!(refusal["error"]["description"].to_string().contains("no replacement peer"), "{refusal}");
+}
+
+/// Publishes, gets and does one job after the other, and repeats no request. Returns how many it has done.
+async fn work(context: Context, is_over: Arc<AtomicBool>) -> Result<u64, async_nats::Error> {
+    let stream = context.get_stream("S").await?;
+    let config = push::Config {
+        durable_name: Some("worker".into()),
+        deliver_subject: "jobs".into(),
+        max_ack_pending: 1,
+        ack_wait: Duration::from_secs(3600),
+        ..Default::default()
+    };
+    let (mut jobs, mut seq) = (stream.create_consumer(config).await?.messages().await?, 0);
+    while !is_over.load(Ordering::Relaxed) {
+        seq += 1;
+        let payload = vec![0; if seq % 8 == 0 { 100_000 } else { 10 }];
+        assert_eq!(context.publish("S", payload.into()).await?.await?.sequence, seq);
+        assert_eq!(stream.direct_get_last_for_subject("S").await?.sequence, seq);
+        let job = tokio::time::timeout(ELECTION, jobs.next()).await?.ok_or("the jobs have ended")??;
+        assert_eq!((job.info()?.stream_sequence, job.info()?.consumer_sequence), (seq, seq));
+        job.ack().await?;
+    }
+    Ok(seq)
+}
+
+#[test]
+#[tokio::main(worker_threads = 1)]
+async fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Error> {
+    skip_on_peer("it has no responders meanwhile");
+    let mut cluster = Cluster::start(&[2, 1, 2]);
+    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
+    cluster.await_current("S");
+    let (context, is_over) = (jetstream::new(async_nats::connect(cluster[0].url()).await?), Arc::default());
+    let worker = tokio::spawn(work(context, Arc::clone(&is_over)));
+    for (server, signal) in [(1, libc::SIGTERM), (2, libc::SIGINT), (1, libc::SIGUSR2)] {
+        step_down(&cluster, &json!({}));
+        cluster.make_leader("S", server);
+        cluster.stop(server, signal);
+        cluster.restart(server);
+        cluster.await_healthy();
+    }
+    is_over.store(true, Ordering::Relaxed);
+    assert!(worker.await?? > 0);
+    Ok(())
 }

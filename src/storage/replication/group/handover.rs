@@ -1,9 +1,9 @@
 //! Giving the lead to another replica: on request, and when this log is not fit to lead.
 //!
-//! The leader goes on serving until its successor has caught up. Then it *yields*: its users take nothing new, and what
-//! they have decided is committed and answered. At last it resigns and names the successor, which campaigns without a
-//! pre-vote and cannot lack an entry. The stream pauses for one commit and one election, four flushes in all. If a phase
-//! takes too long the leader goes on to the next, and at worst an ordinary election follows.
+//! The leader goes on serving until its successor has caught up, and its users have had the time to pause their clients. Then it
+//! *yields*: they take nothing new, and what they have decided is committed and answered. At last it resigns and names the
+//! successor, which campaigns without a pre-vote and cannot lack an entry. The stream pauses for one commit and one election,
+//! four flushes in all. If a phase takes too long the leader goes on to the next, and at worst an ordinary election follows.
 
 use std::cmp::Reverse;
 
@@ -27,6 +27,8 @@ pub(super) struct Handover {
 enum Phase {
     /// Until the successor has this entry.
     CatchingUp { index: u64 },
+    /// Until the users are ready.
+    Announced { is_ready: bool },
     /// The users were told in this turn.
     Yielding { turn: u64 },
     /// The last proposals are of this turn. Until they are committed.
@@ -42,7 +44,7 @@ impl Handover {
 
     pub(super) fn takes_proposals(self, now: u64) -> bool {
         match self.phase {
-            Phase::CatchingUp { .. } | Phase::Yielding { .. } => true,
+            Phase::CatchingUp { .. } | Phase::Announced { .. } | Phase::Yielding { .. } => true,
             Phase::Draining { turn } => now == turn,
             Phase::Answering { .. } => false,
         }
@@ -87,6 +89,17 @@ impl Group {
             .is_some_and(|leading| leading.handover.is_some() || self.successor(now, links, None).is_some())
     }
 
+    pub(in crate::storage::replication) fn announce_handover(&mut self) {
+        self.leading.iter_mut().for_each(|leading| leading.announces_handover = leading.serves);
+    }
+
+    pub(in crate::storage::replication) fn continue_handover(&mut self) {
+        let handover = self.leading.as_mut().and_then(|leading| leading.handover.as_mut());
+        if let Some(Handover { phase: Phase::Announced { is_ready }, .. }) = handover {
+            *is_ready = true;
+        }
+    }
+
     fn set_handover(&mut self, handover: Handover) {
         self.leading.iter_mut().for_each(|leading| leading.handover = Some(handover));
     }
@@ -98,19 +111,26 @@ impl Group {
         }
         let Some(leading) = &self.leading else { return };
         let Some(Handover { successor, phase, until }) = leading.handover else { return };
-        let is_late = cx.now >= until || !self.is_reachable(&cx.common.links, successor);
+        // Users that are slow say nothing about the successor.
+        let is_overdue = cx.now >= until && !matches!(phase, Phase::Announced { .. });
+        let is_late = is_overdue || !self.is_reachable(&cx.common.links, successor);
         let (matched, entries, now) = (self.node.matched(successor), self.node.entries(), cx.common.turn);
         // A log that does not flush applies nothing.
         let is_applied = entries.applied() == entries.last().index || cx.common.is_stalled;
         let is_drained = matched == entries.last().index && is_applied && !leading.has_open_reads();
         let phase = match phase {
-            Phase::CatchingUp { index } if matched >= index || is_late => {
+            Phase::CatchingUp { index } if matched < index && !is_late => return,
+            Phase::CatchingUp { .. } if leading.announces_handover => {
+                cx.common.events.push_back(Event::HandoverPlanned(self.of));
+                Phase::Announced { is_ready: false }
+            }
+            Phase::Announced { is_ready: false } if cx.now < until => return,
+            Phase::CatchingUp { .. } | Phase::Announced { .. } => {
                 if leading.serves {
                     cx.common.events.push_back(Event::Yields(self.of));
                 }
                 Phase::Yielding { turn: now }
             }
-            Phase::CatchingUp { .. } => return,
             Phase::Yielding { turn } if now > turn => {
                 cx.store.prepare_handover(cx.clock, self.of);
                 Phase::Draining { turn: now }

@@ -1,0 +1,110 @@
+//! Subjects that a service cannot take for a moment. A client that publishes to one waits before that command.
+//!
+//! Nothing of the command is carried out, and the rest stays in the socket. So the client's order holds, and a pause takes no
+//! more memory than one read for each client. Other servers are never paused: their connections carry many clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::auth::{AccessTable, AccountNo};
+use crate::base::subject::Index;
+use crate::shard::Shard;
+use crate::shard::service::signals::Signal;
+use crate::shard::slots::ConnSlot;
+use crate::wire::parser::Command;
+
+/// A request is followed through so many service imports.
+const IMPORTS_MAX: usize = 2;
+
+/// What a pause is about.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct PausedSubjects {
+    /// `None` for all.
+    pub(crate) account: Option<AccountNo>,
+    pub(crate) patterns: BTreeSet<String>,
+}
+
+#[derive(Debug)]
+struct Pause {
+    subjects: PausedSubjects,
+    /// With their ids.
+    clients: Vec<(ConnSlot, u64)>,
+}
+
+/// Those of a shard, by the numbers that the service has given them.
+#[derive(Debug, Default)]
+pub(crate) struct ClientPauses {
+    pauses: BTreeMap<u64, Pause>,
+    indexes: BTreeMap<Option<AccountNo>, Index<u64>>,
+}
+
+impl ClientPauses {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pauses.is_empty()
+    }
+
+    /// # Panics
+    /// If there is one with this number.
+    pub(crate) fn begin(&mut self, number: u64, subjects: PausedSubjects) {
+        let index = self.indexes.entry(subjects.account).or_default();
+        subjects.patterns.iter().for_each(|pattern| index.insert(pattern.as_bytes(), None, number));
+        let former = self.pauses.insert(number, Pause { subjects, clients: Vec::new() });
+        assert!(former.is_none(), "pause {number} begins twice");
+    }
+
+    /// Returns the clients that have waited.
+    fn end(&mut self, number: u64) -> Vec<(ConnSlot, u64)> {
+        let Pause { subjects, clients } = self.pauses.remove(&number).expect("only a pause that has begun ends");
+        let index = self.indexes.entry(subjects.account).or_default();
+        subjects.patterns.iter().for_each(|pattern| _ = index.remove(pattern.as_bytes(), None, number));
+        if index.is_empty() {
+            self.indexes.remove(&subjects.account);
+        }
+        clients
+    }
+
+    /// Stream imports are not followed: an account must not be able to hold up those that export to it.
+    fn find(&self, access: &AccessTable, account: AccountNo, subject: &[u8], imports_left: usize) -> Option<u64> {
+        let mut found = None;
+        for index in [None, Some(account)].iter().filter_map(|account| self.indexes.get(account)) {
+            index.visit(subject, |number| found = Some(number));
+        }
+        found.or_else(|| {
+            let (crossings, left) = access.account(account).crossings.as_ref().zip(imports_left.checked_sub(1))?;
+            let mut imports = crossings.services.matching(subject).into_iter();
+            imports.find_map(|import| self.find(access, import.to, &import.carry(subject), left))
+        })
+    }
+}
+
+impl Shard {
+    /// Whether a pause may concern the clients of an account.
+    #[inline]
+    pub(super) fn may_be_paused(&self, account: AccountNo) -> bool {
+        let has = |account| self.client_pauses.indexes.contains_key(&account);
+        !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account.index()].crosses)
+    }
+
+    /// Suspends a client if its next command has to wait. Returns whether it does.
+    #[inline]
+    pub(super) fn pause_before(&mut self, slot: ConnSlot, command: &Command<'_>) -> bool {
+        !self.client_pauses.is_empty()
+            && matches!(command, Command::Publish(publish) if self.pause_publisher(slot, publish.subject))
+    }
+
+    #[cold]
+    fn pause_publisher(&mut self, slot: ConnSlot, subject: &[u8]) -> bool {
+        let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
+        let mapped = access.account(conn.account).mappings().and_then(|mappings| mappings.map(subject, &mut |_| 0));
+        let number = self.client_pauses.find(access, conn.account, mapped.as_deref().unwrap_or(subject), IMPORTS_MAX);
+        let Some(pause) = number.and_then(|number| self.client_pauses.pauses.get_mut(&number)) else { return false };
+        pause.clients.push((slot, conn.cid));
+        conn.suspensions += 1;
+        true
+    }
+
+    pub(crate) fn resume_clients(&mut self, number: u64) {
+        for (slot, cid) in self.client_pauses.end(number) {
+            self.take_signal(Signal::Resume(slot, cid));
+        }
+    }
+}
