@@ -365,9 +365,11 @@ pub(super) fn restart_follower_in_memory(world: &mut World) {
     let is_fit = |stream: &usize| (world.streams[*stream].kind, world.streams[*stream].replicas) == (Kind::Memory, 3);
     let stream = world.live_streams().into_iter().find(is_fit).unwrap_or_else(|| world.create_stream(Kind::Memory, 3));
     world.find_servers(stream);
-    let &[down, restarted, _leader] = &world.streams[stream].servers[..] else { unreachable!("it has three replicas") };
+    let &[down, restarted, leader] = &world.streams[stream].servers[..] else { unreachable!("it has three replicas") };
     world.crash(down, Crash::Kill);
     world.await_service(&world.running());
+    // Leaders may have been spread meanwhile.
+    world.make_leader(stream, leader);
     world.stop(restarted);
     world.start(restarted);
     world.await_service_of(stream, &world.running());
