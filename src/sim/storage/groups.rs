@@ -452,6 +452,34 @@ fn a_wiped_replica_waits_for_the_one_that_remembers() {
 }
 
 #[test]
+fn a_replica_that_is_set_back_to_being_the_only_one_asks_before_it_votes() {
+    for durability in [Durability::Flushed, Durability::Memory] {
+        let mut cluster = Cluster::with_group(Limits::default(), durability);
+        cluster.set_goal(0, &[0]);
+        cluster.run(1000);
+        assert_eq!(cluster.status(0).members.len(), 1);
+        let snapshot = cluster.servers[0].disk.clone();
+        cluster.set_goal(0, &[0, 1, 2]);
+        cluster.run(3000);
+        cluster.set_links(1, false);
+        cluster.store(2, 100);
+
+        cluster.kill(0);
+        (cluster.servers[0].disk, cluster.servers[2].is_frozen) = (snapshot, true);
+        cluster.restart(0);
+        let of = cluster.of(0);
+        cluster.servers[0].groups.await_members(of, Tick::MAX);
+        cluster.run(100);
+        cluster.set_links(1, true);
+        cluster.run(5000);
+        assert_eq!(cluster.leader_of(GROUP), None);
+        cluster.servers[2].is_frozen = false;
+        assert_eq!(cluster.await_leader(5000), 2);
+        cluster.await_rest(3000, 2);
+    }
+}
+
+#[test]
 fn disks_that_always_take_seconds_come_to_a_leader() {
     let mut cluster = Cluster::plain();
     cluster.store(1, 100);

@@ -192,6 +192,7 @@ impl Group {
         if members_version < self.node.committed_members().version && !self.node.members().has(from) {
             return;
         }
+        self.doubt_only_vote(cx, from, members_version);
         if message.term > self.node.term() {
             self.take_resignation(cx, from, message.term, None);
         }

@@ -97,7 +97,7 @@ impl Group {
         }
         self.node.learn_members(members);
         self.is_state_changed = true;
-        if is_forced || was_set_back && !self.is_memory(cx) {
+        if is_forced || was_set_back {
             // A majority of these voters may lack what one of them has applied.
             self.record_doubt();
             self.begin_doubt(cx, &[]);
