@@ -295,3 +295,15 @@ fn readers_wait_for_what_has_expired_meanwhile() {
         assert_eq!(left, if is_disk_stuck { 10_000 } else { 0 });
     }
 }
+
+#[test]
+fn a_rollup_does_not_wait_for_the_commit_of_what_it_replaces() {
+    let (mut world, of, _) = filled(Retention::Limits, &[]);
+    let mut publish = |subject: &[u8], rollup| {
+        let message = Inbound { subject, rollup, ..Default::default() };
+        world.store.publish(&Clock::at(world.now), of, &message).expect("is taken at once");
+    };
+    [b"a", b"b"].repeat(4).into_iter().for_each(|subject| publish(subject, stream::Rollup::Nothing));
+    publish(b"a", stream::Rollup::Subject);
+    assert_eq!(messages(&mut world, of), 305);
+}

@@ -28,6 +28,8 @@ const SLICE_BYTES: usize = 512 << 10;
 const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;
 /// Subjects that are looked at to find out where a search need begin and end.
 const BOUNDING_SUBJECTS_MAX: usize = 4096;
+/// Messages that a rollup looks through in the queue. If there are more, it waits for their commit and reads in slices.
+const QUEUED_MAX: u64 = if cfg!(test) { 8 } else { 1024 };
 /// Usual bytes of a recorded change, without its subject.
 const CHANGE_BYTES: usize = 4;
 
@@ -317,7 +319,7 @@ impl Decider<'_> {
             self.draft.gathers.remove(ended?);
         }
         let (first, last) = self.bounds_of(filter);
-        self.draft.gathers.push(Gather {
+        let mut gather = Gather {
             filter: filter.into(),
             purpose,
             next: first.max(self.draft.first),
@@ -329,8 +331,23 @@ impl Decider<'_> {
             removed: 0,
             sliced_upto: 0,
             is_wanted: true,
-        });
-        None
+        };
+        let is_complete = purpose == Purpose::Rollup && self.gather_queued(&mut gather);
+        self.draft.gathers.push(gather);
+        is_complete.then(|| self.draft.gathers.len() - 1)
+    }
+
+    /// Takes from the queue what no read would find before its commit. Returns whether that was all.
+    fn gather_queued(&self, gather: &mut Gather) -> bool {
+        let (queue, first) = (&self.draft.queue, gather.next.max(self.stream.last + 1));
+        if gather.last.checked_sub(first).is_none_or(|further| further >= QUEUED_MAX) {
+            return false;
+        }
+        for message in (first..=gather.last).filter_map(|seq| queue.message(seq)) {
+            gather.follow(message.seq, queue.subject(queue::Subject::Queued(message.subject)));
+        }
+        gather.last = self.stream.last;
+        self.is_gathered(gather)
     }
 
     /// No message that `filter` matches lies outside these numbers.
