@@ -45,6 +45,7 @@ pub(crate) mod recipients;
 pub mod records;
 mod redelivery;
 mod removal;
+mod singles;
 mod state;
 #[cfg(test)]
 mod tests;

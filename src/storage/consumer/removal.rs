@@ -118,7 +118,7 @@ impl Consumer {
         self.ledger.clear();
         self.queue.clear();
         self.delays.clear();
-        self.each.clear();
+        self.each = Default::default();
         self.exhausted.clear();
         self.repeated = 0;
         (self.next_seq, self.filtered_from) = (seq, 0);
@@ -134,9 +134,6 @@ impl Consumer {
     }
 
     fn forget_each(&mut self, first: u64, last: u64) {
-        while let Some(gone) = self.each.range(first..).next().copied().filter(|seq| *seq <= last) {
-            self.each.remove(&gone);
-            self.num_pending = self.num_pending.saturating_sub(1);
-        }
+        self.num_pending = self.num_pending.saturating_sub(self.each.remove_range(first..=last));
     }
 }

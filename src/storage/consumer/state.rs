@@ -1,6 +1,6 @@
 //! The state of a consumer, its creation and what can be read of it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
@@ -14,6 +14,7 @@ use super::recipients::requests::Requests;
 use super::records::changes::Changes;
 use super::records::persist::{Mark, RESERVED_BLOCK};
 use super::redelivery::Delay;
+use super::singles::Singles;
 use crate::base::clock::{Clock, Tick};
 
 /// A place in the consumer's deliveries and the place in the stream that belongs to it.
@@ -84,7 +85,7 @@ pub struct Consumer {
     /// Messages below this were chosen by earlier filters: the present ones may not match those that are still held.
     pub(super) filtered_from: u64,
     /// Single messages that come first. There is one for each key of a bucket, and any of them may be removed next.
-    pub(super) each: BTreeSet<u64>,
+    pub(super) each: Singles,
     pub(super) delivered: Pair,
     pub(super) floor: Pair,
     /// The number of the next delivery.
@@ -147,7 +148,7 @@ impl Consumer {
         Self {
             next_seq: 1,
             filtered_from: 0,
-            each: BTreeSet::new(),
+            each: Singles::default(),
             delivered: Pair::default(),
             floor: Pair::default(),
             next_consumer_seq: 1,
@@ -225,7 +226,7 @@ impl Consumer {
 
     /// Those messages, ascending.
     pub(crate) fn each(&self) -> impl Iterator<Item = u64> {
-        self.each.iter().copied()
+        self.each.iter()
     }
 
     /// Whether it needs a message no longer, or never did: delivered or passed over, and neither unacknowledged nor
@@ -233,7 +234,7 @@ impl Consumer {
     #[must_use]
     pub(crate) fn is_done_with(&self, seq: u64) -> bool {
         seq < self.next_seq
-            && !self.each.contains(&seq)
+            && !self.each.contains(seq)
             && self.ledger.find(seq).is_none()
             && !self.exhausted.contains(seq)
     }
@@ -259,7 +260,7 @@ impl Consumer {
 
     /// All messages that were delivered or passed over and are not [done with](Consumer::is_done_with).
     pub(crate) fn held(&self) -> impl Iterator<Item = u64> {
-        self.ledger.iter().map(|entry| entry.seq).chain(&self.exhausted).chain(self.each.iter().copied())
+        self.ledger.iter().map(|entry| entry.seq).chain(&self.exhausted).chain(self.each.iter())
     }
 
     /// Whether there is somebody to deliver to, and the next message may change whether something is delivered.
@@ -318,7 +319,8 @@ impl Consumer {
             + self.members.heap_bytes()
             + self.requests.as_ref().map_or(0, |requests| size_of::<Requests>() + requests.heap_bytes())
             + self.changes.heap_bytes()
-            + (self.queue.capacity() + self.each.len() * 3 / 2 + self.config.backoff_ns.capacity()) * size_of::<u64>()
+            + self.each.heap_bytes()
+            + (self.queue.capacity() + self.config.backoff_ns.capacity()) * size_of::<u64>()
             + self.events.capacity() * size_of::<Event>()
             + self.delays.len() * 2 * size_of::<(u64, Delay)>()
             + self.exhausted.serialized_size()

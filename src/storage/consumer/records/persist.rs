@@ -187,7 +187,7 @@ impl Consumer {
         let filtered_from = self.lowest_of_earlier_filters().map_or(0, |_| FILTERED_FROM);
         self.begin(parts | delays | filtered_from, out);
         if each != 0 {
-            put_list(self.each.iter().copied(), self.each.len(), out);
+            put_list(self.each.iter(), self.each.len(), out);
         }
         self.put_numbers(parts, out);
         let mut runs: Vec<Run> = Vec::new();

@@ -137,7 +137,7 @@ fn configuration_and_single_messages_are_recorded() {
     consumer.take_delta(&mut change);
     let mut restored = Consumer::restore(&bytes).unwrap();
     assert_eq!(restored.config(), &config);
-    assert_eq!(restored.each, [3, 900, 70_000].into());
+    assert_eq!(Vec::from_iter(restored.each()), [3, 900, 70_000]);
     assert_eq!((restored.next_seq(), restored.info().delivered.stream_seq), (80_000, 2));
     restored.replay(&change).unwrap();
     assert_eq!(restored.config(), &new);
@@ -158,7 +158,7 @@ fn a_list_of_single_messages_goes_on_where_it_was() {
     rig.consumer.ack(rig.now, 5);
     let third = delta(&mut rig);
     let mut restored = Consumer::restore(&first).unwrap();
-    assert_eq!(restored.each, [2, 5, 7].into());
+    assert_eq!(Vec::from_iter(restored.each()), [2, 5, 7]);
     restored.replay(&second).unwrap();
     assert_eq!((restored.each_left(), restored.next_seq()), (0, 9));
     assert_eq!(restored.ack_pending().map(|(seq, ..)| seq).collect::<Vec<_>>(), [5, 7]);
