@@ -114,7 +114,7 @@ impl Default for Config {
             redelivery_order: RedeliveryOrder::Sequence,
             timer_slack_ns: 1_000_000,
             counts: Counts::Kept,
-            restart_deadline: RestartDeadline::FromNow,
+            restart_deadline: RestartDeadline::FromDelivery,
             pause_until: None,
             rate: None,
             inactive_threshold_ns: None,
@@ -233,8 +233,9 @@ pub enum Counts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestartDeadline {
-    /// The wait begins anew.
-    FromNow,
+    /// The wait runs on. One that an earlier version has not recorded begins anew.
+    #[serde(rename = "from_now")]
+    FromDelivery,
     /// The wait is counted from the time the message was stored: old ones are due at once.
     FromStored,
 }

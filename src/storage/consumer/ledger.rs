@@ -153,6 +153,22 @@ impl Ledger {
         (self.entries[place].state != State::Hole).then_some(place)
     }
 
+    /// The entries from this sequence number on.
+    pub(super) fn iter_from(&self, first: u64) -> impl Iterator<Item = &PendingAck> {
+        let place = self.entries.partition_point(|entry| entry.seq < first);
+        self.entries.range(place..).filter(|entry| entry.state != State::Hole)
+    }
+
+    /// Gives all entries from `first` to `last` a deadline.
+    pub(super) fn wait_range(&mut self, first: u64, last: u64, deadline: Tick) {
+        let end = self.entries.partition_point(|entry| entry.seq <= last);
+        for place in self.entries.partition_point(|entry| entry.seq < first)..end {
+            if self.entries[place].state != State::Hole {
+                self.wait(place, deadline);
+            }
+        }
+    }
+
     pub(super) fn get(&self, place: EntryIndex) -> &PendingAck {
         &self.entries[place]
     }

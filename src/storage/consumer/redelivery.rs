@@ -24,9 +24,9 @@ impl Delay {
 }
 
 impl Consumer {
-    /// The delay of a message, if it has one, no longer applies.
+    /// A message begins another wait: its delay, if it has one, no longer applies.
     pub(super) fn clear_delay(&mut self, seq: u64) {
-        if self.delays.remove(&seq).is_some() {
+        if self.delays.remove(&seq).is_some() || self.records_waits() {
             self.changes.delay_changed(seq);
         }
     }

@@ -250,7 +250,7 @@ impl ConsumerConfig {
             headers_only: self.headers_only,
             on_return: OnReturn::KeepDeadlines,
             counts: Counts::Kept,
-            restart_deadline: RestartDeadline::FromNow,
+            restart_deadline: RestartDeadline::FromDelivery,
             pause_until: self.pause_until.0,
             rate: bytes(self.rate_limit_bps / 8).map(|bytes_per_second| Rate {
                 bytes_per_second,

@@ -56,7 +56,7 @@ pub(crate) struct Lists {
     pub(crate) acknowledged: Vec<(u64, u64)>,
     /// In the order of events: a later one counts.
     pub(crate) owned: Vec<Owned>,
-    /// Messages whose delay was set or cleared.
+    /// Messages that have begun another wait, or a delay.
     pub(crate) delayed: Vec<u64>,
 }
 

@@ -20,7 +20,7 @@
 //! | 11 | acknowledged | list of ranges: difference, length |
 //! | 12 | members | of a group: list of place (difference), key; those before are not there any more |
 //! | 13 | owners | of a group: runs: difference of the stream's number (signed), length, place of the member |
-//! | 14 | delays | list of sequence number, time of the NAK and its delay in ns (both signed); a delay of 0 clears it |
+//! | 14 | delays | list of sequence number, time of the NAK and its delay in ns (both signed); a delay of 0 clears it, and so does a negative one, which is a [wait](super::waits) |
 //! | 15 | filtered from | in a snapshot that holds messages of earlier filters: the sequence number at which the present ones began |
 //!
 //! A delta may be applied to a state that contains it: what it says is absolute, and what it both delivers and
@@ -32,6 +32,7 @@ use super::changes::{
     ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FILTERED_FROM, FLOOR, MEMBERS, OWNERS,
     Owned, REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
 };
+use super::waits::recorded_beginning;
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::config::{Config, Counts, RestartDeadline, Sharing};
 use crate::storage::consumer::ledger::{NEVER, NOBODY, PendingAck};
@@ -113,7 +114,9 @@ impl Consumer {
     /// bytes are on disk.
     pub(crate) fn take_delta(&mut self, out: &mut Vec<u8>) -> Mark {
         self.check_accounts();
-        let parts = self.changes.parts();
+        let mut parts = self.changes.parts();
+        let has_new_waits = parts & ENTRIES != 0 && self.records_waits();
+        parts |= if has_new_waits { DELAYS } else { 0 };
         self.begin(parts, out);
         if parts & RESET != 0 {
             put(out, self.changes.reset);
@@ -160,10 +163,16 @@ impl Consumer {
             put_owned(&self.changes.lists().owned, out);
         }
         if parts & DELAYS != 0 {
-            let delayed = &mut self.changes.lists().delayed;
+            let lists = self.changes.lists();
+            let first_new = lists.delivered.first().filter(|_| has_new_waits).map_or(u64::MAX, |run| run.seq);
+            let mut delayed = std::mem::take(&mut lists.delayed);
             delayed.sort_unstable();
             delayed.dedup();
-            put_delays(delayed.iter().map(|seq| (*seq, self.delays.get(seq).copied().unwrap_or_default())), out);
+            let wait_of = |seq| self.ledger.find(seq).and_then(|place| self.wait_of(self.ledger.get(place)));
+            let mut waits = self.waits_from(first_new);
+            waits.extend(delayed.iter().map(|seq| (*seq, wait_of(*seq).unwrap_or_default())));
+            waits.sort_by_key(|(seq, _)| *seq);
+            put_delays(waits.into_iter(), out);
         }
         self.changes.taken();
         self.mark()
@@ -183,7 +192,8 @@ impl Consumer {
         let each = if self.each.is_empty() { 0 } else { EACH };
         let of_group = if self.config.sharing == Sharing::Group { MEMBERS | OWNERS } else { 0 };
         let parts = CONFIG | WHOLE | DELIVERED | FLOOR | RESERVED | ENTRIES | REPEATED | EXHAUSTED | each | of_group;
-        let delays = if self.delays.is_empty() { 0 } else { DELAYS };
+        let waits = self.waits_from(0);
+        let delays = if waits.is_empty() { 0 } else { DELAYS };
         let filtered_from = self.lowest_of_earlier_filters().map_or(0, |_| FILTERED_FROM);
         self.begin(parts | delays | filtered_from, out);
         if each != 0 {
@@ -217,7 +227,7 @@ impl Consumer {
             put_owned(&owned, out);
         }
         if delays != 0 {
-            put_delays(self.delays.iter().map(|(seq, delay)| (*seq, *delay)), out);
+            put_delays(waits.into_iter(), out);
         }
         if filtered_from != 0 {
             put(out, self.filtered_from);
@@ -329,6 +339,8 @@ impl Consumer {
         self.replay_entries(&runs, &exhausted, &acknowledged)?;
         for (seq, count) in repeated {
             if let Some(place) = self.ledger.find(seq) {
+                // An earlier version does not tell when the new wait has begun.
+                self.ledger.wait(place, NEVER);
                 let entry = self.ledger.get_mut(place);
                 self.repeated -= u64::from(entry.deliveries > 1);
                 entry.deliveries = u32::try_from(count).unwrap_or(u32::MAX).max(1);
@@ -349,13 +361,7 @@ impl Consumer {
             self.ledger = ledger;
             self.exhausted.remove_range(first..=last);
         }
-        for (seq, delay) in delays {
-            if delay.duration_ns > 0 && self.ledger.find(seq).is_some() {
-                self.delays.insert(seq, delay);
-            } else {
-                self.delays.remove(&seq);
-            }
-        }
+        delays.into_iter().for_each(|(seq, wait)| self.replay_wait(seq, wait));
         // A place in the group may have passed to another member. What its predecessor held is nobody's until the
         // owners below tell: without this, a crash would give the messages of A to B, who joined when A had left.
         let changed = named.map(|named| self.members.remember(&named)).unwrap_or_default();
@@ -385,6 +391,7 @@ impl Consumer {
     /// `stored` tells when a message that waits for its acknowledgement was stored, or an earlier time; it is asked
     /// with [`RestartDeadline::FromStored`] only. What it does not know is due at once.
     pub(crate) fn opened(&mut self, now: &Clock, mut stored: impl FnMut(u64) -> Option<Time>) {
+        debug_assert!(self.calendar_offset.is_none(), "a consumer is opened once");
         // Numbers up to `reserved` may have been used without a record: the next one lies behind them.
         self.reserved = self.reserved.max(self.delivered.consumer_seq);
         self.reserved_durable = self.reserved;
@@ -404,13 +411,11 @@ impl Consumer {
                 return Some(delay.deadline(now));
             }
             let from = match config.restart_deadline {
-                RestartDeadline::FromNow => now.tick(),
-                // A calendar that has been set back says that it is still to come.
-                RestartDeadline::FromStored => {
-                    stored(entry.seq).map_or(Tick::MIN, |time| now.tick_of(time).min(now.tick()))
-                }
+                RestartDeadline::FromDelivery => recorded_beginning(entry).map_or(now.tick(), |time| now.tick_of(time)),
+                RestartDeadline::FromStored => stored(entry.seq).map_or(Tick::MIN, |time| now.tick_of(time)),
             };
-            Some(from + config.wait_ns(entry.deliveries))
+            // A calendar that has been set back says that it is still to come.
+            Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
         self.repeated = repeated;
         self.start(now);

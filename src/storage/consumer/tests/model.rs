@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::clock::{Tick, Time};
-use crate::storage::consumer::{AckPolicy, Config, Counts, MemberId, Pair, RestartDeadline};
+use crate::storage::consumer::{AckPolicy, Config, Counts, MemberId, Pair, RestartDeadline, Sharing};
 
 #[derive(Clone, Debug)]
 pub(super) struct Held {
@@ -152,7 +152,13 @@ impl Model {
         self.epoch = epoch;
     }
 
-    pub(super) fn restarted(&mut self, now: Tick, stored: impl Fn(u64) -> Option<Time>) {
+    /// Deadlines that members have moved by coming or going are only in snapshots. So it checks and takes the `restored` ones.
+    pub(super) fn restarted(
+        &mut self,
+        now: Tick,
+        stored: impl Fn(u64) -> Option<Time>,
+        restored: impl Fn(u64) -> Option<Tick>,
+    ) {
         let model = self.clone();
         for (seq, held) in &mut self.pending {
             if model.config.counts == Counts::Forgotten {
@@ -161,7 +167,16 @@ impl Model {
             let wait = model.wait(held.deliveries);
             held.deadline = match model.config.restart_deadline {
                 _ if held.delayed_until.is_some() => held.delayed_until,
-                RestartDeadline::FromNow => Some(now + wait),
+                RestartDeadline::FromDelivery => restored(*seq).inspect(|restored| {
+                    let Config { sharing, counts, timer_slack_ns, .. } = model.config;
+                    let is_exact = sharing == Sharing::Single && counts == Counts::Kept;
+                    let due = |deadline: Tick| deadline.max(now + timer_slack_ns);
+                    assert!(*restored <= now + wait, "{seq} waits until {restored:?}");
+                    assert!(
+                        !is_exact || held.deadline.is_none_or(|it| due(it) == due(*restored)),
+                        "{held:?} at {restored:?}"
+                    );
+                }),
                 RestartDeadline::FromStored => stored(*seq).map(|time| Tick::new(time) + wait),
             };
             (held.owner, held.assigned) = (None, false);

@@ -94,7 +94,7 @@ fn config() -> impl Strategy<Value = Config> {
         overrun_credit: flags[3],
         on_return: if flags[4] { OnReturn::ResendAll } else { OnReturn::KeepDeadlines },
         counts: if flags[5] { Counts::Kept } else { Counts::Forgotten },
-        restart_deadline: if flags[6] { RestartDeadline::FromNow } else { RestartDeadline::FromStored },
+        restart_deadline: if flags[6] { RestartDeadline::FromDelivery } else { RestartDeadline::FromStored },
         redelivery_order: if flags[6] { RedeliveryOrder::Sequence } else { RedeliveryOrder::Deadline },
         handover_delay_ns: 10 * MS,
         max_waiting: NonZeroU32::new(4).unwrap(),
@@ -393,8 +393,8 @@ impl World {
         self.model = self.records[kept - 1].model.clone();
         let now = self.rig.now;
         let stored = |seq: u64| self.rig.messages.get(&seq).map(|stored| stored.time);
-        self.model.restarted(now, stored);
         consumer.opened(&clock(now), stored);
+        self.model.restarted(now, stored, |seq| Some(consumer.ledger.get(consumer.ledger.find(seq)?).deadline));
         consumer.cut(self.rig.last);
         consumer.removed_below(self.first);
         self.model.removed_below(self.first);

@@ -94,7 +94,7 @@ fn nothing_is_delivered_after_a_stop() {
 #[test]
 fn a_restart_counts_waits_and_deliveries_as_configured() {
     for (counts, restart_deadline, expected) in [
-        (Counts::Kept, RestartDeadline::FromNow, vec![(30 * SECOND, 1, 3), (30 * SECOND, 2, 2)]),
+        (Counts::Kept, RestartDeadline::FromDelivery, vec![(0, 1, 3), (20 * SECOND, 2, 2)]),
         (Counts::Forgotten, RestartDeadline::FromStored, vec![(0, 1, 2), (20 * SECOND, 2, 2)]),
     ] {
         let mut rig = Rig::new(Config { counts, restart_deadline, ..Config::default() });

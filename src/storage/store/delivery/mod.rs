@@ -378,6 +378,7 @@ impl Store {
         let mut content = std::mem::take(&mut self.scratch);
         content.clear();
         content.extend_from_slice(&head(key.number, DELTA));
+        entry.consumer.follow_calendar(now);
         let mark = entry.consumer.take_delta(&mut content);
         let pending = if in_memory {
             if entry.consumer.flushed(mark) {

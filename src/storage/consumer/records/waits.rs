@@ -1,0 +1,71 @@
+//! When the waits for acknowledgements have begun, so that they run on after a restart and under another leader.
+//!
+//! They are recorded among the delays of NAKs, with a duration of -*n* for the messages among *n* sequence numbers whose waits
+//! have begun together. Earlier versions read that as "no delay", which is true, so it needs no other format.
+
+use smallvec::SmallVec;
+
+use crate::base::clock::{Clock, Tick, Time};
+use crate::storage::consumer::config::RestartDeadline;
+use crate::storage::consumer::ledger::{NEVER, PendingAck};
+use crate::storage::consumer::redelivery::Delay;
+use crate::storage::consumer::state::Consumer;
+
+/// The beginning of a wait that is over.
+const LONG_AGO: Time = Time::MIN;
+
+/// When the wait of a message has begun, as the records of a consumer that is not opened have told.
+pub(super) fn recorded_beginning(entry: &PendingAck) -> Option<Time> {
+    (entry.deadline != NEVER).then(|| entry.deadline - Tick::default())
+}
+
+impl Consumer {
+    /// Later records give their times by this calendar.
+    pub(crate) fn follow_calendar(&mut self, now: &Clock) {
+        self.calendar_offset = Some(now.time().saturating_sub(now.tick() - Tick::default()));
+    }
+
+    pub(in crate::storage::consumer) fn records_waits(&self) -> bool {
+        self.config.restart_deadline == RestartDeadline::FromDelivery
+    }
+
+    /// What is to be recorded of one message.
+    pub(super) fn wait_of(&self, entry: &PendingAck) -> Option<Delay> {
+        let beginning = || match self.calendar_offset {
+            _ if !self.records_waits() => None,
+            None => recorded_beginning(entry),
+            Some(_) if entry.is_queued() => Some(LONG_AGO),
+            Some(offset) => {
+                let wait_ns = self.config.wait_ns(entry.deliveries);
+                Some((entry.deadline - Tick::default()).saturating_sub(wait_ns).saturating_add(offset))
+            }
+        };
+        self.delays.get(&entry.seq).copied().or_else(|| beginning().map(|since| Delay { since, duration_ns: -1 }))
+    }
+
+    /// The same of all from a sequence number on.
+    pub(super) fn waits_from(&self, first: u64) -> SmallVec<[(u64, Delay); 2]> {
+        let (mut waits, mut run_since) = (SmallVec::<[(u64, Delay); 2]>::new(), None);
+        for entry in self.ledger.iter_from(first) {
+            let wait = self.wait_of(entry);
+            let since = wait.filter(|wait| wait.duration_ns < 0).map(|wait| wait.since);
+            match waits.last_mut().filter(|_| since.is_some() && since == run_since) {
+                Some((first, run)) => run.duration_ns = (-1i64).saturating_sub_unsigned(entry.seq - *first),
+                None => waits.extend(wait.map(|wait| (entry.seq, wait))),
+            }
+            run_since = since;
+        }
+        waits
+    }
+
+    pub(super) fn replay_wait(&mut self, seq: u64, wait: Delay) {
+        if wait.duration_ns > 0 && self.ledger.find(seq).is_some() {
+            self.delays.insert(seq, wait);
+            return;
+        }
+        self.delays.remove(&seq);
+        if wait.duration_ns < 0 {
+            self.ledger.wait_range(seq, seq.saturating_add(wait.duration_ns.unsigned_abs() - 1), Tick::new(wait.since));
+        }
+    }
+}
