@@ -371,7 +371,8 @@ impl Shard {
                 }
                 Sent::Failed => {
                     conn.out.clear(&mut self.local.buffers);
-                    if conn.closing.is_none() {
+                    // What a client has sent before it left still counts. The end of its input closes it then.
+                    if conn.closing.is_none() && !conn.input.is_paused() {
                         self.local.cut_off.push((slot, CloseReason::WriteError));
                     }
                     return;

@@ -10,7 +10,6 @@ use crate::base::subject::Index;
 use crate::shard::Shard;
 use crate::shard::service::signals::Signal;
 use crate::shard::slots::ConnSlot;
-use crate::wire::parser::Command;
 
 /// A request is followed through so many service imports.
 const IMPORTS_MAX: usize = 2;
@@ -84,15 +83,16 @@ impl Shard {
         !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account.index()].crosses)
     }
 
-    /// Suspends a client if its next command has to wait. Returns whether it does.
+    /// Suspends a client if its next publish, whose line is valid, has to wait. Returns whether it does.
     #[inline]
-    pub(super) fn pause_before(&mut self, slot: ConnSlot, command: &Command<'_>) -> bool {
-        !self.client_pauses.is_empty()
-            && matches!(command, Command::Publish(publish) if self.pause_publisher(slot, publish.subject))
+    pub(super) fn pause_before(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
+        !self.client_pauses.is_empty() && self.pause_publisher(slot, publish)
     }
 
     #[cold]
-    fn pause_publisher(&mut self, slot: ConnSlot, subject: &[u8]) -> bool {
+    fn pause_publisher(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
+        let mut words = publish.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
+        let Some(subject) = words.nth(1) else { return false };
         let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
         let mapped = access.account(conn.account).mappings().and_then(|mappings| mappings.map(subject, &mut |_| 0));
         let number = self.client_pauses.find(access, conn.account, mapped.as_deref().unwrap_or(subject), IMPORTS_MAX);

@@ -65,6 +65,13 @@ pub(crate) enum Input {
     },
 }
 
+impl Input {
+    /// Whether it waits, or has waited, for the end of a [pause](super::client_pauses).
+    pub(crate) fn is_paused(&self) -> bool {
+        matches!(self, Self::Paused(_)) || matches!(self, Self::Block { filled, want, .. } if filled == want)
+    }
+}
+
 /// Switches a client sets with CONNECT, with the defaults of one that sends none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientOptions {

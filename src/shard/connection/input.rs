@@ -75,7 +75,8 @@ impl Shard {
         {
             undecided.presence.set_leaving();
         }
-        for _ in 0..reads {
+        // What has waited is no read: the client may have gone, and the next write to it would end it.
+        for _ in 0..reads + usize::from(conn.input.is_paused()) {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
             if conn.closing.is_some()
                 || conn.stage == Stage::Undecided
@@ -86,9 +87,10 @@ impl Shard {
             {
                 return;
             }
-            let is_gated = self.now < conn.gated_until;
+            let (is_gated, was_paused) = (self.now < conn.gated_until, conn.input.is_paused());
             let heard = self.local.intake.bytes();
             match self.serve_once(io, slot) {
+                _ if was_paused => {}
                 _ if is_gated => return self.pause(slot, GATED_PAUSE),
                 // What is to be stored is not flushed before the end of the turn.
                 Served::More if self.local.intake.bytes() != heard => break,
@@ -218,14 +220,10 @@ impl Shard {
         more
     }
 
-    /// A large message that has to wait keeps its reservation.
+    /// A large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
-        if !self.client_pauses.is_empty()
-            && self.local.conns[slot].neighbour.is_none()
-            && let Ok(Step::Done(command, want)) = parse(&block, &self.limits(slot))
-            && self.pause_before(slot, &command)
-        {
-            self.local.conns[slot].input = Input::Block { block, filled: want, want };
+        if self.local.conns[slot].neighbour.is_none() && self.pause_before(slot, &block) {
+            self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }
         self.release_input(slot);
@@ -259,11 +257,14 @@ impl Shard {
                 return bytes.len();
             }
             match parse(&bytes[at..], &limits) {
+                // Also before its payload, so that a large message reserves no room that others wait for.
+                Ok(Step::Done(Command::Publish(_), _) | Step::More(More::Payload { .. }))
+                    if self.pause_before(slot, &bytes[at..]) =>
+                {
+                    self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
+                    return bytes.len();
+                }
                 Ok(Step::Done(command, used)) => {
-                    if self.pause_before(slot, &command) {
-                        self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
-                        return bytes.len();
-                    }
                     at += used;
                     let options_may_change = self.execute(io, slot, command, None);
                     self.flush_if_large(io);
