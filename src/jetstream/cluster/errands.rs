@@ -128,6 +128,10 @@ impl Errands {
         Self { last_ticket: fastrand::u64(..1 << 62), ..Self::default() }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.running.is_empty()
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.running.len() < ERRANDS_MAX
     }

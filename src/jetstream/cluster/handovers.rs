@@ -43,6 +43,19 @@ struct Handover {
     deadline: Tick,
 }
 
+/// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
+#[derive(Debug, Default)]
+struct Overdue(Fence);
+
+impl Overdue {
+    fn is_wait_over(&mut self, desk: &Desk<'_>, fence: Fence, deadline: Tick) -> bool {
+        if deadline <= desk.now.tick() {
+            self.0 = self.0.max(fence);
+        }
+        desk.server.fences.is_passed(fence, self.0)
+    }
+}
+
 /// Of the clients here.
 #[derive(Debug)]
 struct Pause {
@@ -62,6 +75,9 @@ pub(super) struct Handovers {
     planned: Vec<u64>,
     own: BTreeMap<u64, Handover>,
     pauses: BTreeMap<u64, Pause>,
+    overdue: Overdue,
+    /// Servers that have not paused in time, and are not waited for again until they have.
+    silent: BTreeSet<ServerId>,
 }
 
 impl Handovers {
@@ -71,6 +87,7 @@ impl Handovers {
     }
 
     pub(super) fn server_paused(&mut self, number: u64, server: ServerId) {
+        self.silent.remove(&server);
         self.own.get_mut(&number).into_iter().for_each(|handover| handover.awaited.retain(|id| *id != server));
     }
 
@@ -98,8 +115,9 @@ impl Handovers {
         peers: &Peers,
         led: &HashSet<u64>,
     ) {
+        self.silent.retain(|server| peers.is_online(*server));
         for stream in BTreeSet::from_iter(led).into_iter().filter_map(|number| directory.assignment(*number)) {
-            if 2 * peers.online(stream.voters()) > stream.voters().len() && peers.leaders(stream).next().is_none() {
+            if can_elect(directory, peers, stream.number) && peers.leaders(stream).next().is_none() {
                 self.pause(desk, directory, stream.number, None);
             }
         }
@@ -120,35 +138,43 @@ impl Handovers {
         }
     }
 
-    /// Returns the groups that may yield now. The other servers have to know by now what is led here: that news ends a pause.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, peers: &Peers, version: ClusterVersion) -> Vec<u64> {
-        let (now, fences) = (desk.now.tick(), &desk.server.fences);
-        let is_over = |fence, deadline| deadline <= now || fences.is_passed(fence, Fence::default());
+    /// Confirms the pauses that hold, and ends those that are over.
+    pub(super) fn review_pauses(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
         self.pauses.retain(|number, pause| {
-            if let Some(requester) = pause.requester.take_if(|_| pause.shards == 0) {
+            let ends = pause.deadline <= desk.now.tick()
+                || pause.fence.is_some_and(|(fence, deadline)| self.overdue.is_wait_over(desk, fence, deadline))
+                || !can_elect(directory, peers, *number);
+            if let Some(requester) = pause.requester.take_if(|_| pause.shards == 0 || ends) {
                 peers.send(requester, &Message::Paused(*number), desk.out);
             }
-            let ends = pause.deadline <= now || pause.fence.is_some_and(|(fence, deadline)| is_over(fence, deadline));
             if ends {
                 tell_shards(desk, &RelayMessage::Resume(*number));
             }
             !ends
         });
-        if version < ClusterVersion::PAUSES {
+    }
+
+    /// Returns the groups that may yield now. The other servers have to know by now what is led here: that news ends a pause.
+    pub(super) fn take_ready(&mut self, desk: &mut Desk<'_>, peers: &Peers, is_meta_leader_busy: bool) -> Vec<u64> {
+        if desk.server.membership.version < ClusterVersion::PAUSES {
             return std::mem::take(&mut self.planned);
         }
+        let now = desk.now.tick();
         for number in self.planned.drain(..) {
             peers.broadcast(&Message::Pause(number), desk.out);
-            let awaited = peers.hellos().map(|(id, _)| id).collect();
+            let awaited = peers.hellos().map(|(id, _)| id).filter(|id| !self.silent.contains(id)).collect();
             self.own.insert(number, Handover { awaited, fence: None, deadline: now + ANSWER_TIMEOUT_NS });
         }
-        let (mut fence, mut ready) = (None, Vec::new());
-        self.own.retain(|number, handover| {
-            if handover.fence.is_none() && (peers.online(&handover.awaited) == 0 || handover.deadline <= now) {
-                handover.fence = Some(*fence.get_or_insert_with(|| fences.raise(desk.out)));
-                handover.deadline = now + ANSWER_TIMEOUT_NS;
+        let (mut raised, mut ready) = (None, Vec::new());
+        self.own.retain(|number, Handover { awaited, fence, deadline }| {
+            awaited.retain(|server| peers.is_online(*server));
+            if fence.is_none() && (awaited.is_empty() || *deadline <= now) {
+                self.silent.extend(awaited.drain(..));
+                *fence = Some(*raised.get_or_insert_with(|| desk.server.fences.raise(desk.out)));
+                *deadline = now + ANSWER_TIMEOUT_NS;
             }
-            let is_ready = handover.fence.is_some_and(|fence| is_over(fence, handover.deadline));
+            let is_busy = *number == META_GROUP && is_meta_leader_busy && now < *deadline;
+            let is_ready = !is_busy && fence.is_some_and(|fence| self.overdue.is_wait_over(desk, fence, *deadline));
             ready.extend(is_ready.then_some(*number));
             !is_ready
         });
@@ -163,6 +189,18 @@ impl Handovers {
     pub(super) fn deadline(&self) -> Option<Tick> {
         let pauses = self.pauses.values().map(|it| it.fence.map_or(it.deadline, |(_, end)| end.min(it.deadline)));
         pauses.chain(self.own.values().map(|handover| handover.deadline)).min()
+    }
+}
+
+/// Whether a group is still there, with a majority online and a server that is not about to stop.
+fn can_elect(directory: &Directory, peers: &Peers, number: u64) -> bool {
+    let is_able = |voters: &[ServerId]| {
+        let stays = |id: &ServerId| peers.hello(*id).is_some_and(|hello| !hello.is_leaving);
+        2 * peers.online(voters) > voters.len() && voters.iter().any(stays)
+    };
+    match directory.assignment(number) {
+        Some(stream) => is_able(stream.voters()) || is_able(&stream.servers),
+        None => number == META_GROUP && is_able(&Vec::from_iter(directory.members().map(|(id, _)| *id))),
     }
 }
 

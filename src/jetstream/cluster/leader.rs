@@ -168,6 +168,10 @@ impl Offer {
 }
 
 impl Draft {
+    pub(super) fn awaits_commit(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Whether another request may be taken.
     pub(super) fn has_room(&self) -> bool {
         self.waiting_bytes < WAITING_BYTES_MAX

@@ -717,7 +717,9 @@ impl Cluster {
             }
         }
         self.replicas.tell(&self.peers, desk.out);
-        for number in self.handovers.turn(desk, &self.peers, self.directory.version) {
+        self.handovers.review_pauses(desk, &self.directory, &self.peers);
+        let is_busy = !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
+        for number in self.handovers.take_ready(desk, &self.peers, is_busy) {
             self.continue_handover(desk, number);
         }
         if self.replicas.has_been_current() {
