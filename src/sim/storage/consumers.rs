@@ -98,11 +98,16 @@ pub(super) struct ConsumerUnderTest {
     /// Acknowledged at any time; where nothing is acknowledged, delivered.
     ever_done: BTreeSet<u64>,
     ever_delivered: BTreeSet<u64>,
-    /// The earliest end of a NAK delay for each message: a restart may bring any of them back.
-    delayed: BTreeMap<u64, Time>,
+    /// The earliest deadline that each message has had: a restart may bring any of them back.
+    earliest_due: BTreeMap<u64, Time>,
 }
 
 impl ConsumerUnderTest {
+    fn set_open(&mut self, seq: u64, open: Open) {
+        self.open.insert(seq, open);
+        self.earliest_due.entry(seq).and_modify(|due| *due = open.due.min(*due)).or_insert(open.due);
+    }
+
     /// Delivered, and nothing more to come; or it never wanted the message.
     pub(super) fn is_done_with(&self, seq: u64) -> bool {
         seq <= self.highest && !self.open.contains_key(&seq)
@@ -206,7 +211,7 @@ impl World {
             final_acks: BTreeSet::new(),
             ever_done: BTreeSet::new(),
             ever_delivered: BTreeSet::new(),
-            delayed: BTreeMap::new(),
+            earliest_due: BTreeMap::new(),
         });
     }
 
@@ -261,7 +266,7 @@ impl World {
                 stream.acknowledged.push(seq);
                 continue;
             }
-            consumer.open.insert(seq, Open { due: self.now + consumer.wait, holder });
+            consumer.set_open(seq, Open { due: self.now + consumer.wait, holder });
             let there = consumer.open.iter().filter(|(seq, _)| visible(**seq));
             if is_new && let Some(id) = holder {
                 let credit = consumer.members.iter().find(|(member, _)| *member == id).map(|(_, credit)| *credit);
@@ -309,11 +314,7 @@ impl World {
         };
         let due = match (choice, other) {
             (0, 0..=2) => match reply(&mut |consumer| consumer.nak(&Clock::at(now), seq, delay)) {
-                Reply::Done(_) => {
-                    let due = self.consumer(key).expect("is there").delayed.entry(seq).or_insert(Time::MAX);
-                    *due = (now + delay).min(*due);
-                    now + delay
-                }
+                Reply::Done(_) => now + delay,
                 _ => return,
             },
             (0, 3..=5) => match reply(&mut |consumer| consumer.progress(Tick::new(now), seq)) {
@@ -330,9 +331,8 @@ impl World {
             _ => return self.ack(key, seq, |rng| rng.u8(..4) == 0),
         };
         assert!(is_open, "{}, {key:?}: {seq} is not open", self.context);
-        if let Some(open) = self.consumer(key).and_then(|consumer| consumer.open.get_mut(&seq)) {
-            open.due = due;
-        }
+        let consumer = self.consumer(key).expect("is there");
+        consumer.set_open(seq, Open { due, ..consumer.open[&seq] });
     }
 
     /// Acknowledges a message, and perhaps asks for that to be made final.
@@ -384,8 +384,9 @@ impl World {
             let consumer = &mut self.streams[index].consumers[nth];
             let (id, _) = consumer.members.swap_remove(self.rng.usize(..consumer.members.len()));
             // Others get them when the hand-over is due. Who has got what at an opening, or from others, is not known.
-            for open in consumer.open.values_mut().filter(|open| open.holder.is_none_or(|holder| holder == id)) {
-                (open.due, open.holder) = (self.now, None);
+            let held = consumer.open.iter().filter(|(_, open)| open.holder.is_none_or(|holder| holder == id));
+            for seq in Vec::from_iter(held.map(|(seq, _)| *seq)) {
+                consumer.set_open(seq, Open { due: self.now, holder: None });
             }
             self.store.with_consumer(consumer.key, |consumer| consumer.leave(Tick::new(self.now), id));
         }
@@ -442,7 +443,7 @@ impl World {
             consumer.acked.clear();
             consumer.members.clear();
             consumer.requests.clear();
-            let due = |seq| consumer.delayed.get(&seq).copied().unwrap_or(Time::MAX).min(self.now + consumer.wait);
+            let due = |seq| consumer.earliest_due.get(&seq).copied().unwrap_or(Time::MAX).min(self.now + consumer.wait);
             consumer.open = found.ack_pending().map(|(seq, ..)| (seq, Open { due: due(seq), holder: None })).collect();
             let unknown = consumer.open.keys().find(|seq| !consumer.ever_delivered.contains(seq));
             assert!(unknown.is_none(), "{}, {:?}: {unknown:?} was not delivered", self.context, consumer.key);
