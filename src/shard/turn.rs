@@ -371,8 +371,8 @@ impl Shard {
                 }
                 Sent::Failed => {
                     conn.out.clear(&mut self.local.buffers);
-                    // What a client has sent before it left still counts. The end of its input closes it then.
-                    if conn.closing.is_none() && !conn.input.is_paused() {
+                    conn.has_left |= conn.input.is_paused();
+                    if conn.closing.is_none() && !conn.has_left {
                         self.local.cut_off.push((slot, CloseReason::WriteError));
                     }
                     return;

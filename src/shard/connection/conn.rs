@@ -189,6 +189,8 @@ pub(crate) struct Conn {
     pub(crate) ready: bool,
     /// The last write did not take everything.
     pub(crate) blocked: bool,
+    /// A write has failed while it was paused. What it has sent still counts, so only the end of its input closes it.
+    pub(crate) has_left: bool,
     /// Siblings whose open batch holds something of this connection.
     pub(crate) fed: SiblingMask,
     /// Siblings whose spill list holds something of this connection: not read.
@@ -262,6 +264,7 @@ impl Conn {
             dirty: false,
             ready: false,
             blocked: false,
+            has_left: false,
             fed: SiblingMask::NONE,
             held: SiblingMask::NONE,
             suspensions: 0,

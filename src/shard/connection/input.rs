@@ -75,8 +75,7 @@ impl Shard {
         {
             undecided.presence.set_leaving();
         }
-        // What has waited is no read: the client may have gone, and the next write to it would end it.
-        for _ in 0..reads + usize::from(conn.input.is_paused()) {
+        for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
             if conn.closing.is_some()
                 || conn.stage == Stage::Undecided
@@ -87,10 +86,9 @@ impl Shard {
             {
                 return;
             }
-            let (is_gated, was_paused) = (self.now < conn.gated_until, conn.input.is_paused());
+            let is_gated = self.now < conn.gated_until;
             let heard = self.local.intake.bytes();
             match self.serve_once(io, slot) {
-                _ if was_paused => {}
                 _ if is_gated => return self.pause(slot, GATED_PAUSE),
                 // What is to be stored is not flushed before the end of the turn.
                 Served::More if self.local.intake.bytes() != heard => break,
