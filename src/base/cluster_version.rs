@@ -21,6 +21,8 @@ impl ClusterVersion {
     pub(crate) const DEFINITIONS: Self = Self(2);
     /// Servers pause their clients for a leader that hands over.
     pub(crate) const PAUSES: Self = Self(2);
+    /// Leaders record when each wait for an acknowledgement begins.
+    pub(crate) const WAITS: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

@@ -13,6 +13,7 @@ use super::recipients::pace::{Bucket, Replay};
 use super::recipients::requests::Requests;
 use super::records::changes::Changes;
 use super::records::persist::{Mark, RESERVED_BLOCK};
+use super::records::waits::Dating;
 use super::redelivery::Delay;
 use super::singles::Singles;
 use crate::base::clock::{Clock, Tick};
@@ -114,9 +115,7 @@ pub struct Consumer {
     pub(super) paused_until: Option<Tick>,
     pub(super) events: Vec<Event>,
     pub(super) changes: Changes,
-    /// The calendar at tick zero, for records. Until it is opened there is none, and the ledger has in place of each deadline
-    /// the time at which that wait has begun.
-    pub(super) calendar_offset: Option<i64>,
+    pub(super) dating: Dating,
     pub(super) delivered_at: Option<Tick>,
     pub(super) acknowledged_at: Option<Tick>,
     /// The inactive threshold counts from here. In the future while a client may still be working on a message.
@@ -170,7 +169,7 @@ impl Consumer {
             paused_until: None,
             events: Vec::new(),
             changes: Changes::default(),
-            calendar_offset: None,
+            dating: Dating::Unopened,
             delivered_at: None,
             acknowledged_at: None,
             idle_since: None,
@@ -185,7 +184,7 @@ impl Consumer {
         if self.config.memory {
             (self.reserved, self.reserved_durable) = (u64::MAX, u64::MAX);
         }
-        self.follow_calendar(now);
+        self.date_waits_by(Some(now));
         self.changes.recording = !self.config.memory;
         self.bucket = self.config.rate.map(|rate| Box::new(Bucket::new(rate, now.tick())));
         self.pacing = (self.config.pace == Pace::Original).then(Box::default);

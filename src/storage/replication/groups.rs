@@ -176,6 +176,9 @@ impl Groups {
 
     /// The cluster has this version, or a later one.
     pub(crate) fn raise_version(&mut self, now: &Clock, store: &mut Store, version: ClusterVersion) {
+        if version >= ClusterVersion::WAITS {
+            store.allow_replicated_waits();
+        }
         if version <= self.common.version {
             return;
         }

@@ -302,6 +302,7 @@ impl Store {
                 if !entry.consumer.config().memory {
                     content.clear();
                     content.extend_from_slice(&super::head(*number, super::DELTA));
+                    entry.consumer.date_waits_by(Some(now));
                     entry.consumer.stop(&mut content);
                     self.log.control(now, Some(*of), Kind::Consumer, &content, Urgency::Now);
                 }

@@ -2,4 +2,4 @@
 
 pub(crate) mod changes;
 pub(crate) mod persist;
-mod waits;
+pub(super) mod waits;

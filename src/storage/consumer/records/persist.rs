@@ -32,7 +32,7 @@ use super::changes::{
     ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FILTERED_FROM, FLOOR, MEMBERS, OWNERS,
     Owned, REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
 };
-use super::waits::recorded_beginning;
+use super::waits::{Dating, recorded_beginning};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::config::{Config, Counts, RestartDeadline, Sharing};
 use crate::storage::consumer::ledger::{NEVER, NOBODY, PendingAck};
@@ -391,7 +391,7 @@ impl Consumer {
     /// `stored` tells when a message that waits for its acknowledgement was stored, or an earlier time; it is asked
     /// with [`RestartDeadline::FromStored`] only. What it does not know is due at once.
     pub(crate) fn opened(&mut self, now: &Clock, mut stored: impl FnMut(u64) -> Option<Time>) {
-        debug_assert!(self.calendar_offset.is_none(), "a consumer is opened once");
+        debug_assert_eq!(self.dating, Dating::Unopened, "a consumer is opened once");
         // Numbers up to `reserved` may have been used without a record: the next one lies behind them.
         self.reserved = self.reserved.max(self.delivered.consumer_seq);
         self.reserved_durable = self.reserved;

@@ -14,15 +14,26 @@ use crate::storage::consumer::state::Consumer;
 /// The beginning of a wait that is over.
 const LONG_AGO: Time = Time::MIN;
 
+/// How a consumer comes from its ledger to the times in its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::storage::consumer) enum Dating {
+    /// The ledger has those times in place of deadlines.
+    Unopened,
+    /// With the calendar at tick zero.
+    Offset(i64),
+    Omitted,
+}
+
 /// When the wait of a message has begun, as the records of a consumer that is not opened have told.
 pub(super) fn recorded_beginning(entry: &PendingAck) -> Option<Time> {
     (entry.deadline != NEVER).then(|| entry.deadline - Tick::default())
 }
 
 impl Consumer {
-    /// Later records give their times by this calendar.
-    pub(crate) fn follow_calendar(&mut self, now: &Clock) {
-        self.calendar_offset = Some(now.time().saturating_sub(now.tick() - Tick::default()));
+    /// Later records give their times by this calendar, or none.
+    pub(crate) fn date_waits_by(&mut self, clock: Option<&Clock>) {
+        let offset = clock.map(|now| now.time().saturating_sub(now.tick() - Tick::default()));
+        self.dating = offset.map_or(Dating::Omitted, Dating::Offset);
     }
 
     pub(in crate::storage::consumer) fn records_waits(&self) -> bool {
@@ -31,11 +42,12 @@ impl Consumer {
 
     /// What is to be recorded of one message.
     pub(super) fn wait_of(&self, entry: &PendingAck) -> Option<Delay> {
-        let beginning = || match self.calendar_offset {
+        let beginning = || match self.dating {
             _ if !self.records_waits() => None,
-            None => recorded_beginning(entry),
-            Some(_) if entry.is_queued() => Some(LONG_AGO),
-            Some(offset) => {
+            Dating::Omitted => None,
+            Dating::Unopened => recorded_beginning(entry),
+            Dating::Offset(_) if entry.is_queued() => Some(LONG_AGO),
+            Dating::Offset(offset) => {
                 let wait_ns = self.config.wait_ns(entry.deliveries);
                 Some((entry.deadline - Tick::default()).saturating_sub(wait_ns).saturating_add(offset))
             }
@@ -66,6 +78,8 @@ impl Consumer {
         self.delays.remove(&seq);
         if wait.duration_ns < 0 {
             self.ledger.wait_range(seq, seq.saturating_add(wait.duration_ns.unsigned_abs() - 1), Tick::new(wait.since));
+        } else {
+            self.ledger.wait_range(seq, seq, NEVER);
         }
     }
 }

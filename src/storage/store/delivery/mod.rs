@@ -378,7 +378,7 @@ impl Store {
         let mut content = std::mem::take(&mut self.scratch);
         content.clear();
         content.extend_from_slice(&head(key.number, DELTA));
-        entry.consumer.follow_calendar(now);
+        entry.consumer.date_waits_by((slot.replica.is_none() || self.replicas.may_record_waits).then_some(now));
         let mark = entry.consumer.take_delta(&mut content);
         let pending = if in_memory {
             if entry.consumer.flushed(mark) {

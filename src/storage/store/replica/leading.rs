@@ -316,6 +316,11 @@ impl Store {
             && leader.is_none_or(|leader| !leader.has_exhausted_followers)
     }
 
+    /// Every later leader will record the waits of consumers too. One that did not would leave outdated ones standing.
+    pub(crate) fn allow_replicated_waits(&mut self) {
+        self.replicas.may_record_waits = true;
+    }
+
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,
     /// and deliver nothing more. The next proposals hold all that was recorded.
     pub fn prepare_handover(&mut self, now: &Clock, of: Incarnation) {
@@ -323,6 +328,7 @@ impl Store {
         let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return };
         for (number, entry) in &mut slot.consumers {
             let mut content = head(*number, DELTA);
+            entry.consumer.date_waits_by(self.replicas.may_record_waits.then_some(now));
             entry.consumer.stop(&mut content);
             leader.control(Kind::Consumer, &content);
             leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);

@@ -147,6 +147,8 @@ pub(super) struct Replicas {
     riding: VecDeque<(Tick, Incarnation)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
+    /// See [`Store::allow_replicated_waits`].
+    pub(super) may_record_waits: bool,
     /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
