@@ -764,8 +764,9 @@ impl Cluster {
                 tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
             }
         }
-        // A replica that is sound and has applied all its entries has seen each assignment that the store has acted on.
-        let is_whole = || desk.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && it.unapplied().len() == 0);
+        // A replica that is sound and has applied all its values has seen each assignment that the store has acted on.
+        let is_whole =
+            || desk.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && !it.has_unapplied_values());
         let is_sound = || desk.log.groups.seat(of).is_some_and(|seat| !seat.is_in_doubt);
         if is_first && self.confirmation == Confirmation::Unrequested && is_whole() && is_sound() {
             self.replicas.unseen_after = Some(self.directory.last_number);

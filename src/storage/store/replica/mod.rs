@@ -165,6 +165,11 @@ fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
 }
 
 impl Replica {
+    /// Whether an entry that is not applied changes one of its values.
+    pub(crate) fn has_unapplied_values(&self) -> bool {
+        self.unapplied().flat_map(|entry| Body::of(&entry.data).controls()).any(|it| it.kind == Kind::Face)
+    }
+
     fn new(config: &stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
         Box::new(Self {
             state: state.into(),
