@@ -181,6 +181,7 @@ impl JetStream {
         self.server.max_payload = config.max_payload;
         self.server.budget = config.budget.clone();
         self.raise_limits(logs, config);
+        logs.iter_mut().for_each(|log| log.groups.announce_handovers());
         self.server.accounts.learn(&config.access);
         self.cluster.iter_mut().for_each(|cluster| cluster.configured(&self.server, &config.server_tags));
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {

@@ -406,7 +406,6 @@ impl Cluster {
         match event {
             Event::Leads(_) => {
                 tracing::info!("Self is new JetStream cluster metadata leader");
-                desk.log.groups.announce_handover(of);
                 self.follow_directory(desk);
                 let leader = self.leader.insert(Leader::new(of, cluster, &self.directory));
                 leader.split(desk, &self.peers).1.enrol();

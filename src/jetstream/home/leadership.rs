@@ -30,7 +30,6 @@ impl Home {
         match event {
             Event::Leads(_) => {
                 assigned.held.release(context.server);
-                context.groups.announce_handover(of);
                 self.open_assigned(context, of);
                 self.take_up(context, of);
                 self.tell_lead(context, of);

@@ -108,6 +108,7 @@ impl Groups {
             turn: 0,
             taken_bytes: 0,
             is_stalled: false,
+            announces_handovers: false,
             exhausted_until: None,
             free_transfers: 0,
             load: Load::NONE,
@@ -366,9 +367,9 @@ impl Groups {
             && self.step_down(now, of, Some(successor)).is_ok()
     }
 
-    /// Asks for [`Event::HandoverPlanned`] before the present lead is handed over.
-    pub(crate) fn announce_handover(&mut self, of: Incarnation) {
-        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.announce_handover());
+    /// Asks for [`Event::HandoverPlanned`] before each handover.
+    pub(crate) fn announce_handovers(&mut self) {
+        self.common.announces_handovers = true;
     }
 
     /// Answers that event. Without this the handover goes on after a second.

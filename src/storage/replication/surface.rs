@@ -49,7 +49,7 @@ pub(crate) enum Event {
     /// It leads, and has applied all entries: the stream may be changed.
     Leads(Incarnation),
     /// It has a successor, and serves until its user [is ready](super::Groups::continue_handover). Comes only on
-    /// [request](super::Groups::announce_handover).
+    /// [request](super::Groups::announce_handovers).
     HandoverPlanned(Incarnation),
     /// It is about to hand over: nothing new should be taken. What was decided until the end of this turn is still
     /// committed and may be answered. `Follows` comes next.

@@ -89,10 +89,6 @@ impl Group {
             .is_some_and(|leading| leading.handover.is_some() || self.successor(now, links, None).is_some())
     }
 
-    pub(in crate::storage::replication) fn announce_handover(&mut self) {
-        self.leading.iter_mut().for_each(|leading| leading.announces_handover = leading.serves);
-    }
-
     pub(in crate::storage::replication) fn continue_handover(&mut self) {
         let handover = self.leading.as_mut().and_then(|leading| leading.handover.as_mut());
         if let Some(Handover { phase: Phase::Announced { is_ready }, .. }) = handover {
@@ -120,7 +116,7 @@ impl Group {
         let is_drained = matched == entries.last().index && is_applied && !leading.has_open_reads();
         let phase = match phase {
             Phase::CatchingUp { index } if matched < index && !is_late => return,
-            Phase::CatchingUp { .. } if leading.announces_handover => {
+            Phase::CatchingUp { .. } if leading.serves && cx.common.announces_handovers => {
                 cx.common.events.push_back(Event::HandoverPlanned(self.of));
                 Phase::Announced { is_ready: false }
             }

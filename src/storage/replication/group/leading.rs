@@ -48,8 +48,6 @@ pub(super) struct Leading {
     /// Proposals that wait for a change of the members.
     pub(super) deferred: Option<Vec<Bytes>>,
     pub(super) handover: Option<Handover>,
-    /// Its user wants [`Event::HandoverPlanned`].
-    pub(super) announces_handover: bool,
     /// Full followers leave it no majority for messages.
     pub(super) lacks_room: bool,
     pub(super) blockage: Option<Blockage>,
@@ -86,7 +84,6 @@ impl Leading {
             goal: None,
             deferred: None,
             handover: None,
-            announces_handover: false,
             lacks_room: false,
             blockage: None,
         }

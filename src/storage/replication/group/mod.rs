@@ -64,6 +64,8 @@ pub(super) struct Common {
     pub(super) taken_bytes: usize,
     /// The log does not flush.
     pub(super) is_stalled: bool,
+    /// The users want [`Event::HandoverPlanned`].
+    pub(super) announces_handovers: bool,
     /// A follower has had no room for a consumer. The log may still take messages, but those wait behind that entry.
     pub(super) exhausted_until: Option<Tick>,
     /// Transfers that may still be begun.
