@@ -53,8 +53,7 @@ use ft_group::Role;
 use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
 
-/// Longest waits of a stop: for other servers to take over the streams that this one leads, and for queued output. The
-/// process is gone within five seconds, and its successor waits that long for what it holds.
+/// Longest waits of a stop: for other servers to take over the streams that this one leads, and for queued output.
 const HANDOVER_TIME: Duration = Duration::from_secs(2);
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Signals that wait for the control thread; more of one kind merge.
