@@ -657,6 +657,9 @@ pub(super) fn restore_volume_of_grown_stream(world: &mut World) {
     world.heal();
     if world.rng().bool() {
         world.members.clone().into_iter().for_each(|server| world.crash(server, Crash::Kill));
+        // Its replicas of the other streams look sound, and may be in a majority before the latest replica is back.
+        let (now, others) = (world.network.now(), &mut world.streams[..stream]);
+        others.iter_mut().filter(|it| it.servers.contains(&server) && !it.is_deleted).for_each(|it| it.allow_loss(now));
     }
     world.crash(server, Crash::Kill);
     world.servers[server].volume = snapshot;
