@@ -185,7 +185,8 @@ impl Replicas {
 
     /// All streams with a number that the store may have.
     pub(super) fn numbered(&self, me: ServerId, directory: &Directory) -> BTreeMap<u64, StreamName> {
-        let own = directory.records().filter(|(_, record)| record.servers().contains(&me));
+        let own =
+            directory.records().filter(|(number, it)| it.servers().contains(&me) || self.deferred.contains(number));
         own.map(|(number, record)| (number, record.name())).chain(self.found.clone()).collect()
     }
 
