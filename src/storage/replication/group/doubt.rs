@@ -214,13 +214,13 @@ impl Group {
         self.ask_members();
     }
 
-    /// The only voter has had nobody to ask at its start. If a candidate knows later members, it asks now.
-    pub(super) fn doubt_only_vote(&mut self, cx: &Context<'_>, candidate: ServerId, members_version: u64) {
+    /// The only voter has had nobody to ask at its start. If a server shows that there are later members, it asks now.
+    pub(super) fn doubt_only_vote(&mut self, cx: &Context<'_>, from: ServerId, members_version: u64) {
         let members = self.node.members();
         let is_idle = self.doubt.is_none() && self.leader.is_none() && self.node.campaign_under_way().is_none();
         if is_idle && members.voters[..] == [self.state.me] && members.version < members_version {
             self.begin_doubt(cx, &[]);
-            let asked = self.doubt.as_mut().and_then(|doubt| doubt.server(candidate));
+            let asked = self.doubt.as_mut().and_then(|doubt| doubt.server(from));
             asked.into_iter().for_each(|asked| asked.member_in = Some(members_version));
         }
     }

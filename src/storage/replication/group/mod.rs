@@ -299,6 +299,11 @@ impl Group {
         let matched = self.node.matched(from);
         self.meet(from, sender, matches!(message.body, Body::Inquiry { round: 0, .. }));
         let term = message.term;
+        if term > self.node.term()
+            && matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Transfer(..))
+        {
+            self.doubt_only_vote(cx, from, self.members().version + 1);
+        }
         match message.body {
             Body::Inquiry { seeks_after: Some(last), .. } if self.send_stranded(cx, from, last) => {}
             Body::Stranded { previous, entries } => {
