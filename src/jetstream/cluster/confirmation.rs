@@ -18,6 +18,8 @@ use crate::storage::rules::{Rule, broken};
 pub(in crate::jetstream) const TIMEOUT_NS: i64 = 5_000_000_000;
 /// A majority may be unable to elect a meta leader, as when one of its disks is new.
 const MAJORITY_TIMEOUT_NS: i64 = 2 * TIMEOUT_NS;
+/// How long the replicas of a server are suspect after another directory has come. Their homes need [`TIMEOUT_NS`] to judge them.
+const SUSPICION_NS: i64 = 4 * TIMEOUT_NS;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +46,20 @@ impl Cluster {
     /// The server whose store this one runs on, if that is another.
     pub(super) fn other_owner(&self, desk: &Desk<'_>) -> Option<ServerId> {
         desk.log.groups.owner(self.replica?).filter(|owner| *owner != self.peers.me)
+    }
+
+    /// Forgets that the directory was replaced once all replicas have been held against the new one. Returns when that may be.
+    pub(super) fn end_suspicion(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        let is_settled =
+            self.replicas.has_been_current() && self.replicas.missing.is_empty() && !self.replicas.has_overtakings();
+        let now = desk.now.tick();
+        let end = self.suspicion_end.unwrap_or(now + SUSPICION_NS);
+        self.suspicion_end = (self.membership.has_replaced_directory && is_settled).then_some(end);
+        if self.suspicion_end.take_if(|end| *end <= now).is_some() {
+            desk.log.set_directory_replaced(desk.now, false);
+            self.is_stirred = true;
+        }
+        self.suspicion_end
     }
 
     /// Returns when the wait may end.

@@ -249,6 +249,7 @@ pub(super) struct Cluster {
     /// Why this server cannot be current until its configuration changes.
     fault: Option<String>,
     confirmation: Confirmation,
+    suspicion_end: Option<Tick>,
     calendar: Calendar,
     tags: Vec<String>,
     /// As the shards were last told.
@@ -317,6 +318,7 @@ impl Cluster {
             is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),
             fault: None,
             confirmation: Confirmation::default(),
+            suspicion_end: None,
             calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
@@ -686,6 +688,7 @@ impl Cluster {
             self.replicas.trust_fully(desk, (self.peers.me, self.boot), &self.directory);
         }
         let confirmation = self.await_confirmation(desk);
+        let suspicion = self.end_suspicion(desk);
         let succession = self.succeed(desk);
         self.adopt_offers(desk);
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
@@ -732,7 +735,7 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(desk.now), self.handovers.deadline()])
+            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion])
             .flatten()
             .min()
     }

@@ -218,6 +218,10 @@ impl Replicas {
         self.overtakings.insert(overtaking.number, overtaking);
     }
 
+    pub(super) fn has_overtakings(&self) -> bool {
+        !self.overtakings.is_empty()
+    }
+
     /// A home has flushed the deletion of a stream.
     pub(super) fn withdrawn(&mut self, directory: &Directory, number: u64) {
         if directory.record(number).is_some() && self.withdrawn.insert(number) {
