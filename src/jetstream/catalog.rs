@@ -35,7 +35,7 @@ use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
 use crate::shard::service::{Outbox, Source};
-use crate::storage::replication::Birth;
+use crate::storage::replication::{Birth, History};
 use crate::storage::shared::{PlaceKey, Places};
 use crate::wire::headers::header_value;
 
@@ -172,12 +172,12 @@ pub(super) enum Command {
 }
 
 /// How a stream has come to go on without this server.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Departure {
     /// Of the members that lack it; the greatest one if the stream is deleted.
     pub(super) members_version: u64,
-    /// When those had all of it.
-    pub(super) arrived: Option<Time>,
+    /// What those had of it.
+    pub(super) history: Option<History>,
     /// The directory has been current, so it is not just behind the store.
     pub(super) is_current: bool,
 }

@@ -8,7 +8,7 @@ use super::Inheritance;
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::{Placement, StreamConfig};
-use crate::storage::replication::Members;
+use crate::storage::replication::{History, Members};
 
 /// A stream of the cluster, and the servers that hold it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,9 +27,9 @@ pub(in crate::jetstream) struct Assignment {
     /// That of the members of its group when the last relocation ended.
     #[serde(default)]
     pub(in crate::jetstream) members_version: u64,
-    /// When that was.
+    /// What its group had committed by then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::jetstream) arrived: Option<Time>,
+    pub(in crate::jetstream) history: Option<History>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) relocation: Option<Box<Relocation>>,
     /// Until its heir has flushed it.
@@ -73,7 +73,7 @@ impl Assignment {
             servers,
             origin,
             members_version: 0,
-            arrived: None,
+            history: None,
             relocation: None,
             inheritance: None,
         }

@@ -18,6 +18,7 @@ use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::legacy::Legacy;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{FRAME_BYTES_MAX, Outbox, Source};
+use crate::storage::replication::History;
 
 /// The first byte of a frame: this, which is above those of replication, and the two flags.
 const KIND: u8 = 64;
@@ -121,11 +122,13 @@ pub(super) enum Question {
 }
 
 /// The end of a relocation.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::jetstream) struct Arrival {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) revision: u64,
     pub(in crate::jetstream) members_version: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::jetstream) history: Option<History>,
 }
 
 /// A stream that is to shrink would keep a replica that is not among the `current` ones.

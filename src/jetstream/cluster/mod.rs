@@ -539,7 +539,9 @@ impl Cluster {
             Message::Paused(number) => self.handovers.server_paused(number, from),
             Message::Recover(verdict) => self.recover(desk, verdict),
             Message::Relocated(arrival) => {
-                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.arrived(arrival));
+                if let Some(leader) = &mut self.leader {
+                    leader.split(desk, &self.peers).1.arrived(arrival);
+                }
             }
             Message::Lagging(lag) => {
                 self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.keep_current(&lag))

@@ -192,7 +192,7 @@ impl Session<'_, '_> {
         let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
         let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
         let (voters, destination) = (remaining(&assignment.servers, lost), remaining(assignment.destination(), lost));
-        (assignment.servers, assignment.relocation, assignment.arrived) = (voters.clone(), None, None);
+        (assignment.servers, assignment.relocation, assignment.history) = (voters.clone(), None, None);
         assignment.members_version = assignment.members_version.max(members_version).saturating_add(Members::LEAP);
         boots.clear();
         self.record(number, Some(record));

@@ -58,13 +58,13 @@ impl Session<'_, '_> {
     }
 
     /// Ends a relocation, unless its assignment has changed meanwhile.
-    pub(super) fn arrived(&mut self, Arrival { number, revision, members_version }: Arrival) {
+    pub(super) fn arrived(&mut self, Arrival { number, revision, members_version, history }: Arrival) {
         let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
         if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
             && let Some(relocation) = assignment.relocation.take().filter(|_| assignment.revision == revision)
         {
             (assignment.servers, assignment.members_version) = (relocation.to, members_version);
-            assignment.arrived = Some(self.desk.now.time());
+            assignment.history = history;
             self.record(number, record);
         }
     }

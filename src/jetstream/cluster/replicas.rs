@@ -119,9 +119,10 @@ impl Replicas {
             let (account, name) = record.name();
             // A deletion counts whatever the members are.
             let members_version = record.assignment().map_or(u64::MAX, |assignment| assignment.members_version);
-            let (arrived, is_current) = (record.assignment().and_then(|it| it.arrived), self.has_been_current());
+            let (history, is_current) =
+                (record.assignment().and_then(|it| it.history.clone()), self.has_been_current());
             self.deferred.extend((!is_current).then_some(number));
-            let departure = Departure { members_version, arrived, is_current };
+            let departure = Departure { members_version, history, is_current };
             return desk.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
@@ -209,7 +210,7 @@ impl Replicas {
 
     /// A group that is led here has the members that its relocation wants.
     pub(super) fn arrived(&mut self, peers: &Peers, arrival: Arrival, out: &mut Outbox) {
-        self.arrivals.insert(arrival.number, arrival);
+        self.arrivals.insert(arrival.number, arrival.clone());
         peers.tell_meta_leader(&Message::Relocated(arrival), out);
     }
 
@@ -271,7 +272,7 @@ impl Replicas {
         for (&number, &is_complete) in &self.ended_restores {
             peers.send(leader, &Message::RestoreEnded { number, is_complete }, out);
         }
-        self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(*arrival), out));
+        self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(arrival.clone()), out));
         self.overtakings.values().for_each(|it| peers.send(leader, &Message::Overtaken(it.clone()), out));
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }

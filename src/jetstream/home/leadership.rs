@@ -50,7 +50,8 @@ impl Home {
             Event::MembersChanged(_) => self.check_members(context, of),
             Event::QuorumLost(_) => announce_leadership(context, of, false),
             Event::GoalReached { goal: revision, members_version, .. } => {
-                cluster::relocated(context.out, Arrival { number, revision, members_version });
+                let history = context.groups.history(of);
+                cluster::relocated(context.out, Arrival { number, revision, members_version, history });
             }
             Event::Superseded(_) => {
                 let assignment = assigned.assignment.clone();

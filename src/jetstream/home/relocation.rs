@@ -9,7 +9,7 @@ use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
 use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::replication::{GroupId, Members, calendar};
+use crate::storage::replication::{GroupId, Members};
 use crate::storage::shared::describe_superseded;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
@@ -105,16 +105,13 @@ impl Home {
     /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the
     /// directory back, so a replica that knows later members stays until that is current.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, departure: Departure) -> Pending {
-        let Departure { members_version, arrived, is_current } = departure;
+        let Departure { members_version, history, is_current } = departure;
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         let own_version = context.groups.seat(of).map(|seat| seat.members_version);
         let is_ahead = own_version > Some(members_version);
         let is_of_epoch = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
-        // A volume from before the move may have taken messages after it.
-        let last_time = context.store.stream(of).and_then(|stream| stream.last_time());
-        let has_gone_on = last_time
-            .zip(arrived)
-            .is_some_and(|(last, arrived)| last > arrived.saturating_add_unsigned(calendar::TOLERANCE_NS));
+        // This volume or those of the others may have been set back.
+        let has_gone_on = history.is_some_and(|history| !context.groups.is_part_of(of, &history));
         // No move can have ended without the only voter.
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::frame::{self, Fitness, Item, Sender};
 use super::group::{Common, Context, Group, Load, Repairer};
+use super::lineage::History;
 use super::links::{Links, PIECE_BYTES_MAX};
 use super::message::{Address, Body, Message};
 use super::state::{Members, State};
@@ -335,6 +336,16 @@ impl Groups {
 
     pub(crate) fn seat(&self, of: Incarnation) -> Option<Seat> {
         self.group(of).map(Group::seat)
+    }
+
+    /// What a leader has committed, once the cluster has the version to compare that.
+    pub(crate) fn history(&self, of: Incarnation) -> Option<History> {
+        self.group(of).filter(|_| self.common.has_histories()).map(Group::history)
+    }
+
+    /// Whether a history is known to have all that a replica has committed.
+    pub(crate) fn is_part_of(&self, of: Incarnation, history: &History) -> bool {
+        self.group(of).is_some_and(|group| group.is_part_of(history))
     }
 
     pub(crate) fn elections(&self) -> Elections {

@@ -15,6 +15,23 @@ const TERMS_MAX: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Lineage(Vec<EntryId>);
 
+/// What a group had committed at some time, for replicas that have left it: term and index of each entry of its lineage, and
+/// of the last committed one.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct History(Vec<(u64, u64)>);
+
+impl History {
+    pub(super) fn new(lineage: &Lineage, last: EntryId) -> Self {
+        Self(lineage.ids().filter(|id| *id < last).chain([last]).map(|id| (id.term, id.index)).collect())
+    }
+
+    /// Whether it is known to have an entry, and so all before that.
+    pub(super) fn has(&self, id: EntryId) -> bool {
+        let term = self.0.iter().rfind(|(_, index)| *index <= id.index).map(|(term, _)| *term);
+        id == ORIGIN || term == Some(id.term) && self.0.last().is_some_and(|(_, last)| id.index <= *last)
+    }
+}
+
 impl Lineage {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -123,6 +140,14 @@ mod tests {
         assert_eq!([1968, 1969].map(|index| lineage.has_other_at(at(1, index))), [false, true]);
         lineage.leap_to(at(5000, 3000));
         assert!(!lineage.has_other_at(at(4500, 2500)));
+    }
+
+    #[test]
+    fn a_history_has_only_the_entries_that_it_knows() {
+        let history = History::new(&Lineage(vec![at(5, 10), at(9, 12)]), at(9, 20));
+        let has = |(term, index)| history.has(at(term, index));
+        assert_eq!([(0, 0), (5, 10), (5, 11), (9, 12), (9, 20)].map(has), [true; 5]);
+        assert_eq!([(3, 4), (5, 12), (7, 12), (9, 11), (9, 21)].map(has), [false; 5]);
     }
 
     #[test]

@@ -59,6 +59,7 @@ mod timing;
 
 pub(crate) use frame::{FRAME_KINDS, split};
 pub(crate) use groups::{Groups, Limits};
+pub(crate) use lineage::History;
 pub(crate) use state::Members;
 pub(crate) use surface::{
     Birth, Elections, Event, GroupId, MemberStatus, Role, Seat, Status, StepDownError, Transport,

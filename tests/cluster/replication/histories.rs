@@ -60,6 +60,36 @@ fn the_history_of_a_restored_majority_goes_on_and_the_other_can_be_read() {
 }
 
 #[test]
+fn a_stream_that_shrinks_without_a_server_leaves_it_its_other_history() {
+    skip_on_peer(ON_PEER);
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    fill(&mut cluster.caller(0), "S", 1..=3);
+    // The metadata keeps its leader and its majority, and so has one history.
+    let absent = cluster.await_meta_leader();
+    let others = cluster.others(absent);
+    let snapshots = Vec::from_iter(others.iter().map(|server| {
+        let snapshot = cluster.snapshot(*server);
+        cluster.restart(*server);
+        cluster.await_healthy();
+        snapshot
+    }));
+    cluster.make_leader("S", absent);
+    fill(&mut cluster.caller(absent), "S", 4..=6);
+    others.iter().zip(&snapshots).for_each(|(server, snapshot)| cluster.restore(*server, snapshot));
+    cluster.kill(absent);
+    others.iter().for_each(|server| cluster.restart(*server));
+    cluster.await_meta_leader();
+    let mut caller = cluster.caller(others[0]);
+    assert_eq!(caller.store("S", "goes on"), 4);
+    update(&mut caller, "S", &json!({"num_replicas": 2}));
+    await_servers(&mut caller, "S", 2);
+
+    cluster.restart(absent);
+    await_set_aside(&cluster[absent], "stream 'A > S'");
+}
+
+#[test]
 fn lost_servers_that_return_give_way_although_they_are_a_majority() {
     skip_on_peer("it has no such request");
     let mut cluster = Cluster::start(&[1, 1, 1]);

@@ -20,7 +20,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Event;
-use crate::storage::replication::lineage::Lineage;
+use crate::storage::replication::lineage::{History, Lineage};
 use crate::storage::replication::message::{Address, Body, Claim};
 use crate::storage::replication::state::{ORIGIN, is_as_good};
 use crate::storage::rules::{Rule, broken};
@@ -89,9 +89,20 @@ impl Group {
     /// The latest entry that is known here to be committed. A replica in memory remembers the end of a transfer even when
     /// its group has gone on empty.
     fn last_committed(&self, cx: &Context<'_>) -> EntryId {
-        let commit = self.node.entries().id(self.node.commit()).unwrap_or(ORIGIN);
         let is_current = !self.is_memory(cx) || self.is_incomplete;
-        if is_current { commit.max(self.state.committed) } else { commit }
+        if is_current { self.commit_id().max(self.state.committed) } else { self.commit_id() }
+    }
+
+    fn commit_id(&self) -> EntryId {
+        self.node.entries().id(self.node.commit()).unwrap_or(ORIGIN)
+    }
+
+    pub(in crate::storage::replication) fn history(&self) -> History {
+        History::new(&self.state.lineage, self.commit_id())
+    }
+
+    pub(in crate::storage::replication) fn is_part_of(&self, history: &History) -> bool {
+        history.has(self.commit_id().max(self.state.committed))
     }
 
     /// Whether a log that ends at `last` has gone on without an entry that is committed here.
