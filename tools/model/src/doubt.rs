@@ -40,6 +40,11 @@ impl Doubt {
         }
     }
 
+    /// A server has shown that it is a member of this version.
+    pub fn ask_too(&mut self, server: usize, version: u8) {
+        self.member_in[server] = version;
+    }
+
     /// The servers whose versions may be in effect somewhere.
     fn standing(&self, versions: [u8; SERVERS_MAX]) -> Set {
         (0..SERVERS_MAX).filter(|server| versions[*server] >= self.certain.max(1)).fold(Set::default(), Set::with)

@@ -32,6 +32,8 @@ struct Replica {
     learned: Members,
     role: Role,
     doubt: Option<Doubt>,
+    /// It has started as the only voter, and does not campaign before the meta group has named the members.
+    is_unconfirmed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -111,6 +113,27 @@ impl Replica {
         }
     }
 
+    fn begin_doubt(&mut self) -> &mut Doubt {
+        let mut doubt = Doubt::default();
+        doubt.learn_members(self.members());
+        self.role = Role::Follower;
+        self.doubt.insert(doubt)
+    }
+
+    /// Whether it takes itself for the only voter, although there are members of this later version.
+    fn is_set_back(&self, me: usize, version: u8) -> bool {
+        self.voters() == Set::default().with(me) && self.members()[1].version < version
+    }
+
+    /// Returns whether a message of a server that is a member of this version makes it doubt.
+    fn doubt_only_vote(&mut self, me: usize, from: usize, version: u8) -> bool {
+        let begins = self.doubt.is_none() && self.role == Role::Follower && self.is_set_back(me, version);
+        if begins {
+            self.begin_doubt().ask_too(from, version);
+        }
+        begins
+    }
+
     fn raise_term(&mut self, term: u8) {
         if term > self.term {
             (self.term, self.has_voted, self.role) = (term, false, Role::Follower);
@@ -135,16 +158,21 @@ impl Bounds {
     }
 
     fn first_members(&self) -> Members {
-        Members { version: 1, voters: Set::first(self.voters), all: Set::first(self.servers()) }
+        let (voters, all) = if self.growing { (1, 1) } else { (self.voters, self.servers()) };
+        Members { version: 1, voters: Set::first(voters), all: Set::first(all) }
     }
 
     /// What becomes of members if one server advances, or goes. Two voters stay: a single one can lose nothing.
     fn changes_of(&self, Members { version, voters, all }: Members, leader: usize) -> impl Iterator<Item = Members> {
-        let changes = Set::first(self.servers()).without(leader).iter().flat_map(move |server| {
+        // Servers that have yet to join are alike.
+        let count = if self.growing { self.servers().min(all.iter().count() + 1) } else { self.servers() };
+        let changes = Set::first(count).without(leader).iter().flat_map(move |server| {
             let advanced = if all.has(server) { (voters.with(server), all) } else { (voters, all.with(server)) };
-            [advanced, (voters.without(server), all.without(server))]
+            let removed = (!self.growing).then_some((voters.without(server), all.without(server)));
+            std::iter::once(advanced).chain(removed)
         });
-        let changes = changes.filter(move |next| *next != (voters, all) && next.0.iter().count() > 1);
+        let changes =
+            changes.filter(move |next| *next != (voters, all) && (next.0 == voters || next.0.iter().count() > 1));
         changes.map(move |(voters, all)| Members { version: version + 1, voters, all })
     }
 
@@ -164,7 +192,8 @@ impl Bounds {
                 let members = replica.members()[1];
                 steps.extend(members.all.without(me).iter().map(|follower| Step::Append { leader: me, follower }));
                 steps.push(Step::Commit(me));
-                steps.extend(has_room.then_some(Step::Propose { leader: me, members: None }));
+                // A group that grows has entries enough to lose.
+                steps.extend((has_room && !self.growing).then_some(Step::Propose { leader: me, members: None }));
                 let committed = &state.committed.0;
                 let has_committed = committed.iter().any(|entry| entry.term == replica.term)
                     && committed.members().any(|known| known == members);
@@ -181,14 +210,15 @@ impl Bounds {
         if replica.doubt.is_some() {
             steps.extend(others.iter().map(|other| Step::Inquire { asker: me, other }));
         } else if !replica.is_leader() && state.campaigns < self.campaigns && replica.voters().has(me) {
-            steps.push(Step::Campaign(me));
+            steps.extend((!replica.is_unconfirmed).then_some(Step::Campaign(me)));
         }
-        // The promise covers any single loss, and further ones while another voter has all that is committed.
+        // The promise covers any single loss among several voters, and further ones while another voter has all that is committed.
         let (committed, _) = &state.committed;
         let has_all =
             |server: usize| state.members().voters.has(server) && state.replicas[server].log.starts_with(committed);
-        let is_covered = state.losses == 0 || others.iter().any(has_all);
-        if state.losses < self.losses && is_covered && (!self.only_learner_loses || me == self.voters) {
+        let is_covered = state.losses == 0 && state.members().voters.iter().count() > 1 || others.iter().any(has_all);
+        let may_lose = if self.growing { me == 0 } else { !self.only_learner_loses || me == self.voters };
+        if state.losses < self.losses && is_covered && may_lose {
             steps.extend(
                 (0..=if self.memory { 0 } else { replica.log.len() }).map(|kept| Step::Lose { server: me, kept }),
             );
@@ -206,9 +236,12 @@ impl Bounds {
                 replica.raise_term(replica.term + 1);
                 (replica.has_voted, replica.role) = (true, Role::Candidate { votes: Set::default().with(me) });
             }
-            Step::Vote { candidate, voter: at } => {
-                let [candidate, voter] = replicas.get_disjoint_mut([candidate, at]).ok()?;
-                let end = candidate.log.end();
+            Step::Vote { candidate: from, voter: at } => {
+                let [candidate, voter] = replicas.get_disjoint_mut([from, at]).ok()?;
+                let (end, version) = (candidate.log.end(), candidate.members()[1].version);
+                if self.broken != Some(Broken::OnlyVoterVotes) && voter.doubt_only_vote(at, from, version) {
+                    return Some(());
+                }
                 if voter.doubt.is_some_and(|doubt| doubt.goal.is_none_or(|goal| end < goal)) {
                     return None;
                 }
@@ -235,8 +268,12 @@ impl Bounds {
                 }
                 matched[leader] = log.len() as u8;
             }
-            Step::Append { leader, follower: at } => {
-                let [leader, follower] = replicas.get_disjoint_mut([leader, at]).ok()?;
+            Step::Append { leader: from, follower: at } => {
+                let [leader, follower] = replicas.get_disjoint_mut([from, at]).ok()?;
+                let is_later = leader.term > follower.term && self.broken != Some(Broken::OnlyVoterFollows);
+                if is_later && follower.doubt_only_vote(at, from, follower.members()[1].version + 1) {
+                    return Some(());
+                }
                 let Role::Leader { matched, .. } = &mut leader.role else { return None };
                 if follower.is_waiting() || follower.term > leader.term {
                     return None;
@@ -262,15 +299,18 @@ impl Bounds {
                 }
             }
             Step::Learn(me) => {
+                let is_set_back = replicas[me].is_set_back(me, committed_members.version);
                 replicas[me].learn(committed_members);
+                replicas[me].is_unconfirmed = false;
+                if is_set_back && self.broken != Some(Broken::SetBackUnnoticed) {
+                    replicas[me].begin_doubt();
+                }
                 replicas[me].review_doubt(me, self.broken);
             }
             Step::Doubt(me) => {
                 *doubts += 1;
                 replicas.iter_mut().flat_map(|replica| &mut replica.doubt).for_each(|it| it.note_first_round(me));
-                let mut doubt = Doubt::default();
-                doubt.learn_members(replicas[me].members());
-                (replicas[me].role, replicas[me].doubt) = (Role::Follower, Some(doubt));
+                replicas[me].begin_doubt();
             }
             Step::Inquire { asker: me, other: at } => {
                 let [asker, other] = replicas.get_disjoint_mut([me, at]).ok()?;
@@ -303,6 +343,10 @@ impl Bounds {
                 }
                 doubt.learn_members(replica.members());
                 replica.doubt = Some(doubt).filter(|_| kept > 0 || self.broken != Some(Broken::LossTakenForDelay));
+                if replica.members()[1].all == Set::default().with(server) {
+                    (replica.doubt, replica.has_voted) = (None, true);
+                }
+                replica.is_unconfirmed = replica.voters() == Set::default().with(server);
                 replicas[server] = replica;
             }
         }
@@ -325,6 +369,9 @@ impl Model for Bounds {
             let (mut matched, late) = ([1; SERVERS_MAX], self.voters - 1);
             (matched[late], state.replicas[late]) = (0, Replica { learned, ..Replica::default() });
             state.replicas[0].role = Role::Leader { election: 0, matched };
+        }
+        if self.growing {
+            state.replicas[1..].fill(Replica::default());
         }
         state.committed = (log, 1);
         vec![state]

@@ -2,7 +2,7 @@
 
 /// Most servers, and most entries of a log.
 pub const SERVERS_MAX: usize = 5;
-pub const ENTRIES_MAX: usize = 5;
+pub const ENTRIES_MAX: usize = 6;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Set(u8);

@@ -55,6 +55,9 @@ struct Bounds {
     /// The last voter is created late, on a store that has lost nothing: it is empty, and not in doubt
     #[arg(long)]
     delayed: bool,
+    /// The first voter begins as the only member and adds the others. It alone loses anything, and may have nobody to ask then
+    #[arg(long, conflicts_with_all = ["learner", "delayed"])]
+    growing: bool,
     /// Leaves out a rule, to show what it is for
     #[arg(long)]
     broken: Option<Broken>,
@@ -69,7 +72,10 @@ enum Broken {
     LossTakenForDelay,
     MajorityOfReports,
     NoLeadersReport,
+    OnlyVoterFollows,
+    OnlyVoterVotes,
     ProposedMembersTrusted,
+    SetBackUnnoticed,
     VoteNotSpent,
 }
 
@@ -121,6 +127,7 @@ mod tests {
             "--voters 3 --doubts 1 --losses 1 --entries 2",
             "--voters 3 --doubts 2 --rivals",
             "--voters 3 --delayed --campaigns 2 --losses 1",
+            "--growing --changes 4 --entries 5 --losses 1",
         ] {
             assert!(check_with(flags).expect(flags) > 10_000, "{flags}");
         }
@@ -133,6 +140,8 @@ mod tests {
             ("--broken first-round-unnoticed --rivals --doubts 1", "no history is left"),
             ("--broken loss-taken-for-delay --delayed", "a leader lacks"),
             ("--broken majority-of-reports", "a leader lacks"),
+            ("--broken only-voter-votes --growing --changes 4 --entries 5", "a leader lacks"),
+            ("--broken set-back-unnoticed --growing --changes 4 --entries 5", "a leader lacks"),
             ("--broken proposed-members-trusted --changes 1", "a leader lacks"),
             ("--broken vote-not-spent --campaigns 2", "two leaders"),
             ("--broken learners-not-asked --voters 2 --learner --changes 1", "a leader lacks"),
