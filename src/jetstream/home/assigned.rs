@@ -298,6 +298,7 @@ impl Home {
         {
             self.leader.answers.close_replica(account, &entry.config.name);
         }
+        self.leader.held.release(context, Some(of));
         self.refuse_backlog(context, of);
         self.end_throttle(context, of);
         context.groups.remove(of);

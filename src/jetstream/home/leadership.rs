@@ -73,6 +73,7 @@ impl Home {
             self.resubscribe(context, account, of, Some(&config), None);
             self.names.get_mut(&account).expect("the account has the stream").remove(config.name.as_bytes());
         }
+        self.leader.held.release(context, Some(of));
         self.abandon_sourcing(context, of);
         self.drop_work(context, of);
         for key in self.consumers_of(of) {

@@ -30,6 +30,7 @@
 //! | [`Throttle`] | [`Leader`] | publishers that wait for the group of one stream |
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
+//! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
 //! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
@@ -72,6 +73,7 @@ use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
+use self::consumers::held::HeldDeliveries;
 pub(super) use self::consumers::pull::{Asked, status};
 use self::definitions::{Definitions, HeldAnswer};
 use self::inheritance::Preparation;
@@ -379,6 +381,7 @@ pub(crate) struct Home {
 #[derive(Debug, Default)]
 struct Leader {
     answers: Answers,
+    held: HeldDeliveries,
     /// Why the last publish that was not stored was not, for traces.
     refusal: Option<std::borrow::Cow<'static, str>>,
     tasks: Vec<Task>,
@@ -497,6 +500,7 @@ impl Home {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
         self.leader.pacing.begin_turn(around);
+        self.leader.held.turn(context, around.may_deliver, around.turn_bytes);
         for key in std::mem::take(&mut self.leader.inactive) {
             self.remove_if_inactive(context, key);
         }
@@ -509,8 +513,10 @@ impl Home {
         {
             self.leader.timers.remove(&(due, timer));
             match timer {
-                Timer::PushBeat(key) => self.beat_push(context, key),
-                Timer::PullBeat(key, request) => self.beat_pull(context, key, request),
+                Timer::PushBeat(key) => self.behind_deliveries(context, key, |it, cx| it.beat_push(cx, key)),
+                Timer::PullBeat(key, request) => {
+                    self.behind_deliveries(context, key, |it, cx| it.beat_pull(cx, key, request))
+                }
                 Timer::PullCheck(key) => {
                     self.leader.crowded.push(key);
                     self.plan_pull_check(context.now.tick(), key);
@@ -574,6 +580,7 @@ impl Home {
         figures[Use::Unflushed] +=
             self.intakes(&self.leader.undecided).map(|intake| intake.backlog.bytes()).sum::<usize>();
         figures[Use::Batches] += self.leader.pacing.bytes();
+        figures[Use::Unflushed] += self.leader.held.bytes();
         figures[Use::Batches] +=
             self.intakes(&self.leader.batching).map(|intake| intake.batches.bytes()).sum::<usize>();
     }
@@ -589,7 +596,8 @@ impl Home {
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
             || !self.leader.marked.is_empty();
-        has_changed || waits && has_found || self.leader.pacing.goes_on() || self.leader.answers.are_due(store)
+        let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
+        has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()
     }
 
     /// Tries a request that has waited.
@@ -637,6 +645,7 @@ impl Home {
     /// Gives back memory that only work needs.
     pub(super) fn rest(&mut self) {
         self.leader.answers.rest();
+        self.leader.held.rest();
         self.scratch = Vec::new();
     }
 }

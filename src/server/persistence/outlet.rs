@@ -3,9 +3,9 @@
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::jetstream;
-use crate::shard::service::{Interest, Outbox, Surroundings};
+use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{Delivery, Event, Target};
-use crate::storage::log::{Durable, Incarnation, Message, Outcome, RequestId};
+use crate::storage::log::{Durable, Incarnation, Message, Outcome, Pending, RequestId};
 use crate::storage::shared::SharedLog;
 use crate::storage::store::{self, ConsumerKey, Next, Notice, Takes};
 use crate::storage::stream::Marked;
@@ -21,6 +21,8 @@ struct Outlet<'a> {
     out: &'a mut Outbox,
     /// Deliveries end for this turn when `out` has so many bytes.
     out_max: usize,
+    /// Where the output of the consumer at work begins.
+    from: OutboxPosition,
     /// The consumer that had more to deliver then.
     interrupted: Option<ConsumerKey>,
 }
@@ -37,8 +39,8 @@ pub(super) fn turn(
     log.store.set_delivering(around.may_deliver);
     let SharedLog { store, proof, faults, requests, .. } = log;
     let interest = &mut *around.interest;
-    let out_max = out.bytes() + around.turn_bytes;
-    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max, interrupted: None };
+    let (out_max, from) = (out.bytes() + around.turn_bytes, out.position());
+    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max, from, interrupted: None };
     let mut next = store.turn(now, &mut outlet, requests);
     if let Some(consumer) = outlet.interrupted {
         store.wake_consumer(consumer);
@@ -55,8 +57,8 @@ pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome
     let SharedLog { store, proof, faults, .. } = log;
     // Deliveries are of the turn.
     let out = &mut Outbox::default();
-    let (streaming, jetstream, interest) = (None, None, &mut Nobody);
-    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max: 0, interrupted: None };
+    let (streaming, jetstream, interest, from) = (None, None, &mut Nobody, out.position());
+    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max: 0, from, interrupted: None };
     store.completed(now, id, outcome, &mut outlet);
     debug_assert!(out.is_empty(), "nothing is delivered here");
 }
@@ -121,6 +123,16 @@ impl store::Outlet for Outlet<'_> {
         if let Some(jetstream) = self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has_consumer(consumer))
         {
             jetstream.event(self.out, consumer, event);
+        }
+    }
+
+    fn served(&mut self, consumer: ConsumerKey, pending: Pending) {
+        if let Some(jetstream) = &mut self.jetstream {
+            let before = self.out.bytes();
+            jetstream.served(self.out, self.from, consumer, pending);
+            // What is held counts for this turn too.
+            self.out_max = self.out_max.saturating_sub(before - self.out.bytes());
+            self.from = self.out.position();
         }
     }
 

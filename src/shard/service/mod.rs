@@ -56,7 +56,7 @@ pub(crate) mod signals;
 
 pub(crate) use backpressure::Backpressure;
 pub use outbox::Outbox;
-pub(crate) use outbox::{Letter, ServiceAction, TURN_BYTES};
+pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 pub use roster::{Peer, Roster};

@@ -31,6 +31,14 @@ pub struct Outbox {
     pool: BlockPool,
 }
 
+/// A place between two actions of an [`Outbox`]. The default is its beginning.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OutboxPosition {
+    bytes: usize,
+    entries: usize,
+    blocks: usize,
+}
+
 /// Lengths are those of the texts in the order of the fields.
 #[derive(Debug)]
 enum RecordedAction {
@@ -197,6 +205,26 @@ impl Outbox {
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.len() + self.block_bytes
+    }
+
+    /// Where the next action will be.
+    #[inline]
+    pub(crate) fn position(&self) -> OutboxPosition {
+        OutboxPosition { bytes: self.bytes.len(), entries: self.entries.len(), blocks: self.blocks.len() }
+    }
+
+    /// Moves the actions from a position on to the end of another outbox, and returns their bytes.
+    pub(crate) fn move_to(&mut self, from: OutboxPosition, other: &mut Self) -> usize {
+        let before = self.bytes();
+        other.bytes.extend_from_slice(&self.bytes[from.bytes..]);
+        self.bytes.truncate(from.bytes);
+        other.entries.extend(self.entries.drain(from.entries..));
+        for block in self.blocks.drain(from.blocks..) {
+            self.block_bytes -= block.len();
+            other.block_bytes += block.len();
+            other.blocks.push(block);
+        }
+        before - self.bytes()
     }
 
     /// Publishes a message in the default account whose payload of `payload_bytes` is written by `write`.

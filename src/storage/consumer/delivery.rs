@@ -91,6 +91,20 @@ fn bytes_of(numbers: [u64; 5]) -> u64 {
 }
 
 impl Consumer {
+    /// Whoever drives it sends a delivery only when its record is committed, and has done so before. So it needs no reserved
+    /// numbers. Returns `false` for one that has no records.
+    pub(crate) fn commit_deliveries(&mut self) -> bool {
+        if self.changes.recording {
+            (self.commits_deliveries, self.next_consumer_seq) = (true, self.delivered.consumer_seq + 1);
+        }
+        self.commits_deliveries
+    }
+
+    /// The number of its next delivery, if those [are committed](Consumer::commit_deliveries) before they leave.
+    pub(crate) fn next_to_commit(&self) -> Option<u64> {
+        self.commits_deliveries.then_some(self.next_consumer_seq)
+    }
+
     /// What to deliver now.
     pub(crate) fn next(&mut self, now: Tick) -> Want {
         self.expire(now);
@@ -283,6 +297,9 @@ impl Consumer {
 
     /// Whether the next delivery has a number. Asks for more in time.
     fn may_number(&mut self) -> bool {
+        if self.commits_deliveries {
+            return self.changes.recording;
+        }
         if self.next_consumer_seq + RESERVED_BLOCK / 2 > self.reserved && self.changes.recording {
             self.reserved = self.next_consumer_seq + RESERVED_BLOCK;
             self.changes.reserve();

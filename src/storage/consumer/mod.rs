@@ -25,8 +25,9 @@
 //! Deltas may be lost from the end of the log, never from its middle. A lost delivery comes again as a first one; a
 //! lost acknowledgement comes again as a redelivery; an acknowledgement on disk is final. Numbers of deliveries
 //! (*consumer sequence numbers*) are reserved in blocks of [`RESERVED_BLOCK`] and none is used before its reservation
-//! is on disk: after a crash they jump forward and never go back. Who holds a message is not recorded. The delay of
-//! a NAK runs on, and with [`RestartDeadline::FromDelivery`] so does each wait.
+//! is on disk: after a crash they jump forward and never go back. With [`Consumer::commit_deliveries`] no delivery is
+//! lost, and they do not jump. Who holds a message is not recorded. The delay of a NAK runs on, and with
+//! [`RestartDeadline::FromDelivery`] so does each wait.
 //!
 //! # What is in memory
 //! 32 bytes for a message that waits for its acknowledgement and a 64th of 8 for its deadline, times what a growing

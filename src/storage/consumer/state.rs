@@ -123,6 +123,8 @@ pub struct Consumer {
     pub(super) inactive_told: bool,
     /// See [`Consumer::mark_as_push`].
     pub(super) is_push: bool,
+    /// See [`Consumer::commit_deliveries`].
+    pub(super) commits_deliveries: bool,
 }
 
 impl Consumer {
@@ -175,6 +177,7 @@ impl Consumer {
             idle_since: None,
             inactive_told: false,
             is_push: false,
+            commits_deliveries: false,
             config: config.shared(),
         }
     }

@@ -181,6 +181,12 @@ pub trait Outlet {
     /// Something has happened to a consumer.
     fn event(&mut self, consumer: ConsumerKey, event: consumer::Event);
 
+    /// A consumer's part of this turn is over. What it has delivered may leave when `pending` is committed: see
+    /// [`Consumer::commit_deliveries`].
+    fn served(&mut self, consumer: ConsumerKey, pending: Pending) {
+        let _ = (consumer, pending);
+    }
+
     /// What waits for this proof may be answered.
     fn flushed(&mut self, proof: &Durable);
 

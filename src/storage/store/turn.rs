@@ -61,7 +61,7 @@ impl Store {
                     self.note_size(of, before);
                 }
                 Wake::Consumer(key) if self.is_held_back(key) => self.dirty.push_back(wake),
-                Wake::Consumer(key) => self.pump(now, key, outlet),
+                Wake::Consumer(key) => self.serve(now, key, outlet),
                 Wake::Cleaner => self.cleaner.awake = true,
             }
             if outlet.is_full() {

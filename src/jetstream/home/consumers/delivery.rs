@@ -6,9 +6,9 @@ use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Leader, Timer};
-use crate::shard::service::{Interest, Letter, Outbox, Purpose};
+use crate::shard::service::{Interest, Letter, Outbox, OutboxPosition, Purpose};
 use crate::storage::consumer::{Delivery, Event, Target, TerminatedBy};
-use crate::storage::log::Message;
+use crate::storage::log::{Message, Pending};
 use crate::storage::store::{ConsumerKey, Takes};
 use crate::storage::stream::Marked;
 
@@ -60,6 +60,9 @@ impl Outlet<'_> {
         let Some(entry) = self.home.consumers.get_mut(&consumer) else { return Takes::Later };
         entry.held_until.take_if(|until| *until <= self.now.tick());
         if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
+            return Takes::Later;
+        }
+        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer) {
             return Takes::Later;
         }
         match to {
@@ -155,6 +158,15 @@ impl Outlet<'_> {
         {
             entry.ask_for_flow(out, self.random);
         }
+    }
+
+    /// A consumer has put all that it has in this turn into `out`, from a position on.
+    pub(crate) fn served(&mut self, out: &mut Outbox, from: OutboxPosition, consumer: ConsumerKey, pending: Pending) {
+        let (leader, Some(entry)) = (&mut self.home.leader, self.home.consumers.get_mut(&consumer)) else { return };
+        if !pending.is_none() {
+            entry.last_batch = leader.held.open_batch(self.now.tick(), consumer.stream, pending);
+        }
+        leader.held.hold((consumer.stream, entry.last_batch), out, from);
     }
 
     /// Something has happened to a consumer.

@@ -4,6 +4,7 @@ mod acks;
 pub(super) mod archived;
 mod copiers;
 pub(super) mod delivery;
+pub(super) mod held;
 pub(super) mod pause;
 pub(super) mod pins;
 pub(super) mod pull;
@@ -43,6 +44,7 @@ use crate::shard::service::Letter;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
+use crate::storage::stream::Durability;
 
 const NAMES_PER_PAGE: usize = 1024;
 const CONSUMERS_PER_PAGE: usize = 256;
@@ -70,6 +72,9 @@ pub(in crate::jetstream) struct ConsumerEntry {
     /// Its receiver has much waiting: nothing is sent before.
     pub(super) held_until: Option<Tick>,
     pub(super) receivers: Receivers,
+    /// Its deliveries are [held], and the number of the batch that has the last one.
+    commits_deliveries: bool,
+    last_batch: u64,
     /// Where messages go that nobody asks for.
     pub(super) push: Option<Box<Push>>,
     /// Who has asked for messages, by the engine's number.
@@ -115,6 +120,8 @@ impl ConsumerEntry {
             flow,
             held_until: None,
             receivers: Receivers::default(),
+            commits_deliveries: false,
+            last_batch: 0,
             push,
             requests: BTreeMap::new(),
             pin: None,
@@ -413,7 +420,15 @@ impl Home {
         if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
             account.usage.add_consumers(of.config.replicas(), 1);
         }
-        let entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
+        let mut entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
+        // A copier knows what it has. Who chooses early acknowledgements wants no wait for the disk.
+        let has_jobs =
+            matches!(entry.config.ack_policy, AckPolicy::Explicit | AckPolicy::All) && !entry.config.copies();
+        let is_committed = of.is_replica || context.draft(key.stream).config().durability == Durability::Flushed;
+        if has_jobs && is_committed {
+            entry.commits_deliveries =
+                context.store.with_consumer(key, consumer::Consumer::commit_deliveries) == Some(true);
+        }
         self.leader.flows.insert(flow, key);
         self.consumers.insert(key, entry);
         self.bind(context, key);

@@ -93,12 +93,16 @@ fn read(body: &[u8]) -> Result<NextRequest, String> {
 
 impl Home {
     /// Takes a request for messages.
-    pub(in crate::jetstream) fn pull(&mut self, context: &mut Context<'_>, mut asked: Asked) {
+    pub(in crate::jetstream) fn pull(&mut self, context: &mut Context<'_>, asked: Asked) {
         let key = self.find(asked.account, asked.stream.as_bytes());
-        let key = key.and_then(|of| self.find_consumer(of, asked.consumer.as_bytes()));
-        let Some((key, entry)) = key.and_then(|key| Some((key, self.consumers.get_mut(&key)?))) else {
-            return context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply);
-        };
+        match key.and_then(|of| self.find_consumer(of, asked.consumer.as_bytes())) {
+            Some(key) => self.behind_deliveries(context, key, |home, context| home.take_pull(context, key, asked)),
+            None => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
+        }
+    }
+
+    fn take_pull(&mut self, context: &mut Context<'_>, key: ConsumerKey, mut asked: Asked) {
+        let entry = self.consumers.get_mut(&key).expect("its stream has named it");
         if asked.reply.is_empty() {
             return;
         }

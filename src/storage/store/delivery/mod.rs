@@ -12,7 +12,7 @@ use super::reads::{Fetched, Pattern, UPCOMING};
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::Clock;
 use crate::base::subject::matches;
-use crate::storage::consumer::{Event, FoundMessage, Step, Target, Want};
+use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::stream::{Block, Inbound, Lookup, Retention};
 
@@ -73,8 +73,19 @@ impl Store {
         self.wake(Wake::Consumer(key));
     }
 
+    /// A consumer's part of a turn.
+    pub(super) fn serve(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+        let before = self.consumer(key).and_then(Consumer::next_to_commit);
+        self.pump(now, key, outlet);
+        let entry = before.and_then(|_| self.slot(key.stream)?.consumers.get(&key.number));
+        let record = entry.filter(|it| it.consumer.next_to_commit() != before).and_then(|it| it.marks.back());
+        let pending = record.map(|(pending, _)| *pending);
+        pending.into_iter().for_each(|pending| self.expedite_commit(key.stream, pending));
+        outlet.served(key, pending.unwrap_or(Pending::NONE));
+    }
+
     /// Delivers to one consumer what it may get now.
-    pub(super) fn pump(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+    fn pump(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.dirty = false;
@@ -392,7 +403,7 @@ impl Store {
         pending
     }
 
-    fn entry(&mut self, key: ConsumerKey) -> Option<&mut crate::storage::consumer::Consumer> {
+    fn entry(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
         self.streams.get_mut(&key.stream)?.consumers.get_mut(&key.number).map(|entry| &mut entry.consumer)
     }
 

@@ -6,7 +6,7 @@
 //! An entry is sealed when the log is free to write it, which makes it as large as the log's group commit. If somebody
 //! waits and it has no records, a read index takes its place.
 //!
-//! Deliveries wait for no commit, but only a leader that a majority has followed a moment ago makes them. One that was
+//! Not all deliveries wait for a commit, so only a leader that a majority has followed a moment ago makes them. One that was
 //! frozen or is cut off would deliver again what its successor has confirmed as acknowledged.
 
 use std::collections::{BTreeSet, VecDeque};
