@@ -197,6 +197,10 @@ impl Consumer {
             bucket.take(found.bytes);
         }
         self.delivered_at = Some(now);
+        if self.last_at_opening.take().is_some_and(|last| found.seq > last) {
+            // It was idle. At a jump its client would make a new one, and perhaps read the whole stream again.
+            self.next_consumer_seq = self.delivered.consumer_seq + 1;
+        }
         let consumer_seq = self.next_consumer_seq;
         self.next_consumer_seq += 1;
         self.delivered.consumer_seq = consumer_seq;

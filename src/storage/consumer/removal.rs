@@ -2,7 +2,7 @@
 
 use std::mem;
 
-use super::config::Start;
+use super::config::{AckPolicy, Start};
 use super::event::TerminatedBy;
 use super::records::persist::RESERVED_BLOCK;
 use super::state::{Consumer, Pair};
@@ -79,6 +79,8 @@ impl Consumer {
     /// The store was opened and the stream ends at `last`. A position beyond that stays if a client chose it, by a start
     /// sequence or a reset. In a damaged log a reset cannot be told from a lost end, and no message may be skipped.
     pub(crate) fn fit_to_stream(&mut self, last: u64, is_damaged: bool) {
+        let is_watcher = self.config.ack == AckPolicy::None && self.config.inactive_threshold_ns.is_some();
+        self.last_at_opening = (is_watcher && !self.config.copies && !is_damaged).then_some(last);
         let is_unmoved = self.delivered == Pair { consumer_seq: 0, stream_seq: self.next_seq - 1 };
         match self.config.start {
             Start::All | Start::Sequence(_) | Start::Time(_) if is_unmoved && !is_damaged => {}

@@ -95,6 +95,8 @@ pub struct Consumer {
     pub(super) reserved: u64,
     /// Numbers up to this one may be used.
     pub(super) reserved_durable: u64,
+    /// Of a watcher, from its opening to its next delivery: no later message can have got a number without a record.
+    pub(super) last_at_opening: Option<u64>,
     pub(super) num_pending: u64,
     pub(super) ledger: Ledger,
     /// What comes again, in order. Contains numbers that are not queued any longer; they are passed over.
@@ -158,6 +160,7 @@ impl Consumer {
             next_consumer_seq: 1,
             reserved: 0,
             reserved_durable: 0,
+            last_at_opening: None,
             num_pending: 0,
             ledger: Ledger::default(),
             queue: VecDeque::new(),
