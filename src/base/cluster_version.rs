@@ -19,7 +19,7 @@ impl ClusterVersion {
     pub(crate) const HISTORIES: Self = Self(2);
     /// The meta group keeps the definitions of consumers in memory.
     pub(crate) const DEFINITIONS: Self = Self(2);
-    /// Servers pause their clients for a leader that hands over.
+    /// Servers pause their clients for a leader that hands over, and know the pull requests that wait there.
     pub(crate) const PAUSES: Self = Self(2);
     /// Leaders record when each wait for an acknowledgement begins.
     pub(crate) const WAITS: Self = Self(2);

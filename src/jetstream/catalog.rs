@@ -163,6 +163,13 @@ pub(super) enum Command {
         number: u64,
         successor: ServerId,
     },
+    /// In a cluster: these requests have waited at the former leader of that stream.
+    AdoptPulls {
+        account: String,
+        name: String,
+        number: u64,
+        pulls: Vec<super::cluster::WaitingPull>,
+    },
     /// In a cluster: the clients of that stream are paused, and all that they had sent has come.
     Yield {
         account: String,
@@ -198,6 +205,7 @@ impl Command {
             | Self::Unlist { .. }
             | Self::Disown { .. }
             | Self::Definitions { .. }
+            | Self::AdoptPulls { .. }
             | Self::Yield { .. }
             | Self::HandOver { .. } => return None,
         })
@@ -212,6 +220,7 @@ impl Command {
             | Self::Unlist { account, name, .. }
             | Self::Disown { account, name, .. }
             | Self::Definitions { account, name, .. }
+            | Self::AdoptPulls { account, name, .. }
             | Self::Yield { account, name, .. }
             | Self::HandOver { account, name, .. } => (&**account, &**name),
             _ => {

@@ -772,8 +772,9 @@ impl JetStream {
     /// Whether there is something to do at once, after what the stores have given out.
     pub(crate) fn goes_on(&self, logs: &mut [SharedLog], due: Due) -> Due {
         let again = due.again || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
+        let deadline = self.homes.iter().filter_map(Home::pulls_due).chain(due.deadline).min();
         let mut homes = self.homes.iter().zip(logs);
-        Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), ..due }
+        Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), deadline }
     }
 
     /// Takes what the store of the log at that place gives out.

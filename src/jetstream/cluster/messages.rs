@@ -8,7 +8,7 @@ use super::calendar::TimeMessage;
 use super::directory::ServerRecord;
 use super::founding::Standing;
 use super::recovery::Verdict;
-use super::{Assignment, Claim, definitions};
+use super::{Assignment, Claim, PullChanges, definitions};
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -46,6 +46,8 @@ pub(super) enum Message {
     Pause(u64),
     /// Back to who has sent that.
     Paused(u64),
+    /// From the leader of a stream to its servers.
+    Pulls(PullChanges),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
     /// See [`super::calendar`].

@@ -27,7 +27,7 @@
 //! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
-//! | `handovers.rs` | clients wait while a leader changes |
+//! | `handovers.rs`, `pulls.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
@@ -50,6 +50,7 @@ mod messages;
 mod mirrors;
 mod peers;
 mod placement;
+mod pulls;
 mod recovery;
 mod relocation;
 mod replicas;
@@ -83,6 +84,8 @@ pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::peers::Peers;
+use self::pulls::WaitingPulls;
+pub(super) use self::pulls::{PullChanges, WaitingPull};
 pub(super) use self::replicas::is_question;
 use self::replicas::{Replicas, Trust};
 use self::requests::Delayed;
@@ -124,6 +127,7 @@ pub(super) enum HomeReport {
     RestoreEnded { number: u64, is_complete: bool },
     HandoverPlanned(u64),
     Paused(u64),
+    Pulls(PullChanges),
     Relocated(Arrival),
     Lagging(Lag),
     Overtaken(Overtaking),
@@ -148,6 +152,11 @@ pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
 /// A shard has paused the clients of a group.
 pub(super) fn paused(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Paused(number));
+}
+
+/// Tells the servers of a stream which pull requests wait here.
+pub(super) fn share_pulls(out: &mut Outbox, changes: PullChanges) {
+    report(out, HomeReport::Pulls(changes));
 }
 
 /// Has the meta leader delete a stream whose restore has failed.
@@ -286,6 +295,7 @@ pub(super) struct Cluster {
     unserved: Unserved,
     balance: Balance,
     handovers: Handovers,
+    pulls: WaitingPulls,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -345,6 +355,7 @@ impl Cluster {
             unserved: Unserved::default(),
             balance: Balance::default(),
             handovers: Handovers::default(),
+            pulls: WaitingPulls::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -394,6 +405,7 @@ impl Cluster {
             usage::forget(&desk.server.accounts, &peer);
             self.errands.server_lost(desk, &self.peers, id);
             self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer.leads);
+            peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
             self.leaders_changed(peer.leads);
         }
     }
@@ -435,7 +447,7 @@ impl Cluster {
                 }
             }
             Event::Superseded(_) => self.replace_directory(desk, of, cluster),
-            Event::Yields(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
+            Event::Yields(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
         true
     }
@@ -502,6 +514,10 @@ impl Cluster {
                     gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
                 }
                 self.handovers.led(desk, &gained);
+                lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
+                if from == self.peers.me {
+                    gained.iter().for_each(|number| self.pulls.elected(desk.now.tick(), &self.peers, *number));
+                }
                 self.leaders_changed(gained.into_iter().chain(lost));
             }
             Message::Usage { held, accounts } => {
@@ -514,6 +530,11 @@ impl Cluster {
                 self.peers.broadcast(&Message::Claims(vec![claim]), desk.out);
             }
             Message::Claims(claims) => self.learn_claims(desk, claims),
+            Message::Pulls(changes) => {
+                if self.peers.entry(from).leads.contains(&changes.number) && !self.peers.is_foreign(from) {
+                    self.pulls.update(desk.now.tick(), from, changes);
+                }
+            }
             _ if !self.peers.is_online(from) => {}
             Message::Ask { ticket, assignment, question } => {
                 self.replicas.asked(desk, (from, ticket), assignment, question);
@@ -639,6 +660,13 @@ impl Cluster {
             }
             HomeReport::HandoverPlanned(number) => self.handovers.plan(number),
             HomeReport::Paused(number) => self.handovers.shard_paused(number),
+            HomeReport::Pulls(changes) => {
+                // They count only from a server that is known to lead.
+                self.replicas.tell(&self.peers, desk.out);
+                let servers =
+                    self.directory.assignment(changes.number).into_iter().flat_map(|it| it.servers.iter().copied());
+                Message::Pulls(changes).send(self.peers.me, servers, desk.out);
+            }
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),
@@ -721,6 +749,7 @@ impl Cluster {
             }
         }
         self.replicas.tell(&self.peers, desk.out);
+        let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
         self.handovers.review_pauses(desk, &self.directory, &self.peers);
         let is_busy = !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(desk, &self.peers, is_busy) {
@@ -737,7 +766,7 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion])
+            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion, pulls])
             .flatten()
             .min()
     }
@@ -996,6 +1025,7 @@ impl Cluster {
             if self.replica.is_some() {
                 self.peers.send(to, &Message::Claims(self.claims.all(desk.now.tick())), desk.out);
                 self.peers.send(to, &self.replicas.all_leads(), desk.out);
+                self.pulls.brief(desk.now.tick(), &self.directory, &self.peers, to, desk.out);
                 self.peers.send(to, &usage::complete(&desk.server.accounts), desk.out);
             }
         }

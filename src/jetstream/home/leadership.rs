@@ -41,6 +41,10 @@ impl Home {
                     self.resubscribe(context, account, of, Some(&entry.config), None);
                 }
             }
+            Event::Drained(_) => {
+                self.leader.held.release(context, None);
+                self.hand_over_pulls(context, of);
+            }
             Event::Follows(_) => {
                 if self.streams.contains_key(&of) {
                     self.close(context, of);
@@ -74,6 +78,7 @@ impl Home {
             self.names.get_mut(&account).expect("the account has the stream").remove(config.name.as_bytes());
         }
         self.leader.held.release(context, Some(of));
+        self.revoke_pulls(context, of);
         self.abandon_sourcing(context, of);
         self.drop_work(context, of);
         for key in self.consumers_of(of) {

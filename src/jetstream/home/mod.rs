@@ -31,6 +31,7 @@
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
 //! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
+//! | [`SharedPulls`] | [`Leader`] | what other replicas know of the pull requests that wait |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
 //! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
@@ -75,6 +76,7 @@ use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 use self::consumers::held::HeldDeliveries;
 pub(super) use self::consumers::pull::{Asked, status};
+use self::consumers::shared_pulls::SharedPulls;
 use self::definitions::{Definitions, HeldAnswer};
 use self::inheritance::Preparation;
 use self::messages::Get;
@@ -381,6 +383,7 @@ pub(crate) struct Home {
 #[derive(Debug, Default)]
 struct Leader {
     answers: Answers,
+    pulls: SharedPulls,
     held: HeldDeliveries,
     /// Why the last publish that was not stored was not, for traces.
     refusal: Option<std::borrow::Cow<'static, str>>,
@@ -539,6 +542,7 @@ impl Home {
             }
         }
         self.drop_deserted_pulls(context, around);
+        self.share_changed_pulls(context);
         for (of, marked) in std::mem::take(&mut self.leader.marked) {
             self.republish_marker(context, of, &marked);
         }

@@ -182,6 +182,10 @@ impl Home {
                     self.hand_over(context, number, successor);
                     Pending::NONE
                 }
+                Command::AdoptPulls { account, number, pulls, .. } => {
+                    self.adopt_pulls(context, &account, number, pulls);
+                    Pending::NONE
+                }
                 Command::Yield { number, .. } => {
                     self.leader.yielding.extend(self.numbers.get(&number));
                     Pending::NONE
@@ -214,6 +218,7 @@ impl Home {
             | Command::Unlist { .. }
             | Command::Disown { .. }
             | Command::Definitions { .. }
+            | Command::AdoptPulls { .. }
             | Command::Yield { .. }
             | Command::HandOver { .. } => {
                 unreachable!("they name no number of an account")

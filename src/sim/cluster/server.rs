@@ -374,6 +374,7 @@ impl Process {
                 }
                 Event::Superseded(_) => panic!("server {index}: group {group} has two histories"),
                 Event::HandoverPlanned(_)
+                | Event::Drained(_)
                 | Event::LeaderChanged(_)
                 | Event::MembersChanged(_)
                 | Event::QuorumLost(_) => {}

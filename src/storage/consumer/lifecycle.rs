@@ -168,6 +168,11 @@ impl Consumer {
         Ok(requests.push(ask))
     }
 
+    /// What is left of the pull requests that wait.
+    pub(crate) fn waiting_requests(&self) -> impl Iterator<Item = (RequestId, PullRequest)> {
+        self.requests.iter().flat_map(|requests| requests.remainders())
+    }
+
     /// A pull request is not wanted any longer. Returns false if it was over.
     pub fn cancel(&mut self, id: RequestId) -> bool {
         self.requests.as_mut().is_some_and(|requests| requests.cancel(id))

@@ -52,8 +52,11 @@ pub(crate) enum Event {
     /// [request](super::Groups::announce_handovers).
     HandoverPlanned(Incarnation),
     /// It is about to hand over: nothing new should be taken. What was decided until the end of this turn is still
-    /// committed and may be answered. `Follows` comes next.
+    /// committed and may be answered.
     Yields(Incarnation),
+    /// Its consumers have stopped, and are still there. Comes between `Yields` and `Follows`, on the same request as
+    /// `HandoverPlanned`.
+    Drained(Incarnation),
     /// It has led, and does so no longer. What was not committed has an unknown outcome.
     Follows(Incarnation),
     /// Another server leads, or none is known to. Comes after `Follows`, and before `Leads`.
@@ -76,6 +79,7 @@ impl Event {
         let (Self::Leads(of)
         | Self::HandoverPlanned(of)
         | Self::Yields(of)
+        | Self::Drained(of)
         | Self::Follows(of)
         | Self::LeaderChanged(of)
         | Self::MembersChanged(of)

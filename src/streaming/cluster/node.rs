@@ -286,7 +286,7 @@ impl Node {
             }
             Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
             Event::Superseded(of) => self.replace_directory(context, of),
-            Event::HandoverPlanned(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
+            Event::HandoverPlanned(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
     }
 

@@ -270,6 +270,7 @@ impl Streaming {
                 }
                 Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
                 Event::HandoverPlanned(_)
+                | Event::Drained(_)
                 | Event::LeaderChanged(_)
                 | Event::MembersChanged(_)
                 | Event::GoalReached { .. } => {}

@@ -167,6 +167,7 @@ impl Outlet<'_> {
             entry.last_batch = leader.held.open_batch(self.now.tick(), consumer.stream, pending);
         }
         leader.held.hold((consumer.stream, entry.last_batch), out, from);
+        leader.pulls.touch(self.now.tick(), consumer);
     }
 
     /// Something has happened to a consumer.

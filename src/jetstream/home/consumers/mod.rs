@@ -10,6 +10,7 @@ pub(super) mod pins;
 pub(super) mod pull;
 pub(super) mod push;
 pub(super) mod resets;
+pub(super) mod shared_pulls;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -585,6 +586,7 @@ impl Home {
         let mut entry = self.consumers.remove(&key)?;
         entry.set_end_of_pause(&mut self.leader.timers, key, None);
         self.leader.flows.remove(&entry.flow);
+        self.leader.pulls.touch(context.now.tick(), key);
         if let Some(stream) = self.streams.get_mut(&key.stream) {
             stream.consumers.remove(entry.name.as_bytes());
             stream.copiers -= usize::from(entry.config.copies());

@@ -42,6 +42,8 @@ pub(in crate::jetstream) struct Asked {
 pub(in crate::jetstream::home) struct PullInbox {
     /// Id of the connection that the request has come from.
     pub(in crate::jetstream::home) client: u64,
+    /// Its client may be one of another server.
+    pub(super) is_remote: bool,
     pub(in crate::jetstream::home) reply: Box<[u8]>,
     /// Where `reply` leads, if the request has come through imports.
     path: Option<Box<ReturnPath>>,
@@ -54,6 +56,12 @@ pub(in crate::jetstream::home) struct PullInbox {
 }
 
 impl PullInbox {
+    /// For a request whose connection is not known.
+    pub(super) fn remote(now: Tick, reply: Box<[u8]>, beat: i64) -> Self {
+        let beat = if beat > 0 { beat.max(HEARTBEAT_NS_MIN) } else { 0 };
+        Self { client: 0, is_remote: true, reply, path: None, beat, active_at: now, heard_in: 0 }
+    }
+
     /// Whether a message would still reach the requester. `account` is the consumer's.
     pub(in crate::jetstream::home) fn is_reachable(
         &self,
@@ -151,22 +159,9 @@ impl Home {
         };
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
-                let beat = if request.idle_heartbeat > 0 { request.idle_heartbeat.max(HEARTBEAT_NS_MIN) } else { 0 };
-                let inbox = PullInbox {
-                    client: asked.source.cid,
-                    reply: asked.reply,
-                    path: asked.path,
-                    beat,
-                    active_at: now,
-                    heard_in: 0,
-                };
-                entry.requests.insert(id.0, inbox);
-                if beat > 0 {
-                    self.leader.timers.insert((now + beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
-                }
-                if entry.config.inactive_threshold > 0 {
-                    self.plan_pull_check(now, key);
-                }
+                let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));
+                let inbox = PullInbox::remote(now, asked.reply, request.idle_heartbeat);
+                self.add_pull(context, key, id, PullInbox { client, is_remote, path: asked.path, ..inbox });
             }
             Ok(None) => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
             Err(NotAccepted::NoMessages) => say(context.out, "404 No Messages"),
@@ -184,6 +179,19 @@ impl Home {
             // Who expects heartbeats learns of it by their absence, and does not come back at once.
             Err(NotAccepted::Waiting(_)) if request.idle_heartbeat > 0 => {}
             Err(NotAccepted::Waiting(_)) => say(context.out, "409 Exceeded MaxWaiting"),
+        }
+    }
+
+    /// Takes note of a request that the engine has accepted.
+    pub(super) fn add_pull(&mut self, context: &Context<'_>, key: ConsumerKey, id: RequestId, inbox: PullInbox) {
+        let now = context.now.tick();
+        if inbox.beat > 0 {
+            self.leader.timers.insert((now + inbox.beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
+        }
+        self.consumers.get_mut(&key).expect("the caller has found it").requests.insert(id.0, inbox);
+        self.plan_pull_check(now, key);
+        if context.is_replica(key.stream) {
+            self.leader.pulls.watch(key);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::storage::consumer::ledger::NEVER;
 pub struct RequestId(pub(crate) u64);
 
 /// What is asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PullRequest {
     /// Messages wanted.
     pub(crate) batch: NonZeroU32,
@@ -154,6 +154,18 @@ impl Requests {
         }
         self.insert(waiting);
         id
+    }
+
+    /// What is left of each.
+    pub(crate) fn remainders(&self) -> impl Iterator<Item = (RequestId, PullRequest)> {
+        self.queue.iter().map(|waiting| {
+            let batch = NonZeroU32::new(waiting.left).expect("a request ends with its last message");
+            let expires = waiting.ask.expires.filter(|_| !(waiting.ask.no_wait && waiting.got_any));
+            (
+                waiting.id,
+                PullRequest { batch, expires, max_bytes: waiting.bytes_left.and_then(NonZeroU64::new), ..waiting.ask },
+            )
+        })
     }
 
     /// Who gets the next message. `pins` if one client gets all of them.

@@ -131,7 +131,12 @@ impl Group {
                 cx.store.prepare_handover(cx.clock, self.of);
                 Phase::Draining { turn: now }
             }
-            Phase::Draining { turn } if now > turn && (is_drained || is_late) => Phase::Answering { turn: now },
+            Phase::Draining { turn } if now > turn && (is_drained || is_late) => {
+                if leading.serves && cx.common.announces_handovers {
+                    cx.common.events.push_back(Event::Drained(self.of));
+                }
+                Phase::Answering { turn: now }
+            }
             Phase::Draining { turn } if now > turn => return,
             Phase::Answering { turn } if now > turn + 1 => return self.lose_leader(cx, 2 * ELECTION_NS),
             Phase::Yielding { .. } | Phase::Draining { .. } | Phase::Answering { .. } => {

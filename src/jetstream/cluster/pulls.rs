@@ -1,0 +1,112 @@
+//! The pull requests that wait at the leaders of this server's replicas, so that the next leader can serve them.
+//!
+//! Leaders tell the servers of a stream what changes. None of it is stored: workers that poll an idle
+//! stream would keep its group and three disks at work.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::Desk;
+use super::directory::Directory;
+use super::messages::Message;
+use super::peers::Peers;
+use crate::base::clock::Tick;
+use crate::base::server_id::ServerId;
+use crate::jetstream::catalog::Command;
+use crate::shard::service::Outbox;
+use crate::storage::consumer::PullRequest;
+
+/// How long a new leader waits for the last word of the former one, which may be frozen.
+const RESIGNATION_TIMEOUT_NS: i64 = 250_000_000;
+/// How long requests are kept for a stream without a leader.
+const LEADERLESS_NS: i64 = 10_000_000_000;
+
+/// The numbers of a consumer and of one of its requests.
+type PullId = (u32, u64);
+
+/// What is left of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct WaitingPull {
+    pub(in crate::jetstream) consumer: String,
+    pub(in crate::jetstream) reply: String,
+    pub(in crate::jetstream) heartbeat_ns: i64,
+    pub(in crate::jetstream) request: PullRequest,
+}
+
+/// Requests of one stream that have come, changed or ended.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct PullChanges {
+    pub(in crate::jetstream) number: u64,
+    /// By the clock of the sender, as the ends of the requests are.
+    pub(in crate::jetstream) at: Tick,
+    pub(in crate::jetstream) pulls: Vec<(PullId, Option<WaitingPull>)>,
+}
+
+/// See the module. Streams go by their numbers.
+#[derive(Debug, Default)]
+pub(super) struct WaitingPulls {
+    by_leader: BTreeMap<(u64, ServerId), BTreeMap<PullId, WaitingPull>>,
+    /// Those whose leader has gone, and how long they are kept.
+    orphans: Vec<(u64, Tick, Vec<WaitingPull>)>,
+    /// Former leaders of streams that are led here, and how long they are waited for.
+    awaited: VecDeque<(Tick, u64, ServerId)>,
+}
+
+impl WaitingPulls {
+    pub(super) fn update(&mut self, now: Tick, from: ServerId, PullChanges { number, at, pulls }: PullChanges) {
+        let known = self.by_leader.entry((number, from)).or_default();
+        for (id, pull) in pulls {
+            known.remove(&id);
+            if let Some(mut pull) = pull {
+                pull.request.expires = pull.request.expires.map(|end| now + (end - at));
+                known.insert(id, pull);
+            }
+        }
+        if known.is_empty() {
+            self.by_leader.remove(&(number, from));
+        }
+    }
+
+    /// Repeats this server's own to one whose link has come up.
+    pub(super) fn brief(&self, at: Tick, directory: &Directory, peers: &Peers, to: ServerId, out: &mut Outbox) {
+        for (&(number, leader), known) in &self.by_leader {
+            if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
+                let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
+                peers.send(to, &Message::Pulls(PullChanges { number, at, pulls }), out);
+            }
+        }
+    }
+
+    /// A server has ceased to lead a stream, or is lost.
+    pub(super) fn resigned(&mut self, now: Tick, leader: ServerId, number: u64) {
+        if let Some(known) = self.by_leader.remove(&(number, leader)) {
+            self.orphans.push((number, now + LEADERLESS_NS, known.into_values().collect()));
+        }
+    }
+
+    /// This server has begun to lead a stream.
+    pub(super) fn elected(&mut self, now: Tick, peers: &Peers, number: u64) {
+        let former = peers.hellos().filter(|(id, _)| *id != peers.me && self.by_leader.contains_key(&(number, *id)));
+        self.awaited.extend(former.map(|(id, _)| (now + RESIGNATION_TIMEOUT_NS, number, id)));
+    }
+
+    /// Gives the homes what they are to serve. Returns when there may be more.
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
+        let now = desk.now.tick();
+        let leaders = |number| directory.assignment(number).into_iter().flat_map(|stream| peers.leaders(stream));
+        let is_led_here = |number| leaders(number).any(|leader| leader == peers.me);
+        while let Some((_, number, former)) = self.awaited.front().copied().filter(|(due, ..)| *due <= now) {
+            self.awaited.pop_front();
+            if is_led_here(number) {
+                self.resigned(now, former, number);
+            }
+        }
+        let settled = self.orphans.extract_if(.., |(number, end, _)| *end <= now || leaders(*number).next().is_some());
+        for (number, _, pulls) in settled.filter(|(number, ..)| is_led_here(*number)) {
+            let (account, name) = directory.record(number).expect("it has a leader").name();
+            desk.command(None, Command::AdoptPulls { account, name, number, pulls });
+        }
+        self.awaited.front().map(|(due, ..)| *due).into_iter().chain(self.orphans.first().map(|(_, end, _)| *end)).min()
+    }
+}

@@ -1,0 +1,132 @@
+//! Pull requests that go on under the next leader: this one tells the cluster which of them wait.
+//!
+//! It does so a moment after they have changed, so a request that is served at once costs nothing. The requests of its own
+//! clients are told only at a handover after which those stay connected: else jobs would be sent to a server that has gone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+
+use super::pull::{PullInbox, status};
+use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
+use crate::jetstream::cluster::{self, PullChanges, WaitingPull};
+use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
+use crate::jetstream::home::{Context, Home};
+use crate::storage::consumer::Consumer;
+use crate::storage::log::Incarnation;
+use crate::storage::store::ConsumerKey;
+
+const DELAY_NS: i64 = 5_000_000;
+
+/// Those of one home.
+#[derive(Debug, Default)]
+pub(in crate::jetstream::home) struct SharedPulls {
+    /// For each consumer of a replica that has requests: those that were told, and how many messages they wanted then.
+    told: BTreeMap<ConsumerKey, BTreeMap<u64, NonZeroU32>>,
+    changed: BTreeSet<ConsumerKey>,
+    due: Option<Tick>,
+}
+
+impl SharedPulls {
+    /// A consumer of a replica has got a request.
+    pub(super) fn watch(&mut self, key: ConsumerKey) {
+        self.told.entry(key).or_default();
+    }
+
+    /// The requests of a consumer may have changed.
+    #[inline]
+    pub(super) fn touch(&mut self, now: Tick, key: ConsumerKey) {
+        if self.told.contains_key(&key) {
+            self.changed.insert(key);
+            self.due.get_or_insert(now + DELAY_NS);
+        }
+    }
+
+    fn consumers_of(&self, stream: Incarnation) -> Vec<ConsumerKey> {
+        let [first, last] = [0, u32::MAX].map(|number| ConsumerKey { stream, number });
+        self.told.range(first..=last).map(|(key, _)| *key).collect()
+    }
+}
+
+impl Home {
+    /// When [`Home::share_changed_pulls`] has something to do.
+    pub(in crate::jetstream) fn pulls_due(&self) -> Option<Tick> {
+        self.leader.pulls.due
+    }
+
+    pub(in crate::jetstream::home) fn share_changed_pulls(&mut self, context: &mut Context<'_>) {
+        if self.leader.pulls.due.take_if(|due| *due <= context.now.tick()).is_some() {
+            let changed = Vec::from_iter(std::mem::take(&mut self.leader.pulls.changed));
+            for keys in changed.chunk_by(|one, other| one.stream == other.stream) {
+                self.share_pulls(context, keys, |inbox| inbox.is_remote);
+            }
+        }
+    }
+
+    /// Leaves the requests of a stream that delivers no more to its next leader.
+    pub(in crate::jetstream::home) fn hand_over_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let (keys, stays) = (self.leader.pulls.consumers_of(of), !context.groups.is_leaving());
+        self.share_pulls(context, &keys, |inbox| inbox.is_remote || stays);
+        for key in keys {
+            let told = self.leader.pulls.told.get_mut(&key).map(std::mem::take).unwrap_or_default();
+            self.consumers.get_mut(&key).into_iter().for_each(|it| it.requests.retain(|id, _| !told.contains_key(id)));
+        }
+    }
+
+    /// Takes back what was told of a stream whose requests are about to be ended.
+    pub(in crate::jetstream::home) fn revoke_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let keys = self.leader.pulls.consumers_of(of);
+        self.share_pulls(context, &keys, |_| false);
+    }
+
+    /// Tells what is new of the requests that `is_shared` selects, and that the others have ended. All `keys` are of one stream.
+    fn share_pulls(&mut self, context: &mut Context<'_>, keys: &[ConsumerKey], is_shared: impl Fn(&PullInbox) -> bool) {
+        let mut pulls = Vec::new();
+        let is_understood = context.server.membership.version >= ClusterVersion::PAUSES;
+        for key in keys {
+            let mut former = self.leader.pulls.told.remove(key).unwrap_or_default();
+            for (id, request) in context.store.consumer(*key).into_iter().flat_map(Consumer::waiting_requests) {
+                let Some(entry) = self.consumers.get(key) else { break };
+                let told = self.leader.pulls.told.entry(*key).or_default();
+                let inbox = entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox));
+                let Some((inbox, Ok(reply))) = inbox.map(|inbox| (inbox, str::from_utf8(&inbox.reply))) else {
+                    continue;
+                };
+                told.insert(id.0, request.batch);
+                if former.remove(&id.0) != Some(request.batch) {
+                    let (consumer, reply, heartbeat_ns) = (entry.name.to_string(), reply.to_owned(), inbox.beat);
+                    pulls.push(((key.number, id.0), Some(WaitingPull { consumer, reply, heartbeat_ns, request })));
+                }
+            }
+            pulls.extend(former.into_keys().map(|id| ((key.number, id), None)));
+        }
+        if let Some(assigned) =
+            keys.first().and_then(|key| self.assigned.get(&key.stream)).filter(|_| !pulls.is_empty())
+        {
+            cluster::share_pulls(context.out, PullChanges { number: assigned.number, at: context.now.tick(), pulls });
+        }
+    }
+
+    /// Serves the requests that a former leader has left.
+    pub(in crate::jetstream::home) fn adopt_pulls(
+        &mut self,
+        context: &mut Context<'_>,
+        account: &str,
+        number: u64,
+        pulls: Vec<WaitingPull>,
+    ) {
+        let Some(account) = context.server.accounts.number_of(account) else { return };
+        for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
+            let key = self.numbers.get(&number).and_then(|of| self.find_consumer(*of, consumer.as_bytes()));
+            // A pinned client is chosen anew.
+            let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
+            match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {
+                Some((key, id)) => {
+                    let inbox = PullInbox::remote(context.now.tick(), reply.into_bytes().into(), heartbeat_ns);
+                    self.add_pull(context, key, id, inbox);
+                }
+                None => status(context.out, account, reply.as_bytes(), LEADERSHIP_CHANGE, ""),
+            }
+        }
+    }
+}
