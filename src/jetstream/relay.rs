@@ -32,6 +32,7 @@ const ROUTE: u8 = KINDS + 19;
 const CLAIMS: u8 = KINDS + 20;
 const PAUSE: u8 = KINDS + 21;
 const RESUME: u8 = KINDS + 22;
+const FOR_FOLLOWER: u8 = KINDS + 23;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +57,8 @@ pub(super) enum RelayMessage<'a> {
     Orphan(Passed<'a>),
     /// To the home of that mirror.
     ForOrigin { mirror: &'a str, passed: Passed<'a> },
+    /// To the home of the stream with this number: a direct get that no leader answers.
+    ForFollower { number: u64, passed: Passed<'a> },
     /// To a stream's home: an acknowledgement, or an answer to flow control.
     Ack(Passed<'a>),
     /// To a stream's home: what the catalog has decided, and the change that this is, if it is one.
@@ -106,6 +109,7 @@ impl<'a> RelayMessage<'a> {
             | Self::Ack(passed)
             | Self::Orphan(passed)
             | Self::ForOrigin { passed, .. }
+            | Self::ForFollower { passed, .. }
             | Self::PurgeRequest(passed)
             | Self::Unled(passed) => Some(passed.account),
             Self::Command(_, command) => match &**command {
@@ -125,6 +129,11 @@ impl<'a> RelayMessage<'a> {
                 out.push(FOR_ORIGIN);
                 out.extend_from_slice(&(mirror.len() as u32).to_le_bytes());
                 out.extend_from_slice(mirror.as_bytes());
+                passed.encode(REQUEST, out);
+            }
+            Self::ForFollower { number, passed } => {
+                out.push(FOR_FOLLOWER);
+                out.extend_from_slice(&number.to_le_bytes());
                 passed.encode(REQUEST, out);
             }
             Self::Committed(change) => {
@@ -206,6 +215,13 @@ impl<'a> RelayMessage<'a> {
                 let (mirror, passed) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
                 let passed = Passed::decode(passed.strip_prefix(&[REQUEST])?)?;
                 Self::ForOrigin { mirror: std::str::from_utf8(mirror).ok()?, passed }
+            }
+            FOR_FOLLOWER => {
+                let (number, passed) = rest.split_first_chunk()?;
+                Self::ForFollower {
+                    number: u64::from_le_bytes(*number),
+                    passed: Passed::decode(passed.strip_prefix(&[REQUEST])?)?,
+                }
             }
             COMMAND => {
                 let (change, command) = serde_json::from_slice(rest).ok()?;

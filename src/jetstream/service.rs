@@ -373,6 +373,9 @@ impl JetStream {
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
                 self.answer_for_origin(now, logs, source, mirror, passed, out);
             }
+            Some(RelayMessage::ForFollower { number, passed }) => {
+                self.answer_as_follower(now, logs, source, number, passed, out)
+            }
             Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
             Some(RelayMessage::Committed(change @ Change::Decision { .. })) => self.uncommitted.committed(out, change),
             Some(RelayMessage::Committed(change)) => self.cluster.iter_mut().for_each(|it| it.committed(change)),
@@ -494,6 +497,27 @@ impl JetStream {
             Some(mirror) => self.homes[place].asked_directly(context, source, asker, mirror, of, payload),
             None => context.out.refuse(account, source, subject, reply),
         }
+    }
+
+    /// A replica without a leader gives out what it has.
+    fn answer_as_follower(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        source: Source,
+        number: u64,
+        passed: Passed<'_>,
+        out: &mut Outbox,
+    ) {
+        let Passed { account, subject, reply, payload, .. } = passed;
+        let Some(call @ Call::DirectGet { subject: wanted, .. }) = Call::parse(subject) else { return };
+        for (home, log) in self.homes.iter_mut().zip(logs) {
+            let context = context!(self, now, log, out);
+            if let Some(of) = home.leaderless_replica(context, number) {
+                return home.asked_directly(context, source, Asker::of(account, reply, &call), of, wanted, payload);
+            }
+        }
+        out.refuse(account, source, subject, reply);
     }
 
     /// Channels of NATS Streaming have come or gone in the log at that place.

@@ -1,6 +1,7 @@
-//! Direct gets for a stream that is deleted or has no leader: a mirror of it answers them.
+//! Direct gets for a stream that is deleted or has no leader: a mirror of it answers them, or else a replica.
 //!
-//! Nobody subscribes to the subjects of those then. So the server that leads the oldest such mirror does.
+//! Nobody subscribes to the subjects of those then. So the server that leads the oldest such mirror does. Without one, and
+//! once the stream has lost its quorum, the first of its servers that is online does.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,6 +9,7 @@ use super::directory::{Directory, StreamName, StreamRecord, direct_origin};
 use super::peers::Peers;
 use super::{Desk, TAG};
 use crate::auth::AccountNo;
+use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::place_key;
 use crate::jetstream::listening::direct_gets;
@@ -16,30 +18,48 @@ use crate::shard::service::{Source, Subscription};
 
 #[derive(Debug, Default)]
 pub(super) struct Mirrors {
-    /// By origin: the account in which this server listens, and the name of the mirror.
+    /// By origin: the account in which this server listens, and the name of the stream that answers.
     answering: HashMap<StreamName, (AccountNo, String)>,
     /// Origins for which that may have to change.
     touched: HashSet<StreamName>,
+    /// Streams whose replicas here have lost their quorum, and no leader has been heard of since.
+    stalled: HashSet<StreamName>,
 }
 
 impl Mirrors {
     /// A stream has come or gone, or its leader has.
     pub(super) fn touch(&mut self, directory: &Directory, record: &StreamRecord) {
         let name = record.name();
-        if directory.direct_mirrors(&name).next().is_some() {
+        if directory.direct_mirrors(&name).next().is_some() || self.stalled.contains(&name) {
             self.touched.insert(name);
         }
         self.touched.extend(record.assignment().and_then(direct_origin));
     }
 
+    pub(super) fn quorum_lost(&mut self, record: &StreamRecord) {
+        self.stalled.insert(record.name());
+        self.touched.insert(record.name());
+    }
+
+    /// A server has come or gone, or serves other accounts.
+    pub(super) fn servers_changed(&mut self) {
+        self.touched.extend(self.stalled.iter().cloned());
+    }
+
     pub(super) fn review(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
         for origin in self.touched.drain() {
             let leader = |assignment| peers.leaders(assignment).next();
-            let is_absent = directory.find(&origin.0, &origin.1).and_then(leader).is_none();
+            let stream = directory.find(&origin.0, &origin.1);
+            let is_absent = stream.and_then(leader).is_none();
+            if stream.is_none() || !is_absent {
+                self.stalled.remove(&origin);
+            }
+            let replica = stream.filter(|it| it.config.allow_direct && self.stalled.contains(&origin));
+            let replica = replica.and_then(|it| Some((*it.voters().iter().find(|id| peers.serves(**id, it))?, it)));
             let mirror = directory.direct_mirrors(&origin).find_map(|mirror| Some((leader(mirror)?, mirror)));
-            let mirror = mirror.filter(|(leader, _)| is_absent && *leader == peers.me);
+            let own = mirror.or(replica).filter(|(server, _)| is_absent && *server == peers.me);
             let new =
-                mirror.and_then(|(_, it)| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
+                own.and_then(|(_, it)| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
             let patterns = direct_gets(desk.server, &origin.1);
             let listens = new.as_ref().map(|(account, _)| *account);
             let old = match new {
@@ -58,12 +78,26 @@ impl Mirrors {
         }
     }
 
-    /// Passes a direct get on to the home of the mirror.
-    pub(super) fn asked(&self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
+    /// Passes a direct get on to the home that answers it. A server that `is_unheard` has a route and no link, and may be the leader.
+    pub(super) fn asked(
+        &self,
+        desk: &mut Desk<'_>,
+        directory: &Directory,
+        source: Source,
+        passed: Passed<'_>,
+        is_unheard: impl Fn(&ServerId) -> bool,
+    ) {
         let Some(Call::DirectGet { stream, .. }) = Call::parse(passed.subject) else { return };
         let Some(account) = desk.server.accounts.get(passed.account) else { return };
         let Some((_, mirror)) = self.answering.get(&(account.name.to_string(), stream.to_owned())) else { return };
         let (shard, _) = desk.places.of_key(place_key(&desk.server.options, &account.name, mirror.as_bytes()));
-        desk.out.relay(Some(shard), source, |bytes| RelayMessage::ForOrigin { mirror, passed }.encode(bytes));
+        let relay = match directory.find(&account.name, stream).filter(|_| mirror == stream) {
+            Some(it) if it.servers.iter().any(is_unheard) => {
+                return desk.out.refuse(passed.account, source, passed.subject, passed.reply);
+            }
+            Some(it) => RelayMessage::ForFollower { number: it.number, passed },
+            None => RelayMessage::ForOrigin { mirror, passed },
+        };
+        desk.out.relay(Some(shard), source, |bytes| relay.encode(bytes));
     }
 }

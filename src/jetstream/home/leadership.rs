@@ -52,7 +52,10 @@ impl Home {
                 cluster::leads(context.out, number, false);
             }
             Event::MembersChanged(_) => self.check_members(context, of),
-            Event::QuorumLost(_) => announce_leadership(context, of, false),
+            Event::QuorumLost(_) => {
+                cluster::quorum_lost(context.out, number);
+                announce_leadership(context, of, false);
+            }
             Event::GoalReached { goal: revision, members_version, .. } => {
                 let history = context.groups.history(of);
                 cluster::relocated(context.out, Arrival { number, revision, members_version, history });

@@ -124,6 +124,13 @@ impl Home {
         self.find(account, name.as_bytes()).filter(|of| self.streams.get(of).is_some_and(|entry| allows(&entry.config)))
     }
 
+    /// The replica of the stream with this number, if it has no leader and has lost nothing.
+    pub(in crate::jetstream) fn leaderless_replica(&self, context: &Context<'_>, number: u64) -> Option<Incarnation> {
+        let of = *self.numbers.get(&number)?;
+        let is_sound = !context.groups.seat(of)?.is_in_doubt && !context.store.replica(of)?.is_incomplete();
+        (is_sound && context.groups.leader(of).is_none() && context.store.has_stored(of)).then_some(of)
+    }
+
     /// A request for a message as it is.
     pub(in crate::jetstream) fn asked_directly(
         &mut self,
@@ -146,6 +153,10 @@ impl Home {
                 return say(context.out, "408 Empty Request");
             }
             if let Some(batch) = Batch::of(source.cid, &asker, of, &request) {
+                if !self.streams.contains_key(&of) {
+                    // It waits for a majority.
+                    return say(context.out, "503 No Leader");
+                }
                 return self.batch(context, Box::new(batch));
             }
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
@@ -204,7 +215,7 @@ impl Home {
         }
         let store = &mut context.store;
         // The group of a deleted replica commits nothing more.
-        if !store.is_current(get.of, &mut get.barrier) && self.streams.contains_key(&get.of) {
+        if self.streams.contains_key(&get.of) && !store.is_current(get.of, &mut get.barrier) {
             return self.leader.tasks.push(Task::Get(get));
         }
         let found = match &mut get.which {
@@ -228,13 +239,13 @@ impl Home {
             Search::Later => return self.leader.tasks.push(Task::Get(get)),
         };
         let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
-        let name = stream.map(|entry| entry.config.name.clone()).unwrap_or_default();
+        let name = stream.map_or(&*asker.stream, |entry| &entry.config.name);
         let mut json = None;
         let out = &mut *context.out;
         let take = |message: &Message<'_>| match form {
             Form::Json { without_headers } => json = Some(as_json(message, without_headers)),
             Form::Direct { without_headers } => {
-                send(out, asker.account, &asker.reply, &name, message, (!without_headers).then_some(""));
+                send(out, asker.account, &asker.reply, name, message, (!without_headers).then_some(""));
             }
         };
         match context.store.get(get.of, seq, take) {
