@@ -104,7 +104,7 @@ impl Home {
 
     /// Tells the cluster that a stream is led here, unless it cannot answer yet.
     pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: Incarnation) {
-        if !self.streams[&of].is_restoring_consumers() {
+        if !self.streams[&of].is_restoring_consumers() && self.leader.tenures.opening_in(of).is_none() {
             cluster::leads(context.out, self.assigned[&of].number, true);
         }
     }

@@ -7,14 +7,12 @@
 use super::consumers::pull::status;
 use super::{Asker, Context, Home, Leader, Task, post};
 use crate::base::server_id::ServerId;
-use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
 use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Arrival, Mode};
-use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Event};
 
@@ -30,10 +28,11 @@ impl Home {
         match event {
             Event::Leads(_) => {
                 assigned.held.release(context.server);
+                self.close_consumers(context, of, usize::MAX);
                 self.open_assigned(context, of);
                 self.take_up(context, of);
                 self.tell_lead(context, of);
-                announce_leadership(context, of, true);
+                self.leader.tenures.announce(context, of, true);
             }
             Event::HandoverPlanned(_) => cluster::plan_handover(context.out, number),
             Event::Yields(_) => {
@@ -54,7 +53,7 @@ impl Home {
             Event::MembersChanged(_) => self.check_members(context, of),
             Event::QuorumLost(_) => {
                 cluster::quorum_lost(context.out, number);
-                announce_leadership(context, of, false);
+                self.leader.tenures.announce(context, of, false);
             }
             Event::GoalReached { goal: revision, members_version, .. } => {
                 let history = context.groups.history(of);
@@ -84,15 +83,10 @@ impl Home {
         self.revoke_pulls(context, of);
         self.abandon_sourcing(context, of);
         self.drop_work(context, of);
-        for key in self.consumers_of(of) {
-            let consumer = self.forget_consumer(context, key).expect("the stream has named it");
-            for inbox in consumer.requests.values() {
-                status(context.out, consumer.account, &inbox.reply, LEADERSHIP_CHANGE, "");
-            }
-        }
         let mut entry = self.streams.remove(&of).expect("it was there a moment ago");
         entry.charge.set(context.server, 0);
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
+        self.begin_closing(context, of, *entry);
         self.note_growth(of);
     }
 
@@ -194,41 +188,6 @@ impl Home {
         }
         let stepped = context.groups.step_down(context.now, of, preferred);
         stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))
-    }
-}
-
-/// Logs and publishes that this server was elected for a stream and its durable consumers, or that nobody can be.
-fn announce_leadership(context: &mut Context<'_>, of: Incarnation, is_elected: bool) {
-    let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));
-    let Some((known, status)) = known.zip(context.groups.status(context.now, &context.store, of)) else { return };
-    let (account, stream) = (&*known.account, &*known.config.name);
-    if let Some(wait) = server.membership.describe_wait(&status) {
-        tracing::warn!("JetStream cluster stream '{account} > {stream}': {wait}");
-    }
-    let replicas: Vec<_> = status.members.iter().map(|member| server.membership.peer_info(&status, member)).collect();
-    let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
-    let durables: Vec<_> = consumers.filter(|known| known.config.is_durable()).map(|known| known.name).collect();
-    let audiences = [(server.accounts.number_of(account), None), (server.accounts.system(), Some(account))];
-    for consumer in [None].into_iter().chain(durables.iter().map(|name| Some(&**name))) {
-        match (consumer, is_elected) {
-            (None, true) => tracing::info!("JetStream cluster new stream leader for '{account} > {stream}'"),
-            (None, false) => tracing::warn!("JetStream cluster stream '{account} > {stream}' has NO quorum, stalled"),
-            (Some(name), true) => {
-                tracing::info!("JetStream cluster new consumer leader for '{account} > {stream} > {name}'");
-            }
-            (Some(name), false) => {
-                tracing::warn!("JetStream cluster consumer '{account} > {stream} > {name}' has NO quorum, stalled.");
-            }
-        }
-        let leader = is_elected.then_some(&*server.name);
-        for (audience, account) in audiences.into_iter().filter_map(|(number, named)| Some((number?, named))) {
-            advisories::leadership(
-                context,
-                audience,
-                stream,
-                Leadership { account, consumer, leader, replicas: &replicas },
-            );
-        }
     }
 }
 

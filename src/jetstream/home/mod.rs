@@ -32,6 +32,7 @@
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
 //! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
 //! | [`SharedPulls`] | [`Leader`] | what other replicas know of the pull requests that wait |
+//! | [`Tenures`] | [`Leader`] | consumers that are being opened, announced or closed after an election |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
 //! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
@@ -59,6 +60,7 @@ mod restore;
 pub(super) mod sourcing;
 mod streams;
 mod summaries;
+mod tenures;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -96,6 +98,7 @@ use self::quota::Charge;
 use self::restore::Restores;
 use self::sourcing::Sourcers;
 pub(super) use self::streams::shown as shown_config;
+use self::tenures::Tenures;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
@@ -383,6 +386,7 @@ pub(crate) struct Home {
 #[derive(Debug, Default)]
 struct Leader {
     answers: Answers,
+    tenures: Tenures,
     pulls: SharedPulls,
     held: HeldDeliveries,
     /// Why the last publish that was not stored was not, for traces.
@@ -507,6 +511,7 @@ impl Home {
         for key in std::mem::take(&mut self.leader.inactive) {
             self.remove_if_inactive(context, key);
         }
+        self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         if self.leader.backups.is_unheard() {
             self.leader.answers.release(context);
@@ -516,6 +521,7 @@ impl Home {
         {
             self.leader.timers.remove(&(due, timer));
             match timer {
+                Timer::PushBeat(key) | Timer::EndOfPause(key, _) | Timer::Pin(key) if !self.is_served(key) => {}
                 Timer::PushBeat(key) => self.behind_deliveries(context, key, |it, cx| it.beat_push(cx, key)),
                 Timer::PullBeat(key, request) => {
                     self.behind_deliveries(context, key, |it, cx| it.beat_pull(cx, key, request))
@@ -599,6 +605,7 @@ impl Home {
         let has_changed = !self.leader.inactive.is_empty()
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
+            || self.leader.tenures.goes_on()
             || !self.leader.marked.is_empty();
         let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
         has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()

@@ -12,15 +12,13 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::config::DEFAULT_ACCOUNT;
-use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
-use crate::jetstream::records::KnownConsumer;
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
 use crate::storage::consumer::RequestId;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::replication::Groups;
-use crate::storage::store::{ConsumerKey, Store};
+use crate::storage::store::Store;
 
 impl Home {
     /// Takes over the streams of a store that are `named`, with the deliver subjects that they share with others, and
@@ -112,7 +110,7 @@ impl Home {
         }
         let entry = &self.streams[&of];
         account.take_if(|_| entry.is_restoring_consumers());
-        if entry.account == account {
+        if entry.account == account && self.leader.tenures.opening_in(of).is_none() {
             return;
         }
         // Its deletion is yet to be heard of.
@@ -122,8 +120,11 @@ impl Home {
             Some(other) => self.withhold(context, other),
             None => {}
         }
-        self.withhold(context, of);
+        if account.is_none() || self.leader.tenures.opening_in(of) != account {
+            self.withhold(context, of);
+        }
         match account {
+            Some(account) if self.open_some_consumers(context, of, account) => {}
             Some(account) if mode == Mode::Clustered => self.serve_assigned(context, of, account),
             Some(account) => self.serve(context, of, account, Occasion::Found(Pending::NONE)),
             None => {}
@@ -147,6 +148,7 @@ impl Home {
 
     /// Ceases to serve a stream that stays.
     pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.abandon_opening(context, of);
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };
         let config = config.clone();
         self.resubscribe(context, account, of, Some(&config), None);
@@ -185,25 +187,6 @@ impl Home {
             self.configure_sourcing(context, of, occasion);
         }
         self.note_growth(of);
-        for key in context.store.consumers(of).collect::<Vec<ConsumerKey>>() {
-            let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);
-            let Some(KnownConsumer { name, created, config: of_consumer }) = known else { continue };
-            if let Some(older) = self.find_consumer(of, name.as_bytes()) {
-                // Damage has taken the record of its deletion.
-                self.remove_consumer(context, older);
-            }
-            let acks_by_flow = of_consumer.ack_policy == AckPolicy::FlowControl;
-            self.add_consumer(context, key, &name, of_consumer, created);
-            let awaits_reset = acks_by_flow
-                && self.renumbered_at(key).is_some()
-                && context.store.consumer(key).is_some_and(|consumer| consumer.info().delivered.consumer_seq == 0);
-            if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
-                // No client could come while it was withheld, and the engine tells only once.
-                context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
-            }
-            if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
-                (push.is_told, push.awaits_reset) = (true, awaits_reset);
-            }
-        }
+        self.open_remaining_consumers(context, of);
     }
 }

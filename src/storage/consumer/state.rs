@@ -139,7 +139,7 @@ impl Consumer {
     /// The configuration is not valid.
     pub(crate) fn new(now: &Clock, config: Config, origin: Origin) -> Result<Self, Invalid> {
         config.validate()?;
-        let mut consumer = Self::blank(config);
+        let mut consumer = Self::blank(config.shared());
         let first = origin.each.first().copied().unwrap_or(origin.from).min(origin.from);
         consumer.delivered.stream_seq = first.saturating_sub(1);
         consumer.floor = consumer.delivered;
@@ -150,7 +150,7 @@ impl Consumer {
         Ok(consumer)
     }
 
-    pub(super) fn blank(config: Config) -> Self {
+    pub(super) fn blank(config: Arc<Config>) -> Self {
         Self {
             next_seq: 1,
             filtered_from: 0,
@@ -181,7 +181,7 @@ impl Consumer {
             inactive_told: false,
             is_push: false,
             commits_deliveries: false,
-            config: config.shared(),
+            config,
         }
     }
 

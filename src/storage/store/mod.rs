@@ -160,6 +160,9 @@ pub enum Takes {
     Never,
 }
 
+/// So many consumers of a stream are opened, woken or closed in one turn.
+pub(crate) const CONSUMERS_PER_TURN: usize = 512;
+
 /// Where a store's results go: a protocol face, or several.
 pub trait Outlet {
     /// Whether it has had enough for one turn: further consumers are the first of the next one.

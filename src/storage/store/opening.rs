@@ -213,20 +213,14 @@ impl Store {
 
 impl StreamSlot {
     /// Begins to decide, and tells consumers what has gone.
-    pub(super) fn resume(&mut self, now: &Clock) {
+    fn resume(&mut self, now: &Clock) {
         let Self { stream, draft, consumers, .. } = self;
         *draft = Draft::new(stream);
-        for ConsumerSlot { consumer, .. } in consumers.values_mut().map(Box::as_mut) {
-            consumer.removed_below(stream.first_seq());
-            // A message can be delivered after its removal was recorded, until that is committed.
-            consumer.forget_gone(|seq| seq <= stream.last_seq() && !stream.is_live(seq));
-            // When a message was stored is not in memory: the last one is no earlier.
-            consumer.opened(now, |_| stream.last_time());
-        }
+        consumers.values_mut().for_each(|entry| entry.open(now, stream));
     }
 
     /// Fits the consumers that were just opened to the stream, and has its audience know them.
-    pub(super) fn admit_consumers(&mut self, is_damaged: bool) {
+    fn admit_consumers(&mut self, is_damaged: bool) {
         for (number, entry) in &mut self.consumers {
             entry.consumer.fit_to_stream(self.stream.last_seq(), is_damaged);
             self.audience.join(*number, &entry.consumer.config().filters, entry.consumer.config().copies);
@@ -241,6 +235,17 @@ impl StreamSlot {
 
     fn is_orphan(&self) -> bool {
         self.stream.config().is_fallback && self.meta.is_empty()
+    }
+}
+
+impl ConsumerSlot {
+    /// All its records are replayed.
+    pub(super) fn open(&mut self, now: &Clock, stream: &Stream) {
+        self.consumer.removed_below(stream.first_seq());
+        // A message can be delivered after its removal was recorded, until that is committed.
+        self.consumer.forget_gone(|seq| seq <= stream.last_seq() && !stream.is_live(seq));
+        // When a message was stored is not in memory: the last one is no earlier.
+        self.consumer.opened(now, |_| stream.last_time());
     }
 }
 

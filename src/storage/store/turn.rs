@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use super::checkpoint::Stopping;
-use super::{Access, ConsumerKey, Notice, Outlet, Store};
+use super::{Access, CONSUMERS_PER_TURN, ConsumerKey, Notice, Outlet, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{
     Durable, Event as LogEvent, Incarnation, Kind, Outcome, Pending, PlacedRun, Request, RequestId, TransactionPart,
@@ -51,7 +51,7 @@ impl Store {
             std::mem::take(&mut self.paused).into_iter().for_each(|of| self.wake(Wake::Stream(of)));
         }
         // Woken during this loop: handled next turn.
-        for _ in 0..self.dirty.len() {
+        for _ in 0..self.dirty.len().min(4 * CONSUMERS_PER_TURN) {
             let Some(wake) = self.dirty.pop_front() else { break };
             match wake {
                 Wake::Stream(of) => {
@@ -111,6 +111,7 @@ impl Store {
         let again = again || self.stopping == Stopping::No && self.has_proposals();
         let again = std::mem::take(&mut self.repairs.needs_turn) || again;
         let again = std::mem::take(&mut self.searches_ids) || again;
+        let again = self.drop_retired_consumers() || again;
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
     }

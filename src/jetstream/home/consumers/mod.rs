@@ -414,7 +414,8 @@ impl Home {
     ) {
         let flow = self.new_flow();
         let of = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
-        let account = of.account.expect("only streams that are served have consumers here");
+        let account =
+            of.account.or(self.leader.tenures.opening_in(key.stream)).expect("its stream is served, or about to be");
         of.consumers.insert(name.as_bytes().into(), key.number);
         of.copiers += usize::from(config.copies());
         of.listed += usize::from(config.is_listed());
@@ -637,7 +638,7 @@ impl Home {
             Task::ConsumerInfo(_, awaited, ..) => *awaited == key,
             _ => false,
         });
-        if is_awaited {
+        if is_awaited || !self.is_served(key) {
             context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
         } else if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
             self.end_consumer(context, key);

@@ -16,7 +16,7 @@ use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
 use crate::storage::log::Pending;
-use crate::storage::store::ConsumerKey;
+use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
 use crate::wire::headers::header_value;
 
 /// Bytes under way at first, and at most.
@@ -181,7 +181,10 @@ impl Home {
         context: &mut Context<'_>,
         around: &mut Surroundings<'_>,
     ) {
-        for key in std::mem::take(&mut self.leader.touched) {
+        for key in self.leader.touched.split_off(self.leader.touched.len().saturating_sub(CONSUMERS_PER_TURN)) {
+            if !self.is_served(key) {
+                continue;
+            }
             let Some(entry) = self.consumers.get_mut(&key) else { continue };
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told && !push.awaits_reset) else { continue };
             let config = &entry.config;

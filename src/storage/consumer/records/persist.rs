@@ -27,6 +27,7 @@
 //! acknowledges leaves no trace.
 
 use std::fmt;
+use std::sync::Arc;
 
 use super::changes::{
     ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FILTERED_FROM, FLOOR, MEMBERS, OWNERS,
@@ -189,9 +190,22 @@ impl Consumer {
     /// Adds the whole state to `out`: for a checkpoint. What is to be recorded stays so, as the checkpoint may not be
     /// completed. Gives back memory that is not needed.
     pub(crate) fn snapshot(&mut self, out: &mut Vec<u8>) {
+        self.put_state(CONFIG | WHOLE, out);
+    }
+
+    /// What [`Consumer::restore`] would make of its snapshot. The configuration, which costs most, is shared.
+    pub(crate) fn copy(&mut self, scratch: &mut Vec<u8>) -> Self {
+        scratch.clear();
+        self.put_state(0, scratch);
+        let mut copy = Self::blank(Arc::clone(&self.config));
+        copy.replay(scratch).expect("it was encoded here");
+        copy
+    }
+
+    fn put_state(&mut self, head: u64, out: &mut Vec<u8>) {
         let each = if self.each.is_empty() { 0 } else { EACH };
         let of_group = if self.config.sharing == Sharing::Group { MEMBERS | OWNERS } else { 0 };
-        let parts = CONFIG | WHOLE | DELIVERED | FLOOR | RESERVED | ENTRIES | REPEATED | EXHAUSTED | each | of_group;
+        let parts = head | DELIVERED | FLOOR | RESERVED | ENTRIES | REPEATED | EXHAUSTED | each | of_group;
         let waits = self.waits_from(0);
         let delays = if waits.is_empty() { 0 } else { DELAYS };
         let filtered_from = self.lowest_of_earlier_filters().map_or(0, |_| FILTERED_FROM);
@@ -235,6 +249,11 @@ impl Consumer {
         self.shrink();
     }
 
+    /// Whether the record of [`Consumer::stop`] would say anything new.
+    pub(crate) fn has_last_record(&self) -> bool {
+        self.changes.parts() != 0 || !self.commits_deliveries && self.reserved >= self.next_consumer_seq
+    }
+
     /// Adds the last record of a clean stop to `out`: numbers that were reserved and not used are free again. Nothing
     /// is delivered any more.
     pub(crate) fn stop(&mut self, out: &mut Vec<u8>) {
@@ -265,7 +284,7 @@ impl Consumer {
         if parts & (WHOLE | CONFIG) != WHOLE | CONFIG {
             return Err(Flaw::NotWhole);
         }
-        let mut consumer = Self::blank(Config::default());
+        let mut consumer = Self::blank(Arc::default());
         consumer.replay(bytes)?;
         Ok(consumer)
     }
@@ -284,7 +303,7 @@ impl Consumer {
             let config: Config = serde_json::from_slice(reader.bytes()?).map_err(|_| Flaw::Config)?;
             config.validate().map_err(|_| Flaw::Config)?;
             if parts & WHOLE != 0 {
-                *self = Self::blank(config);
+                *self = Self::blank(config.shared());
             } else {
                 self.config = config.shared();
             }

@@ -147,8 +147,8 @@ impl Group {
         let Some(leading) = self.leading.take_if(|leading| Some(leading.term) != term) else { return };
         // Reads are numbered anew in each term, so one that was confirmed late must not reach the next.
         _ = self.node.take_confirmed_read();
+        cx.store.follow(self.of);
         if leading.serves {
-            cx.store.follow(self.of);
             cx.common.events.push_back(Event::Follows(self.of));
         }
         // Followers that sleep would wait for ever.
@@ -223,9 +223,9 @@ impl Group {
         let entries = self.node.entries();
         // One that is handing over may resign within this visit.
         if !leading.serves && leading.handover.is_none() && entries.applied() == entries.last().index {
-            leading.serves = true;
-            cx.store.lead(cx.clock, self.of);
-            cx.common.events.push_back(Event::Leads(self.of));
+            leading.serves = cx.store.lead(cx.clock, self.of);
+            wants.again |= !leading.serves;
+            cx.common.events.extend(leading.serves.then_some(Event::Leads(self.of)));
         }
         if std::mem::take(&mut leading.has_proposed) {
             self.node.send_entries();

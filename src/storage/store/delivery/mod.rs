@@ -5,7 +5,7 @@ pub(super) mod candidates;
 mod counting;
 pub(super) mod interest;
 
-use self::audience::Numbers;
+use self::audience::{Audience, Numbers};
 pub(super) use self::counting::Count;
 use super::reads::indexed::{Indexed, Selected};
 use super::reads::{Fetched, Pattern, UPCOMING};
@@ -259,18 +259,10 @@ impl Store {
         }
     }
 
-    /// The stream's audience hears which message a consumer has not done with, unless filters lead to that consumer.
     fn note_held(&mut self, key: ConsumerKey) {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        let lowest = if entry.consumer.config().filters.is_empty() {
-            let keeps_all = slot.draft.config().retention == Retention::Limits;
-            let next = (!keeps_all).then(|| entry.consumer.next_seq());
-            entry.consumer.lowest_held().into_iter().chain(next).min()
-        } else {
-            entry.consumer.lowest_of_earlier_filters()
-        };
-        slot.audience.holds(key.number, std::mem::replace(&mut entry.holds, lowest), lowest);
+        entry.note_held(key.number, slot.draft.config().retention, &mut slot.audience);
     }
 
     /// Without filters the stream knows how many messages are left for a consumer.
@@ -570,6 +562,17 @@ impl Store {
 }
 
 impl super::ConsumerSlot {
+    /// The stream's audience hears which message it has not done with, unless filters lead to it.
+    pub(super) fn note_held(&mut self, number: u32, retention: Retention, audience: &mut Audience) {
+        let lowest = if self.consumer.config().filters.is_empty() {
+            let next = (retention != Retention::Limits).then(|| self.consumer.next_seq());
+            self.consumer.lowest_held().into_iter().chain(next).min()
+        } else {
+            self.consumer.lowest_of_earlier_filters()
+        };
+        audience.holds(number, std::mem::replace(&mut self.holds, lowest), lowest);
+    }
+
     pub(super) fn wants(&self, subject: &[u8]) -> bool {
         let filters = &self.consumer.config().filters;
         filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))

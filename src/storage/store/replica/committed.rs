@@ -116,10 +116,11 @@ impl Committed {
         Some(committed)
     }
 
-    /// A copy, for a leader to run ahead with.
+    /// A copy of all but the consumers, for a leader to run ahead with.
     pub(super) fn copy(&mut self, stream: &Stream) -> Self {
-        let mut bytes = Vec::new();
+        let (consumers, mut bytes) = (std::mem::take(&mut self.consumers), Vec::new());
         self.encode(stream, &mut bytes);
+        self.consumers = consumers;
         Self::decode(&mut Reader::new(&bytes)).expect("it was encoded here")
     }
 

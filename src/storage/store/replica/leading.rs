@@ -19,7 +19,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
 use crate::storage::store::key_values::Set;
-use crate::storage::store::{ConsumerKey, DELTA, Store, StreamSlot, Wake, head};
+use crate::storage::store::{ConsumerKey, Store, StreamSlot, Wake};
 use crate::storage::stream::Draft;
 
 /// An entry of so many bytes is sealed before the next decision.
@@ -67,6 +67,8 @@ pub(in crate::storage::store) struct Leadership {
     paused: BTreeSet<u32>,
     /// The last renewal has taken so long that another leader may have been elected meanwhile.
     was_renewal_late: bool,
+    /// Consumers with lower numbers have stopped for a handover.
+    pub(super) stopped_below: u32,
     pub(in crate::storage::store) values: Set,
 }
 
@@ -124,7 +126,7 @@ impl Leadership {
         }
     }
 
-    fn seal(&mut self, draft: &Draft) {
+    pub(super) fn seal(&mut self, draft: &Draft) {
         let Some((since, _)) = self.open_since.take() else { return };
         let (proposal, outstanding) = if self.open.bytes() == 0 {
             (Proposal::Read(self.of), Outstanding::Read { is_confirmed: false })
@@ -236,11 +238,13 @@ impl Leadership {
 }
 
 impl Store {
-    /// A replica begins to decide, from its committed state. To its consumers that is a restart.
+    /// A replica begins to decide, from its committed state. To its consumers that is a restart. Returns `false` if those
+    /// need another call.
     ///
     /// # Panics
     /// If it has records that are not applied, or is no follower with a complete state.
-    pub fn lead(&mut self, now: &Clock, of: Incarnation) {
+    pub fn lead(&mut self, now: &Clock, of: Incarnation) -> bool {
+        let Some(open) = self.open_consumers(now, of) else { return false };
         self.replicas.serial += 1;
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
         assert!(slot.is_follower(), "{of:?} is elected while it leads or gets a transfer");
@@ -265,11 +269,12 @@ impl Store {
             renewal: None,
             paused: BTreeSet::new(),
             was_renewal_late: false,
+            stopped_below: 0,
             values: copy.values,
         }));
-        (slot.consumers, slot.next_consumer, slot.doubtful) = (copy.consumers, copy.next_consumer, copy.doubtful);
-        slot.resume(now);
-        slot.admit_consumers(false);
+        (slot.consumers, slot.audience, slot.draft) = (open.consumers, open.audience, Draft::new(&slot.stream));
+        (slot.next_consumer, slot.doubtful) = (copy.next_consumer, copy.doubtful);
+        slot.doubtful.review_acknowledged();
         if copy.may_owe_less {
             // A follower that owes other accounts would never get them. It settles them itself, or by a transfer.
             let mut owed = Vec::new();
@@ -279,21 +284,22 @@ impl Store {
             leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
             leader.seal(&slot.draft);
         }
-        for key in self.consumers(of).collect::<Vec<_>>() {
-            self.recount(key);
-        }
         self.wake_stream(of);
+        let numbers = self.streams[&of].consumers.keys();
+        self.dirty.extend(numbers.map(|number| Wake::Consumer(ConsumerKey { stream: of, number: *number })));
+        true
     }
 
     /// A replica ceases to decide, if it does. What it has decided and is not applied yet may be committed all the same;
     /// nothing that waits for it is released any more.
     pub fn follow(&mut self, of: Incarnation) {
+        self.retire_consumers(of);
         let Some(slot) = self.streams.get_mut(&of).filter(|slot| slot.leader().is_some()) else { return };
         let replica = slot.replica.as_mut().expect("a leader is a replica");
         replica.role = Role::Follower;
         slot.meta.clone_from(&replica.committed.meta);
         slot.draft = Draft::without_limits(&slot.stream);
-        (slot.consumers, slot.audience, slot.doubtful, slot.gathering) = Default::default();
+        (slot.doubtful, slot.gathering) = Default::default();
         (slot.purged_below, slot.passed_below) = (0, 0);
     }
 
@@ -319,22 +325,6 @@ impl Store {
     /// Every later leader will record the waits of consumers too. One that did not would leave outdated ones standing.
     pub(crate) fn allow_replicated_waits(&mut self) {
         self.replicas.may_record_waits = true;
-    }
-
-    /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,
-    /// and deliver nothing more. The next proposals hold all that was recorded.
-    pub fn prepare_handover(&mut self, now: &Clock, of: Incarnation) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
-        let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return };
-        for (number, entry) in &mut slot.consumers {
-            let mut content = head(*number, DELTA);
-            entry.consumer.date_waits_by(self.replicas.may_record_waits.then_some(now));
-            entry.consumer.stop(&mut content);
-            leader.control(Kind::Consumer, &content);
-            leader.recorded(now.tick(), Urgency::Now, &mut self.replicas);
-        }
-        leader.seal(&slot.draft);
-        self.replicas.urgent.insert(of);
     }
 
     /// Records that have ridden along for long enough are proposed next.

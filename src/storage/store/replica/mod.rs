@@ -29,6 +29,7 @@ mod leading;
 mod records;
 pub(super) mod repair;
 pub(super) mod stranded;
+mod tenure;
 mod transfer;
 mod watch;
 
@@ -40,6 +41,7 @@ pub use self::entry::{EntryId, RECORDS, RaftEntry};
 pub(super) use self::leading::Leadership;
 pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
+use self::tenure::OpenConsumers;
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 pub(crate) use self::watch::ValueWatch;
 use super::consumer_replay::growth_by;
@@ -71,6 +73,8 @@ pub struct Replica {
     commit: u64,
     pub(super) committed: Committed,
     role: Role,
+    /// While it is elected, and does not decide yet.
+    opening: Option<Box<OpenConsumers>>,
     /// While it [is incomplete](Replica::is_incomplete): the lowest index that a transfer may bring it to.
     awaits_transfer: Option<u64>,
     /// Runs of entries that it does not have may lie behind those of the last one that it has.
@@ -149,6 +153,8 @@ pub(super) struct Replicas {
     lacking_bytes: usize,
     /// See [`Store::allow_replicated_waits`].
     pub(super) may_record_waits: bool,
+    /// What former leaders have left to be freed.
+    retired: Vec<OpenConsumers>,
     /// Counts elections.
     serial: u64,
     /// Whether replicas are allowed. Earlier versions would serve entries that were never committed.
@@ -178,6 +184,7 @@ impl Replica {
             commit: 0,
             committed: Committed::new(meta),
             role: Role::Follower,
+            opening: None,
             awaits_transfer: None,
             has_stray_runs: false,
             is_divergence_reported: false,
@@ -561,6 +568,12 @@ impl Store {
     pub fn committed_consumers(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &Consumer)> {
         let slots = self.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
         slots.map(|slot| (&slot.meta[..], &slot.consumer))
+    }
+
+    /// The numbers of those from one on, each with what the face has stored.
+    pub(crate) fn committed_consumers_from(&self, of: Incarnation, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
+        let slots = self.replica(of).into_iter().flat_map(move |replica| replica.committed.consumers.range(from..));
+        slots.map(|(number, slot)| (*number, &slot.meta[..]))
     }
 
     /// One of them.

@@ -1,0 +1,209 @@
+//! What the beginning and the end of a leadership do for each consumer, a slice in each turn: a stream may have 100,000.
+//!
+//! A stream is served only when all its consumers are open, so no request meets a part of them.
+
+use std::collections::{BTreeMap, hash_map};
+use std::ops::Bound;
+
+use super::consumers::pull::status;
+use super::leadership::LEADERSHIP_CHANGE;
+use super::{Context, Home, StreamEntry};
+use crate::auth::AccountNo;
+use crate::jetstream::advisories::{self, Leadership};
+use crate::jetstream::api::config::consumer::AckPolicy;
+use crate::jetstream::records::{KnownConsumer, KnownStream};
+use crate::storage::log::Incarnation;
+use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
+
+/// Each is a line of the log and two advisories.
+const ANNOUNCEMENTS_PER_TURN: usize = 64;
+
+/// What is left to do for the streams of one home.
+#[derive(Debug, Default)]
+pub(super) struct Tenures {
+    openings: BTreeMap<Incarnation, Opening>,
+    /// The numbers of the consumers that have yet to be forgotten.
+    closings: BTreeMap<Incarnation, hash_map::IntoValues<Box<[u8]>, u32>>,
+    announcements: BTreeMap<Incarnation, Announcement>,
+}
+
+#[derive(Debug)]
+struct Opening {
+    account: AccountNo,
+    /// The number of the next consumer.
+    from: u32,
+    /// Push consumers, which deliver only when their acknowledgements are listened to.
+    unbound: Vec<ConsumerKey>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Announcement {
+    is_elected: bool,
+    /// The number of the next consumer; 0 for the stream itself.
+    from: u32,
+}
+
+impl Tenures {
+    /// The account of a stream whose consumers are being opened.
+    pub(super) fn opening_in(&self, of: Incarnation) -> Option<AccountNo> {
+        self.openings.get(&of).map(|opening| opening.account)
+    }
+
+    pub(super) fn goes_on(&self) -> bool {
+        !self.openings.is_empty() || !self.closings.is_empty() || !self.announcements.is_empty()
+    }
+
+    /// Begins to tell that this server was elected for a stream, or that nobody can be.
+    pub(super) fn announce(&mut self, context: &mut Context<'_>, of: Incarnation, is_elected: bool) {
+        self.announcements.remove(&of);
+        let rest = announce_slice(context, of, Announcement { is_elected, from: 0 });
+        self.announcements.extend(rest.map(|rest| (of, rest)));
+    }
+}
+
+impl Home {
+    /// Does one slice, and first of what clients wait for.
+    pub(super) fn go_on_with_tenures(&mut self, context: &mut Context<'_>) {
+        let Tenures { openings, closings, announcements } = &mut self.leader.tenures;
+        openings.retain(|of, _| self.streams.contains_key(of));
+        if let Some(&of) = openings.keys().next() {
+            self.take_up(context, of);
+            self.tell_lead(context, of);
+        } else if let Some(&of) = closings.keys().next() {
+            self.close_consumers(context, of, CONSUMERS_PER_TURN);
+        } else if let Some((of, announcement)) = announcements.pop_first() {
+            announcements.extend(announce_slice(context, of, announcement).map(|rest| (of, rest)));
+        }
+    }
+
+    /// Opens a slice of the consumers of a replica, if more than that are left. Returns whether it has.
+    pub(super) fn open_some_consumers(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        account: AccountNo,
+    ) -> bool {
+        let mut keys = self.unopened(context, of, CONSUMERS_PER_TURN + 1);
+        let Some(next) = keys.pop().filter(|_| keys.len() == CONSUMERS_PER_TURN && context.is_replica(of)) else {
+            return false;
+        };
+        let opening = Opening { account, from: 0, unbound: Vec::new() };
+        self.leader.tenures.openings.entry(of).or_insert(opening).from = next.number;
+        let touched = self.leader.touched.len();
+        keys.into_iter().for_each(|key| self.open_consumer(context, key));
+        let opening = self.leader.tenures.openings.get_mut(&of).expect("it was entered above");
+        opening.unbound.extend(self.leader.touched.drain(touched..));
+        true
+    }
+
+    /// The stream is served now.
+    pub(super) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.unopened(context, of, usize::MAX).into_iter().for_each(|key| self.open_consumer(context, key));
+        self.leader.touched.extend(self.leader.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
+    }
+
+    pub(super) fn abandon_opening(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if self.leader.tenures.openings.remove(&of).is_some() {
+            self.consumers_of(of).into_iter().for_each(|key| _ = self.forget_consumer(context, key));
+        }
+    }
+
+    fn unopened(&self, context: &Context<'_>, stream: Incarnation, count: usize) -> Vec<ConsumerKey> {
+        let from = Bound::Included(self.leader.tenures.openings.get(&stream).map_or(0, |opening| opening.from));
+        context.store.consumers_from(stream, from).take(count).map(|number| ConsumerKey { stream, number }).collect()
+    }
+
+    fn open_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
+        let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);
+        let Some(KnownConsumer { name, created, config: of_consumer }) = known else { return };
+        if let Some(older) = self.find_consumer(key.stream, name.as_bytes()) {
+            // Damage has taken the record of its deletion.
+            self.remove_consumer(context, older);
+        }
+        let acks_by_flow = of_consumer.ack_policy == AckPolicy::FlowControl;
+        self.add_consumer(context, key, &name, of_consumer, created);
+        let awaits_reset = acks_by_flow
+            && self.renumbered_at(key).is_some()
+            && context.store.consumer(key).is_some_and(|consumer| consumer.info().delivered.consumer_seq == 0);
+        if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
+            // No client could come while it was withheld, and the engine tells only once.
+            context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
+        }
+        if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
+            (push.is_told, push.awaits_reset) = (true, awaits_reset);
+        }
+    }
+
+    /// Begins to forget the consumers of a stream that has lost its entry. Those of a plain stream could still deliver.
+    pub(super) fn begin_closing(&mut self, context: &mut Context<'_>, of: Incarnation, entry: StreamEntry) {
+        self.leader.tenures.openings.remove(&of);
+        self.leader.tenures.closings.insert(of, entry.consumers.into_values());
+        self.close_consumers(context, of, if entry.is_replica { CONSUMERS_PER_TURN } else { usize::MAX });
+    }
+
+    /// Forgets so many more, and ends their pull requests.
+    pub(super) fn close_consumers(&mut self, context: &mut Context<'_>, stream: Incarnation, count: usize) {
+        let Some(mut numbers) = self.leader.tenures.closings.remove(&stream) else { return };
+        for number in numbers.by_ref().take(count) {
+            let consumer =
+                self.forget_consumer(context, ConsumerKey { stream, number }).expect("the stream has named it");
+            for inbox in consumer.requests.values() {
+                status(context.out, consumer.account, &inbox.reply, LEADERSHIP_CHANGE, "");
+            }
+        }
+        if numbers.len() > 0 {
+            self.leader.tenures.closings.insert(stream, numbers);
+        }
+    }
+
+    /// Whether the stream of a consumer is neither being opened nor closed.
+    pub(super) fn is_served(&self, key: ConsumerKey) -> bool {
+        self.streams.get(&key.stream).is_some_and(|entry| entry.account.is_some())
+    }
+}
+
+/// Logs and publishes that this server was elected for a stream and its durable consumers, or that nobody can be. Returns what
+/// is left of that.
+fn announce_slice(
+    context: &mut Context<'_>,
+    of: Incarnation,
+    Announcement { is_elected, from }: Announcement,
+) -> Option<Announcement> {
+    let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));
+    let (known, status) = known.zip(context.groups.status(context.now, &context.store, of))?;
+    if from > 0 && status.leader != is_elected.then_some(status.me) {
+        return None;
+    }
+    let (account, stream) = (&*known.account, &*known.config.name);
+    if let Some(wait) = server.membership.describe_wait(&status).filter(|_| from == 0) {
+        tracing::warn!("JetStream cluster stream '{account} > {stream}': {wait}");
+    }
+    let replicas: Vec<_> = status.members.iter().map(|member| server.membership.peer_info(&status, member)).collect();
+    let left = || context.store.committed_consumers_from(of, from);
+    let rest = left().nth(ANNOUNCEMENTS_PER_TURN).map(|(from, _)| Announcement { is_elected, from });
+    let consumers = left().take(ANNOUNCEMENTS_PER_TURN).filter_map(|(_, meta)| KnownConsumer::decode(meta));
+    let durables: Vec<_> = consumers.filter(|known| known.config.is_durable()).map(|known| known.name).collect();
+    let audiences = [(server.accounts.number_of(account), None), (server.accounts.system(), Some(account))];
+    for consumer in (from == 0).then_some(None).into_iter().chain(durables.iter().map(|name| Some(&**name))) {
+        match (consumer, is_elected) {
+            (None, true) => tracing::info!("JetStream cluster new stream leader for '{account} > {stream}'"),
+            (None, false) => tracing::warn!("JetStream cluster stream '{account} > {stream}' has NO quorum, stalled"),
+            (Some(name), true) => {
+                tracing::info!("JetStream cluster new consumer leader for '{account} > {stream} > {name}'");
+            }
+            (Some(name), false) => {
+                tracing::warn!("JetStream cluster consumer '{account} > {stream} > {name}' has NO quorum, stalled.");
+            }
+        }
+        let leader = is_elected.then_some(&*server.name);
+        for (audience, account) in audiences.into_iter().filter_map(|(number, named)| Some((number?, named))) {
+            advisories::leadership(
+                context,
+                audience,
+                stream,
+                Leadership { account, consumer, leader, replicas: &replicas },
+            );
+        }
+    }
+    rest
+}
