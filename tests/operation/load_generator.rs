@@ -171,3 +171,33 @@ fn aged_stores_of_two_servers_are_compared_in_a_table() {
     assert!(table.lines().all(|line| line.matches('|').count() == 6), "{table}");
     assert!(table.lines().any(|line| line.starts_with("| replay | warm, ms |") && line.ends_with(" × |")), "{table}");
 }
+
+#[test]
+fn restarts_are_measured_and_repeat_no_job() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let output = Command::new(env!("CARGO_BIN_EXE_leat-bench"))
+        .args([
+            "restart",
+            "term",
+            "kill",
+            "--json",
+            "--times",
+            "1",
+            "--consumers",
+            "2",
+            "--binary",
+            env!("CARGO_BIN_EXE_leat"),
+        ])
+        .env("TMPDIR", folder.path())
+        .output()
+        .expect("leat-bench should start");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let report: Value = serde_json::from_slice(&output.stdout).expect("the report is JSON");
+    for (row, change) in [(&report["rows"][0], "term"), (&report["rows"][1], "kill")] {
+        assert!(
+            row["change"] == change && row["requests"].as_u64() > Some(0) && row["repeated_jobs"] == 0,
+            "{report:#}"
+        );
+    }
+    assert_eq!(folder.path().read_dir().expect("the folder stays").count(), 0);
+}

@@ -9,6 +9,7 @@ use crate::aged::args::Aged;
 use crate::js;
 use crate::js::args::StreamOptions;
 use crate::report::args::ReportOptions;
+use crate::restart::args::Restart;
 use crate::stan::args::Work;
 use crate::units::{self, Batch, CpuList, ServerUrl};
 use crate::verify::args::Verify;
@@ -276,6 +277,8 @@ pub(crate) enum Mode {
     /// Measure JetStream on large stores, warm and cold: time, bytes read, disk and memory, as a Markdown table. Starts
     /// its servers itself, in the temporary folder (TMPDIR), which needs 2 GiB on a disk at --scale 1
     Aged(Aged),
+    /// Count what clients notice of step-downs, rolling restarts and kills, as a Markdown table. Starts three servers itself
+    Restart(Restart),
     /// A server that does next to nothing, to find the limits of this program
     #[command(hide = true)]
     Sink {
@@ -336,6 +339,7 @@ impl Mode {
             Mode::Report(_) => "report",
             Mode::Verify(_) => "verify",
             Mode::Aged(_) => "aged",
+            Mode::Restart(_) => "restart",
             Mode::Sink { .. } => "sink",
         }
     }
@@ -372,7 +376,12 @@ impl Mode {
             Mode::Stan { cluster, work } => {
                 json!({ "cluster": cluster, "work": work.name(), "work_options": work.as_json() })
             }
-            Mode::Suite { .. } | Mode::Report(_) | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => json!({}),
+            Mode::Suite { .. }
+            | Mode::Report(_)
+            | Mode::Verify(_)
+            | Mode::Aged(_)
+            | Mode::Restart(_)
+            | Mode::Sink { .. } => json!({}),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tokio::net::TcpSocket;
 
 use crate::failure::{Failure, Outcome};
 use crate::sys;
@@ -47,6 +48,13 @@ impl Installation {
         fs::create_dir(&folder).map_err(Failure::during(format_args!("cannot make {}", folder.display())))?;
         let args = args.unwrap_or_default().split_ascii_whitespace().map(OsString::from).collect();
         Ok(Installation { binary: binary.to_owned(), args, folder, cpu: None })
+    }
+
+    /// The same in a new folder below its own.
+    pub(crate) fn below(&self, folder: &str) -> Outcome<Installation> {
+        let folder = self.folder.join(folder);
+        fs::create_dir(&folder)?;
+        Ok(Installation { folder, ..self.clone() })
     }
 
     /// Starts the server and waits until it listens. The installation's own arguments override `args`.
@@ -177,4 +185,18 @@ impl Drop for Process {
         self.kill();
         let _ = self.0.wait();
     }
+}
+
+/// The program and version of a binary, such as `nats-server v2.15.1`.
+pub(crate) fn name_of(binary: &Path) -> Outcome<String> {
+    let version = output_of(binary, "--version")?.replace(':', "");
+    Ok(version.split_ascii_whitespace().take(2).collect::<Vec<_>>().join(" "))
+}
+
+/// A socket that is bound without listening, so that nobody takes its port while the server is down.
+pub(crate) fn reserve_port() -> Outcome<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(([127, 0, 0, 1], 0).into())?;
+    socket.set_reuseaddr(true)?;
+    Ok(socket)
 }

@@ -6,12 +6,10 @@
 pub(crate) mod args;
 mod client;
 mod files;
-mod pinger;
 mod scenarios;
 mod table;
 mod trial;
 
-use std::path::Path;
 use std::time::Duration;
 
 use self::args::{Aged, Scenario};
@@ -20,7 +18,7 @@ use self::trial::Trial;
 use crate::args::Options;
 use crate::connection::runtime;
 use crate::failure::{Failure, Outcome};
-use crate::process::{Installation, output_of};
+use crate::process::{Installation, name_of};
 use crate::sys;
 
 /// Runs the command and prints its table.
@@ -89,10 +87,4 @@ fn pin_load(options: &Options) -> Outcome<usize> {
         eprintln!("leat-bench: the server shares its CPU with the load, which adds to all times");
     }
     Ok(free.unwrap_or(first))
-}
-
-/// The program and version of a binary, such as `nats-server v2.15.1`.
-fn name_of(binary: &Path) -> Outcome<String> {
-    let version = output_of(binary, "--version")?.replace(':', "");
-    Ok(version.split_ascii_whitespace().take(2).collect::<Vec<_>>().join(" "))
 }

@@ -92,7 +92,12 @@ impl Job {
             }
             Mode::Js { stream, work } => return js::run(self, target, progress, stream, work),
             Mode::Stan { cluster, work } => return stan::run(self, target, progress, cluster, work),
-            Mode::Suite { .. } | Mode::Report(_) | Mode::Verify(_) | Mode::Aged(_) | Mode::Sink { .. } => {
+            Mode::Suite { .. }
+            | Mode::Report(_)
+            | Mode::Verify(_)
+            | Mode::Aged(_)
+            | Mode::Restart(_)
+            | Mode::Sink { .. } => {
                 return Err(Failure::new(format!("`{}` is not a single piece of work", self.mode.name())));
             }
         };
@@ -191,6 +196,7 @@ pub(crate) fn describe(mode: &Mode, options: &Options) -> String {
         Mode::Report(_) => "report".to_owned(),
         Mode::Verify(_) => "verify".to_owned(),
         Mode::Aged(_) => "aged".to_owned(),
+        Mode::Restart(_) => "restart".to_owned(),
         Mode::Sink { .. } => "sink".to_owned(),
     };
     match options.rate {

@@ -8,7 +8,7 @@ use tokio::net::TcpSocket;
 
 use super::args::Verify;
 use crate::failure::{Failure, Outcome};
-use crate::process::{Installation, Process, output_of};
+use crate::process::{Installation, Process, output_of, reserve_port};
 use crate::sys;
 use crate::units::ServerUrl;
 
@@ -83,9 +83,7 @@ impl Setup {
     }
 
     fn copy_below(&self, folder: &str) -> Outcome<Setup> {
-        let mut installation = self.installation.clone();
-        installation.folder.push(folder);
-        fs::create_dir(&installation.folder)?;
+        let installation = self.installation.below(folder)?;
         Ok(Setup { installation, _reserved_port: None, ..*self })
     }
 
@@ -119,12 +117,4 @@ impl Setup {
 /// The name of a server of our own cluster.
 pub(super) fn server_name(number: usize) -> String {
     format!("n{number}")
-}
-
-/// A socket that is bound without listening, so that nobody takes its port while the server is down.
-fn reserve_port() -> Outcome<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
-    socket.bind(([127, 0, 0, 1], 0).into())?;
-    socket.set_reuseaddr(true)?;
-    Ok(socket)
 }

@@ -11,7 +11,7 @@ use crate::units::ServerUrl;
 /// Time from a PONG to the next PING.
 const PAUSE: Duration = Duration::from_millis(2);
 
-pub(super) struct Pinger {
+pub(crate) struct Pinger {
     /// The thread ends when this is dropped.
     stop: Sender<()>,
     thread: JoinHandle<Outcome<Duration>>,
@@ -19,7 +19,7 @@ pub(super) struct Pinger {
 
 impl Pinger {
     /// Returns when the client is connected.
-    pub(super) fn start(url: ServerUrl) -> Pinger {
+    pub(crate) fn start(url: ServerUrl) -> Pinger {
         let ((stop, stopped), (ready, is_ready)) = (mpsc::channel(), mpsc::channel::<()>());
         let thread = thread::spawn(move || {
             let runtime = runtime()?;
@@ -41,7 +41,7 @@ impl Pinger {
     }
 
     /// The longest wait for a PONG.
-    pub(super) fn finish(self) -> Outcome<Duration> {
+    pub(crate) fn finish(self) -> Outcome<Duration> {
         drop(self.stop);
         self.thread.join().expect("the pinger does not panic")
     }
