@@ -675,6 +675,28 @@ const alone = {
     }
     await worker;
   },
+
+  /** Publishes, gets, watches and works while the leaders of the stream S change, and repeats no request. */
+  async handovers() {
+    const { js, jsm } = await open();
+    const config = { durable_name: "worker", ack_policy: "explicit", ack_wait: nanos(3_600_000), max_ack_pending: 1 };
+    const worker = await consumer(js, jsm, "S", config);
+    const watcher = await (await js.consumers.get("S")).consume();
+    const changes = ask("change the leaders").then(() => watcher.stop());
+    let seq = 0;
+    const work = async () => {
+      const [job, ack] = await Promise.all([worker.next({ expires: PATIENCE }), js.publish("S", "job")]);
+      const last = await jsm.direct.getMessage("S", { last_by_subj: "S" });
+      assert.deepEqual([ack.seq, last.seq, job.seq, job.info.deliverySequence], Array(4).fill(++seq));
+      job.ack();
+    };
+    await work();
+    for await (const message of watcher) {
+      assert.deepEqual([message.seq, message.info.deliverySequence], [seq, seq]);
+      await work();
+    }
+    await changes;
+  },
 };
 
 async function open(login = {}) {

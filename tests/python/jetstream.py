@@ -800,5 +800,24 @@ async def failover(context):
     await worker
 
 
+@case
+async def handovers(context):
+    """Publishes, gets, watches and works while the leaders of the stream S change, and repeats no request."""
+    js = (await context.connect()).jetstream(timeout=PATIENCE)
+    worker = await js.pull_subscribe("S", "worker", config=ConsumerConfig(ack_wait=3600, max_ack_pending=1))
+    watcher = await js.subscribe("S", ordered_consumer=True)
+    changes, seq = asyncio.create_task(context.ask("change the leaders")), 0
+    while not changes.done():
+        seq += 1
+        fetched = asyncio.create_task(worker.fetch(1, timeout=PATIENCE))
+        equal((await js.publish("S", b"job")).seq, seq)
+        equal((await js.get_last_msg("S", "S", direct=True)).seq, seq)
+        [job] = await fetched
+        for message in job, await watcher.next_msg(PATIENCE):
+            equal((message.metadata.sequence.stream, message.metadata.sequence.consumer), (seq, seq))
+        await job.ack()
+    await changes
+
+
 if __name__ == "__main__":
     asyncio.run(main())

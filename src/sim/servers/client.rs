@@ -68,6 +68,10 @@ impl Client {
         self.number
     }
 
+    pub(super) fn last_request(&self) -> u64 {
+        self.number
+    }
+
     /// The next message that has arrived whole.
     pub(super) fn receive(&mut self, network: &mut Network) -> Option<Reply> {
         let mut buf = [0; 1024];

@@ -192,3 +192,12 @@ fn planned_changes_go_unnoticed() {
         witness::change_leaders_unnoticed(&mut world);
     }
 }
+
+#[test]
+fn kills_repeat_no_job() {
+    for seed in seeds(4) {
+        let mut world = World::new(seed);
+        world.found(Routes::ToAll);
+        witness::kill_leaders(&mut world);
+    }
+}

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::client::{APP, Client, Reply};
 use super::network::{Event, Network, Owner};
+use super::server::Crash;
 use super::world::World;
 use super::{MS, SECOND};
 
@@ -18,9 +19,14 @@ pub(super) struct Witness {
     client: Client,
     is_publishing: bool,
     published: u64,
+    /// The last request that a kill may have made fail; 0 without kills.
+    excused: u64,
     /// The requests without an answer, each with its subject, and a publish with the number that it has to get.
     open: BTreeMap<u64, (String, Option<u64>)>,
-    jobs: BTreeSet<Vec<u8>>,
+    /// Those that were pushed, and those that were pulled.
+    jobs: [BTreeSet<u64>; 2],
+    /// Of each pull request. The next is sent when one is complete.
+    batch: usize,
 }
 
 impl Witness {
@@ -28,12 +34,13 @@ impl Witness {
         while let Some(reply) = self.client.receive(network) {
             self.take(network, reply);
         }
+        self.open.retain(|request, _| *request > self.excused);
         if self.is_publishing && self.open.len() < OPEN_MAX {
             self.published += 1;
             // Some are read into a block of their own.
             let text = format!("{:1$}", self.published, [1, 1000][network.rng.usize(..2)]);
             self.request(network, STREAM, &text, Some(self.published));
-            let call = ["DIRECT.GET.W.W", "CONSUMER.INFO.W.worker", "STREAM.NAMES"][network.rng.usize(..3)];
+            let call = ["DIRECT.GET.W.W", "CONSUMER.INFO.W.push", "STREAM.NAMES"][network.rng.usize(..3)];
             self.request(network, &format!("$JS.API.{call}"), "", None);
         }
         let at = network.now() + network.rng.u64(MS..10 * MS);
@@ -44,43 +51,83 @@ impl Witness {
         self.open.insert(self.client.request(network, subject, "", payload.as_bytes()), (subject.to_owned(), seq));
     }
 
+    fn pull(&mut self, network: &mut Network) {
+        self.client.request(network, "$JS.API.CONSUMER.MSG.NEXT.W.pull", "", self.batch.to_string().as_bytes());
+    }
+
     fn take(&mut self, network: &mut Network, reply: Reply) {
+        let answer = reply.json();
         let Some(request) = reply.request else {
-            assert!(self.jobs.insert(reply.payload), "a job comes again: {}", reply.reply);
+            let is_pulled = reply.reply.contains("pull");
+            let jobs = &mut self.jobs[usize::from(is_pulled)];
+            assert!(jobs.insert(answer.as_u64().expect("a job is a number")), "a job comes again: {}", reply.reply);
+            if is_pulled && jobs.len().is_multiple_of(self.batch) {
+                self.pull(network);
+            }
             return self.request(network, &reply.reply, "+ACK", None);
         };
-        let answer = reply.json();
         // Requests to the API reach all servers, and a late copy may get an answer of its own.
-        if !self.open.contains_key(&request) && answer["type"].is_string() {
+        if request <= self.excused || !self.open.contains_key(&request) && answer["type"].is_string() {
             return;
         }
-        let (subject, seq) = self.open.remove(&request).unwrap_or_else(|| panic!("a second answer: {answer}"));
+        let status = reply.headers.escape_ascii();
+        let (subject, seq) = self.open.remove(&request).unwrap_or_else(|| panic!("nobody waits for {status} {answer}"));
         assert!(!reply.headers.starts_with(b"NATS/1.0 503"), "{subject} has no responders");
-        assert!(answer["error"].is_null() && answer["seq"].as_u64() == seq, "{subject} gets {answer} for {seq:?}");
+        let is_in_order = answer["seq"].as_u64() == seq || self.excused > 0;
+        assert!(answer["error"].is_null() && is_in_order, "{subject} gets {answer} for {seq:?}");
     }
+}
+
+/// Sets a witness to work, and returns its server.
+fn call_witness(world: &mut World, max_ack_pending: i64, batch: usize) -> usize {
+    let own = world.any(world.running());
+    let client = Client::connect(&mut world.network, &mut world.servers[own], APP, Owner::Nobody);
+    let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true});
+    client.subscribe(&mut world.network, "jobs");
+    world.insist("a stream", |world| world.ask(APP, "STREAM.CREATE.W", &stream));
+    for (name, subject) in [("push", "jobs"), ("pull", "")] {
+        let consumer = json!({"stream_name": STREAM, "config": {
+            "durable_name": name, "deliver_subject": subject,
+            "ack_policy": "explicit", "ack_wait": 3600 * SECOND, "max_ack_pending": max_ack_pending,
+        }});
+        world.insist("a consumer", |world| world.ask(APP, &format!("CONSUMER.CREATE.W.{name}"), &consumer));
+    }
+    // A server can pause only for a stream that it has heard of.
+    world.run_for(SECOND);
+    let (open, jobs) = Default::default();
+    let witness = Witness { client, is_publishing: true, published: 0, excused: 0, open, jobs, batch };
+    world.witness.insert(witness).pull(&mut world.network);
+    world.network.plan(world.network.now(), Event::Witness);
+    own
+}
+
+fn witness(world: &mut World) -> &mut Witness {
+    world.witness.as_mut().expect("it has been called")
+}
+
+fn step_down(world: &mut World) {
+    world.note("step down");
+    world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &Value::Null));
+}
+
+/// Ends the publishing. All requests have to be answered, and all jobs after this one to come.
+fn await_rest(world: &mut World, after: u64) {
+    world.insist("the end of the work", |world| {
+        let Witness { is_publishing, published, open, jobs, .. } = witness(world);
+        *is_publishing = false;
+        let missing = jobs.each_ref().map(|jobs| *published - after - jobs.range(after + 1..).count() as u64);
+        let is_done = open.is_empty() && missing == [0, 0];
+        is_done.then_some(()).ok_or_else(|| format!("{missing:?} jobs are missing, and answers to {open:?}"))
+    });
 }
 
 /// Leaders step down and servers restart, but for that of the witness.
 pub(super) fn change_leaders_unnoticed(world: &mut World) {
-    let own = world.any(world.running());
-    let client = Client::connect(&mut world.network, &mut world.servers[own], APP, Owner::Nobody);
-    let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true});
-    let consumer = json!({"stream_name": STREAM, "config": {
-        "durable_name": "worker", "deliver_subject": "jobs",
-        "ack_policy": "explicit", "ack_wait": 3600 * SECOND, "max_ack_pending": 16,
-    }});
-    client.subscribe(&mut world.network, "jobs");
-    world.insist("a stream", |world| world.ask(APP, "STREAM.CREATE.W", &stream));
-    world.insist("a consumer", |world| world.ask(APP, "CONSUMER.CREATE.W.worker", &consumer));
-    // A server can pause only for a stream that it has heard of.
-    world.run_for(SECOND);
-    world.witness = Some(Witness { client, is_publishing: true, published: 0, open: [].into(), jobs: [].into() });
-    world.network.plan(world.network.now(), Event::Witness);
+    let own = call_witness(world, 16, 20);
     for _ in 0..6 {
         let server = world.any(world.running());
         if server == own || world.rng().bool() {
-            world.note("step down");
-            world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &Value::Null));
+            step_down(world);
         } else {
             world.stop(server);
             world.start(server);
@@ -88,10 +135,32 @@ pub(super) fn change_leaders_unnoticed(world: &mut World) {
         world.await_health();
         world.run_a_while(SECOND);
     }
-    world.insist("the end of the work", |world| {
-        let Witness { is_publishing, published, open, jobs, .. } = world.witness.as_mut().expect("it was made above");
-        *is_publishing = false;
-        let is_done = open.is_empty() && jobs.len() as u64 == *published;
-        is_done.then_some(()).ok_or_else(|| format!("{} of {published} jobs, and no answer to {open:?}", jobs.len()))
-    });
+    await_rest(world, 0);
+}
+
+/// Leaders are killed. No job comes twice, and both consumers go on by themselves.
+pub(super) fn kill_leaders(world: &mut World) {
+    let own = call_witness(world, -1, 1_000_000);
+    for _ in 0..3 {
+        world.run_for(SECOND / 2);
+        let info = world.insist("a leader", |world| world.ask(APP, "STREAM.INFO.W", &Value::Null));
+        let is_leader = |server: &usize| info["cluster"]["leader"] == world.name_of(*server);
+        let Some(leader) = world.running().into_iter().find(is_leader).filter(|leader| *leader != own) else {
+            step_down(world);
+            continue;
+        };
+        witness(world).excused = u64::MAX;
+        world.crash(leader, Crash::Kill);
+        let before = witness(world).published;
+        let goes_on = |world: &mut World| witness(world).jobs.iter().all(|jobs| jobs.last() > Some(&before));
+        assert!(world.run_until(SECOND / 2, goes_on), "the consumers do not go on");
+        world.start(leader);
+        world.await_health();
+        let it = witness(world);
+        it.excused = it.client.last_request();
+        let recovered = it.published;
+        world.run_for(SECOND / 10);
+        await_rest(world, recovered);
+        witness(world).is_publishing = true;
+    }
 }

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 
 use super::create;
 use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::node_scripts::node_script;
+use crate::support::python_scripts::python_script;
+use crate::support::scripts::run_case_with;
 use crate::support::{skip_on_peer, wait_for};
 
 /// Returns the next leader of the stream `S`.
@@ -33,6 +36,25 @@ fn the_lead_goes_round_or_to_a_server_with_the_tags() {
     assert_eq!(step_down(&cluster, &by_tag), leaders[1]);
     let refusal = cluster.caller(0).request("STREAM.LEADER.STEPDOWN.S", &by_tag);
     assert!(refusal["error"]["description"].to_string().contains("no replacement peer"), "{refusal}");
+}
+
+fn start() -> Cluster {
+    skip_on_peer("it has no responders meanwhile");
+    let cluster = Cluster::start(&[2, 1, 2]);
+    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
+    cluster.await_current("S");
+    cluster
+}
+
+/// In each planned way. The first server stays.
+fn change_leaders(cluster: &mut Cluster) {
+    for (server, signal) in [(1, libc::SIGTERM), (2, libc::SIGINT), (1, libc::SIGUSR2)] {
+        step_down(cluster, &json!({}));
+        cluster.make_leader("S", server);
+        cluster.stop(server, signal);
+        cluster.restart(server);
+        cluster.await_healthy();
+    }
 }
 
 /// Publishes, gets and does one job after the other, and repeats no request. Returns how many it has done.
@@ -61,20 +83,23 @@ async fn work(context: Context, is_over: Arc<AtomicBool>) -> Result<u64, async_n
 #[test]
 #[tokio::main(worker_threads = 1)]
 async fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Error> {
-    skip_on_peer("it has no responders meanwhile");
-    let mut cluster = Cluster::start(&[2, 1, 2]);
-    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
-    cluster.await_current("S");
+    let mut cluster = start();
     let (context, is_over) = (jetstream::new(async_nats::connect(cluster[0].url()).await?), Arc::default());
     let worker = tokio::spawn(work(context, Arc::clone(&is_over)));
-    for (server, signal) in [(1, libc::SIGTERM), (2, libc::SIGINT), (1, libc::SIGUSR2)] {
-        step_down(&cluster, &json!({}));
-        cluster.make_leader("S", server);
-        cluster.stop(server, signal);
-        cluster.restart(server);
-        cluster.await_healthy();
-    }
+    change_leaders(&mut cluster);
     is_over.store(true, Ordering::Relaxed);
     assert!(worker.await?? > 0);
     Ok(())
+}
+
+#[test]
+fn a_python_client_notices_neither() {
+    let mut cluster = start();
+    run_case_with(&mut python_script("jetstream.py", "handovers", &cluster[0].url()), |_| change_leaders(&mut cluster));
+}
+
+#[test]
+fn a_node_client_notices_neither() {
+    let mut cluster = start();
+    run_case_with(&mut node_script("jetstream.mjs", "handovers", &cluster[0].url()), |_| change_leaders(&mut cluster));
 }

@@ -23,6 +23,7 @@ mod recovery;
 mod relocation;
 mod repair;
 mod superclusters;
+mod workers;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -1,0 +1,127 @@
+//! What workers and watchers have when their leader is killed, and what is left to read without a majority.
+
+use serde_json::{Value, json};
+
+use super::{MOMENT, create, fetch, fill, info};
+use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::{Msg, Server, skip_on_peer, wait_for, wait_until};
+
+const HOUR_NS: u64 = 3_600_000_000_000;
+
+fn create_worker(caller: &mut Caller, name: &str) {
+    let config = json!({"durable_name": name, "ack_policy": "explicit", "ack_wait": HOUR_NS, "max_deliver": 1});
+    caller.expect(&format!("CONSUMER.CREATE.S.{name}"), &json!({"stream_name": "S", "config": config}));
+}
+
+/// How often a message was delivered, and its numbers in the stream and among the deliveries.
+fn numbers(message: &Msg) -> Vec<&str> {
+    message.reply.as_deref().expect("it is a delivery").split('.').skip(4).take(3).collect()
+}
+
+/// Takes a job, and finishes it with the client that `kill` returns.
+fn assert_job_outlasts(mut caller: Caller, kill: impl FnOnce() -> Caller) {
+    create_worker(&mut caller, "w");
+    fill(&mut caller, "S", 1..=1);
+    let job = fetch(&mut caller, "S", "w");
+    let mut caller = kill();
+    fill(&mut caller, "S", 2..=2);
+    assert_eq!(numbers(&fetch(&mut caller, "S", "w")), ["1", "2", "2"]);
+    let confirmation = caller.reply_to(job.reply.as_deref().expect("it is a delivery"), &[], "+ACK", ELECTION);
+    assert!(confirmation.is_some_and(|it| it.headers.is_none()));
+    assert_eq!(caller.expect("CONSUMER.INFO.S.w", &Value::Null)["ack_floor"]["stream_seq"], 1);
+}
+
+#[test]
+fn a_running_job_outlasts_its_leader() {
+    let mut cluster = Cluster::start(&[1, 2, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    let leader = cluster.await_current("S");
+    assert_job_outlasts(cluster.caller(leader), || {
+        cluster.kill(leader);
+        cluster.caller(cluster.await_leader("S"))
+    });
+}
+
+#[test]
+fn a_running_job_outlasts_a_single_server() {
+    skip_on_peer("it records deliveries later");
+    let mut server = Server::builder().args(&["-js", "-sd", "data"]).start();
+    let connect = |server: &Server| Caller::new(server.client());
+    create(&mut connect(&server), "S", &json!({"num_replicas": 1}));
+    assert_job_outlasts(connect(&server), || {
+        server.kill();
+        server.restart_same_port();
+        connect(&server)
+    });
+}
+
+#[test]
+fn an_idle_watcher_and_a_waiting_pull_go_on_at_the_next_leader() {
+    skip_on_peer("they end with their server");
+    let mut cluster = Cluster::start(&[2, 1, 1]);
+    let (mut caller, mut watcher, mut worker) = (cluster.caller(0), cluster.caller(0).client, cluster.caller(0));
+    create(&mut caller, "S", &json!({}));
+    cluster.make_leader("S", 1);
+    watcher.subscribe("watched", "1");
+    let config = json!({"ack_policy": "none", "deliver_subject": "watched", "inactive_threshold": HOUR_NS});
+    caller.expect("CONSUMER.CREATE.S.watcher", &json!({"stream_name": "S", "config": config}));
+    create_worker(&mut caller, "w");
+    worker.send("$JS.API.CONSUMER.MSG.NEXT.S.w", &[], "10");
+    wait_until("the request waits", ELECTION, || caller.expect("CONSUMER.INFO.S.w", &Value::Null)["num_waiting"] == 1);
+    worker.client.expect_silence(MOMENT);
+
+    cluster.kill(1);
+    cluster.await_leader("S");
+    fill(&mut caller, "S", 1..=1);
+    for client in [&mut watcher, &mut worker.client] {
+        assert_eq!(numbers(&client.next_msg()), ["1", "1", "1"]);
+    }
+}
+
+#[test]
+fn more_consumers_than_a_turn_takes_change_their_leader() {
+    const COUNT: usize = 1300;
+    skip_on_peer("each has a group of its own");
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let (mut caller, mut receiver) = (cluster.caller(0), cluster.caller(0).client);
+    create(&mut caller, "S", &json!({"max_consumers": COUNT}));
+    receiver.subscribe("jobs", "1");
+    for name in (0..COUNT).map(|number| number.to_string()) {
+        let config =
+            json!({"durable_name": name, "ack_policy": "explicit", "ack_wait": HOUR_NS, "deliver_subject": "jobs"});
+        caller.send(
+            &format!("$JS.API.CONSUMER.CREATE.S.{name}"),
+            &[],
+            &json!({"stream_name": "S", "config": config}).to_string(),
+        );
+    }
+    caller.client.next_msgs(COUNT);
+    for (seq, leader) in (1..).zip([1, 2, 1]) {
+        cluster.make_leader("S", leader);
+        assert_eq!(info(&mut caller, "S")["state"]["consumer_count"], COUNT);
+        fill(&mut caller, "S", seq..=seq);
+        let seq = &*seq.to_string();
+        receiver.next_msgs(COUNT).iter().for_each(|job| assert_eq!(numbers(job), ["1", seq, seq]));
+    }
+    cluster[1].await_stderr(&format!("new consumer leader for 'A > S > {}'", COUNT - 1));
+}
+
+#[test]
+fn direct_gets_are_answered_without_a_majority() {
+    let mut cluster = Cluster::start(&[2, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"allow_direct": true}));
+    cluster.make_leader("S", 0);
+    fill(&mut caller, "S", 1..=2);
+    (1..3).for_each(|server| cluster.kill(server));
+    cluster[0].await_stderr("stream 'A > S' has NO quorum");
+    let get = |caller: &mut Caller| {
+        let reply = || caller.reply_to("$JS.API.DIRECT.GET.S.S", &[], "", MOMENT).filter(|it| !it.payload.is_empty());
+        wait_for("a value comes", ELECTION, reply).payload
+    };
+    assert_eq!(get(&mut caller), b"2");
+
+    cluster.restart(1);
+    fill(&mut caller, "S", 3..=3);
+    assert_eq!(get(&mut caller), b"3");
+}
