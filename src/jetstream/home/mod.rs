@@ -640,11 +640,15 @@ impl Home {
         }
     }
 
+    pub(super) fn consumer_of_flow(&self, flow: u64) -> Option<ConsumerKey> {
+        self.leader.flows.get(&flow).copied()
+    }
+
     /// Whoever gets the messages of a flow has much waiting.
     pub(super) fn stalled(&mut self, now: &Clock, flow: u64) {
         /// As long as publishers are slowed down for at most.
         const PAUSE_NS: i64 = 5_000_000;
-        let Some(key) = self.leader.flows.get(&flow).copied() else { return };
+        let Some(key) = self.consumer_of_flow(flow) else { return };
         let Some(entry) = self.consumers.get_mut(&key) else { return };
         let until = now.tick() + PAUSE_NS;
         if entry.held_until.is_none_or(|held| held < until) {

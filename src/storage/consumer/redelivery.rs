@@ -70,6 +70,19 @@ impl Consumer {
         }
     }
 
+    /// The last delivery of a message has reached nobody. It does not count, and the message comes again at once.
+    pub(crate) fn take_back(&mut self, seq: u64) {
+        let Some(place) = self.ledger.find(seq) else { return };
+        let entry = self.ledger.get_mut(place);
+        self.repeated -= u64::from(entry.deliveries == 2);
+        entry.deliveries = entry.deliveries.saturating_sub(1);
+        self.changes.again(seq, entry.deliveries);
+        self.clear_delay(seq);
+        if self.ledger.queue(place) {
+            self.enqueue(seq);
+        }
+    }
+
     /// All unacknowledged messages come again, in order of their sequence numbers, before anything else.
     pub(crate) fn redeliver_all(&mut self) {
         self.queue.clear();

@@ -46,13 +46,35 @@ fn a_running_job_outlasts_its_leader() {
 fn a_running_job_outlasts_a_single_server() {
     skip_on_peer("it records deliveries later");
     let mut server = Server::builder().args(&["-js", "-sd", "data"]).start();
-    let connect = |server: &Server| Caller::new(server.client());
+    let connect = |server: &Server| Caller::new(server.requester());
     create(&mut connect(&server), "S", &json!({"num_replicas": 1}));
     assert_job_outlasts(connect(&server), || {
-        server.kill();
         server.restart_same_port();
         connect(&server)
     });
+}
+
+#[test]
+fn a_worker_that_leaves_before_the_commit_uses_up_no_attempt() {
+    skip_on_peer("it counts such a delivery");
+    let mut server = Server::builder().args(&["-js", "-sd", "data"]).start();
+    let (mut caller, mut worker, mut got) = (Caller::new(server.requester()), server.client(), 0);
+    create(&mut caller, "S", &json!({"num_replicas": 1}));
+    create_worker(&mut caller, "w");
+    fill(&mut caller, "S", 1..=21);
+    for round in 0..20 {
+        for commands in
+            [&*format!("SUB i{round} 1\r\nPUB $JS.API.CONSUMER.MSG.NEXT.S.w i{round} 0\r\n\r\n"), "UNSUB 1\r\n"]
+        {
+            worker.send(commands);
+            got += worker.messages_to_fence().len();
+        }
+    }
+    server.signal(libc::SIGTERM);
+    assert!(server.wait_exit(ELECTION).is_some());
+    server.restart_same_port();
+    let mut caller = Caller::new(server.requester());
+    (got..21).for_each(|_| assert_eq!(numbers(&fetch(&mut caller, "S", "w"))[0], "1"));
 }
 
 #[test]

@@ -147,7 +147,7 @@ impl Outlet<'_> {
             flow: entry.flow,
             purpose: if entry.push.is_some() { Purpose::Publication } else { Purpose::Reply },
         };
-        out.post(&letter, |bytes| {
+        out.post_numbered(&letter, entry.commits_deliveries.then_some(message.seq), |bytes| {
             bytes.extend_from_slice(headers);
             bytes.extend_from_slice(payload);
         });

@@ -1,7 +1,8 @@
 //! Deliveries that wait for the commit of their record.
 //!
 //! Whoever leads or starts next then knows of each job that a worker has: it takes the acknowledgement, counts the
-//! delivery, and lets the wait run on. Statuses and heartbeats of such a consumer stay behind its deliveries.
+//! delivery, and lets the wait run on. Statuses and heartbeats of such a consumer stay behind its deliveries. One whose
+//! receiver has gone meanwhile is taken back.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -15,7 +15,7 @@
 //! | 6 | floor | consumer and stream sequence number |
 //! | 7 | reserved | highest reserved consumer sequence number |
 //! | 8 | entries | runs: difference of the stream's number, length, difference of the consumer's number (signed) |
-//! | 9 | repeated | list of sequence number, number of deliveries |
+//! | 9 | repeated | list of sequence number, number of deliveries; 0 if the first was taken back, which earlier versions read as 1 |
 //! | 10 | exhausted | list of sequence numbers |
 //! | 11 | acknowledged | list of ranges: difference, length |
 //! | 12 | members | of a group: list of place (difference), key; those before are not there any more |
@@ -229,7 +229,7 @@ impl Consumer {
         }
         put_runs(&runs, out);
         let keeps = self.config.counts == Counts::Kept;
-        let repeated = self.ledger.iter().filter(|entry| keeps && entry.deliveries > 1);
+        let repeated = self.ledger.iter().filter(|entry| keeps && entry.deliveries != 1);
         put_pairs(repeated.map(|entry| (entry.seq, u64::from(entry.deliveries))), out);
         put_list(self.exhausted.iter(), self.exhausted.len() as usize, out);
         if of_group != 0 {
@@ -362,7 +362,7 @@ impl Consumer {
                 self.ledger.wait(place, NEVER);
                 let entry = self.ledger.get_mut(place);
                 self.repeated -= u64::from(entry.deliveries > 1);
-                entry.deliveries = u32::try_from(count).unwrap_or(u32::MAX).max(1);
+                entry.deliveries = u32::try_from(count).unwrap_or(u32::MAX);
                 self.repeated += u64::from(entry.deliveries > 1);
             }
         }
