@@ -852,6 +852,11 @@ impl JetStream {
         self.homes.iter().for_each(|home| home.add_memory(figures));
     }
 
+    /// The clients are about to be closed.
+    pub(crate) fn announce_shutdown(&mut self) {
+        self.homes.iter_mut().for_each(Home::hold_no_more);
+    }
+
     pub(crate) fn rest(&mut self) {
         self.homes.iter_mut().for_each(Home::rest);
     }

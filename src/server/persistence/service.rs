@@ -248,6 +248,7 @@ impl Service for Persistence {
 
     fn announce_shutdown(&mut self) {
         self.logs.iter_mut().for_each(|log| log.store.end_pull_requests());
+        self.jetstream.iter_mut().for_each(JetStream::announce_shutdown);
     }
 
     fn stop(&mut self, now: &Clock) {

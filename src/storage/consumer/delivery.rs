@@ -302,7 +302,8 @@ impl Consumer {
     /// Whether the next delivery has a number. Asks for more in time.
     fn may_number(&mut self) -> bool {
         if self.commits_deliveries {
-            return self.changes.recording;
+            // Only its creation and a reset reserve any, and their answers come first.
+            return self.changes.recording && self.reserved_durable >= self.reserved;
         }
         if self.next_consumer_seq + RESERVED_BLOCK / 2 > self.reserved && self.changes.recording {
             self.reserved = self.next_consumer_seq + RESERVED_BLOCK;

@@ -4,19 +4,22 @@
 //! delivery, and lets the wait run on. Statuses and heartbeats of such a consumer stay behind its deliveries. One whose
 //! receiver has gone meanwhile is taken back.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use foldhash::fast::RandomState;
 use indexmap::IndexSet;
 
+use super::pull::status;
 use crate::base::clock::Tick;
+use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
-use crate::shard::service::{Outbox, OutboxPosition};
+use crate::shard::service::{Outbox, OutboxPosition, Purpose, ServiceAction};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
 /// A stream may hold the deliveries of one turn, and a home those of so many. What is held cannot be paced any more.
-const TURNS_MAX: usize = 4;
+const TURNS_MAX: usize = 32;
+const SPARE_MAX: usize = 4;
 /// Nothing more is delivered behind a commit that takes so long: attempts would be used up that no worker has seen.
 const STALL_NS: i64 = 100_000_000;
 
@@ -34,6 +37,7 @@ pub(in crate::jetstream::home) struct HeldDeliveries {
     /// Kept for their buffers.
     spare: Vec<Outbox>,
     may_release: bool,
+    is_closed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +68,7 @@ impl HeldDeliveries {
         if is_blocked {
             self.blocked.insert(key);
         }
-        !is_blocked
+        !is_blocked && !self.is_closed
     }
 
     /// Returns the number of the batch that waits for `pending`, which is the last one of its stream.
@@ -111,7 +115,9 @@ impl HeldDeliveries {
                     (queue.bytes - letters.bytes(), self.bytes - letters.bytes(), true);
                 if is_committed {
                     letters.move_to(OutboxPosition::default(), context.out);
-                    self.spare.extend((self.spare.len() < TURNS_MAX).then_some(letters));
+                    self.spare.extend((self.spare.len() < SPARE_MAX).then_some(letters));
+                } else {
+                    end_pulls(&letters, context.out);
                 }
             }
             false
@@ -135,7 +141,23 @@ impl HeldDeliveries {
     }
 }
 
+/// Tells those who have pulled these deliveries that they will not come.
+fn end_pulls(letters: &Outbox, out: &mut Outbox) {
+    let inboxes = letters.actions().filter_map(|action| match action {
+        ServiceAction::Publish(it) if it.number.is_some() && it.purpose == Purpose::Reply => {
+            Some((it.account, it.message.to))
+        }
+        _ => None,
+    });
+    BTreeSet::from_iter(inboxes).into_iter().for_each(|(account, to)| status(out, account, to, LEADERSHIP_CHANGE, ""));
+}
+
 impl Home {
+    /// Before a stop: a further delivery might be committed, and not leave any more.
+    pub(in crate::jetstream) fn hold_no_more(&mut self) {
+        self.leader.held.is_closed = true;
+    }
+
     /// Keeps what `send` has for the clients of a consumer from overtaking its deliveries.
     pub(in crate::jetstream::home) fn behind_deliveries(
         &mut self,
