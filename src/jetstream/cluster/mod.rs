@@ -857,6 +857,10 @@ impl Cluster {
                 self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
                 self.succession.follow(self.peers.me, number, assignment);
+                let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
+                if old.iter().any(is_own) && !new.iter().any(is_own) {
+                    self.pulls.forget(number);
+                }
                 self.is_stirred |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 let is_moving = |record: &Option<Arc<StreamRecord>>| {
                     record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())

@@ -85,6 +85,11 @@ impl WaitingPulls {
         }
     }
 
+    /// This server has left a stream, and hears of no more changes.
+    pub(super) fn forget(&mut self, number: u64) {
+        self.by_leader.retain(|(stream, _), _| *stream != number);
+    }
+
     /// This server has begun to lead a stream.
     pub(super) fn elected(&mut self, now: Tick, peers: &Peers, number: u64) {
         let former = peers.hellos().filter(|(id, _)| *id != peers.me && self.by_leader.contains_key(&(number, *id)));

@@ -10,6 +10,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
+use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
 use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
 use crate::storage::store::{Barrier, ConsumerKey};
@@ -73,6 +74,11 @@ impl PullInbox {
             None => interest.is_wanted(account, &self.reply),
             Some(path) => !self.is_closed(now) && interest.is_wanted(path.account, &path.inbox),
         }
+    }
+
+    /// Whether it has come through an import, here or on another server.
+    pub(super) fn is_imported(&self) -> bool {
+        memchr::memmem::find(&self.reply, ANSWER_PREFIX).is_some()
     }
 
     /// Whether the imports that the request came through pass no more replies.

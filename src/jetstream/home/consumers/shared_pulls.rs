@@ -2,6 +2,7 @@
 //!
 //! It does so a moment after they have changed, so a request that is served at once costs nothing. The requests of its own
 //! clients are told only at a handover after which those stay connected: else jobs would be sent to a server that has gone.
+//! Those that came through an import are never told, as the next leader would not see their clients leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
@@ -66,6 +67,8 @@ impl Home {
     /// Leaves the requests of a stream that delivers no more to its next leader.
     pub(in crate::jetstream::home) fn hand_over_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let (keys, stays) = (self.leader.pulls.consumers_of(of), !context.groups.is_leaving());
+        // All are told again: the successor may have joined since.
+        self.revoke_pulls(context, of);
         self.share_pulls(context, &keys, |inbox| inbox.is_remote || stays);
         for key in keys {
             let told = self.leader.pulls.told.get_mut(&key).map(std::mem::take).unwrap_or_default();
@@ -73,7 +76,7 @@ impl Home {
         }
     }
 
-    /// Takes back what was told of a stream whose requests are about to be ended.
+    /// Takes back what was told of a stream.
     pub(in crate::jetstream::home) fn revoke_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let keys = self.leader.pulls.consumers_of(of);
         self.share_pulls(context, &keys, |_| false);
@@ -88,7 +91,8 @@ impl Home {
             for (id, request) in context.store.consumer(*key).into_iter().flat_map(Consumer::waiting_requests) {
                 let Some(entry) = self.consumers.get(key) else { break };
                 let told = self.leader.pulls.told.entry(*key).or_default();
-                let inbox = entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox));
+                let inbox =
+                    entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox) && !inbox.is_imported());
                 let Some((inbox, Ok(reply))) = inbox.map(|inbox| (inbox, str::from_utf8(&inbox.reply))) else {
                     continue;
                 };
