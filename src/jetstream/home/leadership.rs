@@ -36,6 +36,7 @@ impl Home {
             }
             Event::HandoverPlanned(_) => cluster::plan_handover(context.out, number),
             Event::Yields(_) => {
+                self.abandon_opening(context, of);
                 if let Some((entry, account)) = self.streams.get(&of).and_then(|entry| Some((entry, entry.account?))) {
                     self.resubscribe(context, account, of, Some(&entry.config), None);
                 }

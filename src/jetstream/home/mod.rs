@@ -204,6 +204,8 @@ struct StreamEntry {
     is_replica: bool,
     /// Raised when this server of a cluster began to serve it.
     fence: Fence,
+    /// No client could come before.
+    served_since: Tick,
     widening: Option<Box<Widening>>,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
@@ -508,11 +510,14 @@ impl Home {
         self.leader.turn += 1;
         self.leader.pacing.begin_turn(around);
         self.leader.held.turn(context, around.may_deliver, around.turn_bytes);
-        for key in std::mem::take(&mut self.leader.inactive) {
-            self.remove_if_inactive(context, key);
-        }
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
+        // Until then, a push consumer may have a receiver and not know it.
+        if self.leader.touched.is_empty() {
+            for key in std::mem::take(&mut self.leader.inactive) {
+                self.remove_if_inactive(context, key);
+            }
+        }
         if self.leader.backups.is_unheard() {
             self.leader.answers.release(context);
         }

@@ -89,6 +89,7 @@ impl StreamEntry {
             republisher: None,
             schedules: Default::default(),
             definitions: None,
+            served_since: Default::default(),
             intake: Default::default(),
         });
         entry.learn_config();

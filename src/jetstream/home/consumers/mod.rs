@@ -638,8 +638,10 @@ impl Home {
             Task::ConsumerInfo(_, awaited, ..) => *awaited == key,
             _ => false,
         });
-        if is_awaited || !self.is_served(key) {
-            context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
+        let now = context.now.tick();
+        let since = if is_awaited || !self.is_served(key) { now } else { self.streams[&key.stream].served_since };
+        if now - since < entry.config.inactive_threshold {
+            context.store.with_consumer(key, |consumer| consumer.note_activity(since));
         } else if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
             self.end_consumer(context, key);
         }
