@@ -1,7 +1,8 @@
 //! Direct gets for a stream that is deleted or has no leader: a mirror of it answers them, or else a replica.
 //!
-//! Nobody subscribes to the subjects of those then. So the server that leads the oldest such mirror does. Without one, and
-//! once the stream has lost its quorum, the first of its servers that is online does.
+//! Nobody subscribes to the subjects of those then. So the server that leads the oldest such mirror does. Without one, each
+//! replica does that has lost its quorum. It may only be cut off, so it answers the clients of other servers only while
+//! no majority can be there.
 
 use std::collections::{HashMap, HashSet};
 
@@ -22,7 +23,7 @@ pub(super) struct Mirrors {
     answering: HashMap<StreamName, (AccountNo, String)>,
     /// Origins for which that may have to change.
     touched: HashSet<StreamName>,
-    /// Streams whose replicas here have lost their quorum, and no leader has been heard of since.
+    /// Streams whose replicas here have lost their quorum.
     stalled: HashSet<StreamName>,
 }
 
@@ -36,14 +37,10 @@ impl Mirrors {
         self.touched.extend(record.assignment().and_then(direct_origin));
     }
 
-    pub(super) fn quorum_lost(&mut self, record: &StreamRecord) {
-        self.stalled.insert(record.name());
+    pub(super) fn set_stalled(&mut self, record: &StreamRecord, is_stalled: bool) {
+        self.stalled.remove(&record.name());
+        self.stalled.extend(is_stalled.then(|| record.name()));
         self.touched.insert(record.name());
-    }
-
-    /// A server has come or gone, or serves other accounts.
-    pub(super) fn servers_changed(&mut self) {
-        self.touched.extend(self.stalled.iter().cloned());
     }
 
     pub(super) fn review(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
@@ -51,15 +48,13 @@ impl Mirrors {
             let leader = |assignment| peers.leaders(assignment).next();
             let stream = directory.find(&origin.0, &origin.1);
             let is_absent = stream.and_then(leader).is_none();
-            if stream.is_none() || !is_absent {
+            if !stream.is_some_and(|it| it.servers.contains(&peers.me)) {
                 self.stalled.remove(&origin);
             }
             let replica = stream.filter(|it| it.config.allow_direct && self.stalled.contains(&origin));
-            let replica = replica.and_then(|it| Some((*it.voters().iter().find(|id| peers.serves(**id, it))?, it)));
             let mirror = directory.direct_mirrors(&origin).find_map(|mirror| Some((leader(mirror)?, mirror)));
-            let own = mirror.or(replica).filter(|(server, _)| is_absent && *server == peers.me);
-            let new =
-                own.and_then(|(_, it)| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
+            let own = mirror.filter(|_| is_absent).map_or(replica, |(leader, it)| (leader == peers.me).then_some(it));
+            let new = own.and_then(|it| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
             let patterns = direct_gets(desk.server, &origin.1);
             let listens = new.as_ref().map(|(account, _)| *account);
             let old = match new {
@@ -78,23 +73,25 @@ impl Mirrors {
         }
     }
 
-    /// Passes a direct get on to the home that answers it. A server that `is_unheard` has a route and no link, and may be the leader.
+    /// Passes a direct get on to the home that answers it. `may_run` tells the servers that are not known to be away.
     pub(super) fn asked(
         &self,
         desk: &mut Desk<'_>,
         directory: &Directory,
         source: Source,
         passed: Passed<'_>,
-        is_unheard: impl Fn(&ServerId) -> bool,
+        may_run: impl Fn(&ServerId) -> bool,
     ) {
         let Some(Call::DirectGet { stream, .. }) = Call::parse(passed.subject) else { return };
         let Some(account) = desk.server.accounts.get(passed.account) else { return };
         let Some((_, mirror)) = self.answering.get(&(account.name.to_string(), stream.to_owned())) else { return };
         let (shard, _) = desk.places.of_key(place_key(&desk.server.options, &account.name, mirror.as_bytes()));
+        let may_have_leader = |voters: &[ServerId]| 2 * voters.iter().filter(|id| may_run(id)).count() > voters.len();
         let relay = match directory.find(&account.name, stream).filter(|_| mirror == stream) {
-            Some(it) if it.servers.iter().any(is_unheard) => {
+            Some(_) if account.limits.is_none() => {
                 return desk.out.refuse(passed.account, source, passed.subject, passed.reply);
             }
+            Some(it) if desk.server.fences.is_route(source) && may_have_leader(it.voters()) => return,
             Some(it) => RelayMessage::ForFollower { number: it.number, passed },
             None => RelayMessage::ForOrigin { mirror, passed },
         };

@@ -127,7 +127,7 @@ pub(super) enum HomeReport {
     RestoreEnded { number: u64, is_complete: bool },
     HandoverPlanned(u64),
     Paused(u64),
-    QuorumLost(u64),
+    Stalled { number: u64, is_stalled: bool },
     Pulls(PullChanges),
     Relocated(Arrival),
     Lagging(Lag),
@@ -155,9 +155,9 @@ pub(super) fn paused(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Paused(number));
 }
 
-/// A replica here has been without a leader for longer than elections take.
-pub(super) fn quorum_lost(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::QuorumLost(number));
+/// A replica here has been without a leader for longer than elections take, or has one again.
+pub(super) fn stalled(out: &mut Outbox, number: u64, is_stalled: bool) {
+    report(out, HomeReport::Stalled { number, is_stalled });
 }
 
 /// Tells the servers of a stream which pull requests wait here.
@@ -413,7 +413,6 @@ impl Cluster {
             self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer.leads);
             peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
             self.leaders_changed(peer.leads);
-            self.mirrors.servers_changed();
         }
     }
 
@@ -624,7 +623,6 @@ impl Cluster {
 
     fn greeted(&mut self, desk: &mut Desk<'_>, from: ServerId, hello: Hello) {
         self.is_stirred = true;
-        self.mirrors.servers_changed();
         if !hello.is_meta_leader {
             self.briefed.retain(|leader| *leader != from);
         } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
@@ -675,8 +673,8 @@ impl Cluster {
                     self.directory.assignment(changes.number).into_iter().flat_map(|it| it.servers.iter().copied());
                 Message::Pulls(changes).send(self.peers.me, servers, desk.out);
             }
-            HomeReport::QuorumLost(number) => {
-                self.directory.record(number).into_iter().for_each(|it| self.mirrors.quorum_lost(it))
+            HomeReport::Stalled { number, is_stalled } => {
+                self.directory.record(number).into_iter().for_each(|it| self.mirrors.set_stalled(it, is_stalled))
             }
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
@@ -715,8 +713,8 @@ impl Cluster {
         if desk.server.accounts.system() == Some(passed.account) {
             self.system_request(desk, source, passed);
         } else {
-            let is_unheard = |id: &ServerId| self.founding.others().contains(id) && self.peers.hello(*id).is_none();
-            self.mirrors.asked(desk, &self.directory, source, passed, is_unheard);
+            let may_run = |id: &ServerId| self.founding.others().contains(id) || self.peers.is_online(*id);
+            self.mirrors.asked(desk, &self.directory, source, passed, may_run);
         }
     }
 

@@ -53,7 +53,7 @@ impl Home {
             }
             Event::MembersChanged(_) => self.check_members(context, of),
             Event::QuorumLost(_) => {
-                cluster::quorum_lost(context.out, number);
+                cluster::stalled(context.out, number, true);
                 self.leader.tenures.announce(context, of, false);
             }
             Event::GoalReached { goal: revision, members_version, .. } => {
@@ -64,6 +64,9 @@ impl Home {
                 let assignment = assigned.assignment.clone();
                 self.supersede(context, of);
                 assignment.into_iter().for_each(|assignment| _ = self.assign(context, assignment, Birth::Late, None));
+            }
+            Event::LeaderChanged(_) if context.groups.leader(of).is_some() => {
+                cluster::stalled(context.out, number, false)
             }
             Event::LeaderChanged(_) => {}
         }
