@@ -123,6 +123,11 @@ impl Handovers {
         }
     }
 
+    /// The next leader of a stream is at work.
+    pub(super) fn prolong(&mut self, now: Tick, number: u64) {
+        self.pauses.get_mut(&number).into_iter().for_each(|pause| pause.deadline = now + HANDOVER_TIMEOUT_NS);
+    }
+
     pub(super) fn shard_paused(&mut self, number: u64) {
         self.pauses.get_mut(&number).into_iter().for_each(|pause| pause.shards = pause.shards.saturating_sub(1));
     }

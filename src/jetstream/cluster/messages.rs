@@ -46,6 +46,8 @@ pub(super) enum Message {
     Pause(u64),
     /// Back to who has sent that.
     Paused(u64),
+    /// To all: the sender is elected for this stream, and has yet to open many consumers.
+    Opening(u64),
     /// From the leader of a stream to its servers.
     Pulls(PullChanges),
     /// To all: an operator has declared servers lost.

@@ -127,6 +127,7 @@ pub(super) enum HomeReport {
     RestoreEnded { number: u64, is_complete: bool },
     HandoverPlanned(u64),
     Paused(u64),
+    Opening(u64),
     Stalled { number: u64, is_stalled: bool },
     Pulls(PullChanges),
     Relocated(Arrival),
@@ -148,6 +149,11 @@ pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
 /// Has all servers pause the clients of a stream. [`Command::Yield`] follows.
 pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
     report(out, HomeReport::HandoverPlanned(number));
+}
+
+/// Has the clients of a stream stay paused while its new leader opens it.
+pub(super) fn prolong_pause(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::Opening(number));
 }
 
 /// A shard has paused the clients of a group.
@@ -564,6 +570,7 @@ impl Cluster {
             }
             Message::Pause(number) => self.handovers.pause(desk, &self.directory, number, Some(from)),
             Message::Paused(number) => self.handovers.server_paused(number, from),
+            Message::Opening(number) => self.handovers.prolong(desk.now.tick(), number),
             Message::Recover(verdict) => self.recover(desk, verdict),
             Message::Relocated(arrival) => {
                 if let Some(leader) = &mut self.leader {
@@ -676,6 +683,7 @@ impl Cluster {
             HomeReport::Stalled { number, is_stalled } => {
                 self.directory.record(number).into_iter().for_each(|it| self.mirrors.set_stalled(it, is_stalled))
             }
+            HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), desk.out),
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),

@@ -15,6 +15,7 @@ use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Arrival, Mode};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::{Birth, Event};
+use crate::storage::store::CONSUMERS_PER_TURN;
 
 /// Ends what a client waits for at a server that leads no longer.
 pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
@@ -65,10 +66,15 @@ impl Home {
                 self.supersede(context, of);
                 assignment.into_iter().for_each(|assignment| _ = self.assign(context, assignment, Birth::Late, None));
             }
-            Event::LeaderChanged(_) if context.groups.leader(of).is_some() => {
-                cluster::stalled(context.out, number, false)
+            Event::LeaderChanged(_) => {
+                let Some(leader) = context.groups.leader(of) else { return };
+                cluster::stalled(context.out, number, false);
+                if leader == ServerId::of(&context.server.name)
+                    && context.store.committed_consumers(of).nth(CONSUMERS_PER_TURN).is_some()
+                {
+                    cluster::prolong_pause(context.out, number);
+                }
             }
-            Event::LeaderChanged(_) => {}
         }
     }
 

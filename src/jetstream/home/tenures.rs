@@ -11,6 +11,7 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::config::consumer::AckPolicy;
+use crate::jetstream::cluster;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::Incarnation;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
@@ -89,6 +90,7 @@ impl Home {
         };
         let opening = Opening { account, from: 0, unbound: Vec::new() };
         self.leader.tenures.openings.entry(of).or_insert(opening).from = next.number;
+        cluster::prolong_pause(context.out, self.assigned[&of].number);
         let touched = self.leader.touched.len();
         keys.into_iter().for_each(|key| self.open_consumer(context, key));
         let opening = self.leader.tenures.openings.get_mut(&of).expect("it was entered above");
