@@ -105,6 +105,10 @@ impl Group {
 
     /// A server acts as the leader of a term. Returns whether it is followed.
     pub(super) fn hear_leader(&mut self, cx: &mut Context<'_>, leader: ServerId, term: u64) -> bool {
+        // The last frames of a lost leader may come by another shard, and nothing would tell of its loss again.
+        if !self.is_reachable(&cx.common.links, leader) {
+            return false;
+        }
         if term > self.node.term() {
             self.receiving = None;
         }
