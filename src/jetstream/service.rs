@@ -755,14 +755,6 @@ impl JetStream {
         }
     }
 
-    /// The receiver of a delivery has gone while that waited for its commit.
-    pub(crate) fn returned(&self, logs: &mut [SharedLog], flow: u64, seq: u64) {
-        let place = ((flow & !STREAMS) >> LOG_BITS) as usize;
-        if let Some(key) = self.homes[place].consumer_of_flow(flow) {
-            logs[place].store.with_consumer(key, |consumer| consumer.take_back(seq));
-        }
-    }
-
     /// A client has fallen behind with what it has asked for, has caught up, or has gone.
     pub(crate) fn set_lag(&mut self, client: u64, lag: LagState) {
         self.homes.iter_mut().for_each(|home| home.set_lag(client, lag));

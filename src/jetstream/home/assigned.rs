@@ -298,7 +298,7 @@ impl Home {
         {
             self.leader.answers.close_replica(account, &entry.config.name);
         }
-        self.leader.held.release(context, Some(of));
+        self.leader.held.abandon(context, of);
         self.refuse_backlog(context, of);
         self.end_throttle(context, of);
         context.groups.remove(of);

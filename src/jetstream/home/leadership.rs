@@ -35,17 +35,19 @@ impl Home {
                 self.tell_lead(context, of);
                 self.leader.tenures.announce(context, of, true);
             }
-            Event::HandoverPlanned(_) => cluster::plan_handover(context.out, number),
+            Event::HandoverPlanned(_) => {
+                if self.streams.contains_key(&of) {
+                    self.leader.held.drain(of);
+                }
+                cluster::plan_handover(context.out, number);
+            }
             Event::Yields(_) => {
                 self.abandon_opening(context, of);
                 if let Some((entry, account)) = self.streams.get(&of).and_then(|entry| Some((entry, entry.account?))) {
                     self.resubscribe(context, account, of, Some(&entry.config), None);
                 }
             }
-            Event::Drained(_) => {
-                self.leader.held.release(context, None);
-                self.hand_over_pulls(context, of);
-            }
+            Event::Drained(_) => self.hand_over_pulls(context, of),
             Event::Follows(_) => {
                 if self.streams.contains_key(&of) {
                     self.close(context, of);
@@ -89,7 +91,7 @@ impl Home {
             self.resubscribe(context, account, of, Some(&config), None);
             self.names.get_mut(&account).expect("the account has the stream").remove(config.name.as_bytes());
         }
-        self.leader.held.release(context, Some(of));
+        self.leader.held.abandon(context, of);
         self.revoke_pulls(context, of);
         self.abandon_sourcing(context, of);
         self.drop_work(context, of);
@@ -104,11 +106,7 @@ impl Home {
     pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         (entry.intake.backlog, entry.intake.batches) = Default::default();
-        let is_dropped = |task: &mut Task| match task {
-            Task::Pull(asked) => Some(asked.account) == entry.account && *asked.stream == *entry.config.name,
-            task => task.stream() == Some(of),
-        };
-        for task in self.leader.tasks.extract_if(.., is_dropped) {
+        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)) {
             match task {
                 Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
                 Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
@@ -125,9 +123,10 @@ impl Home {
 
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
-        let Leader { yielding, undecided, tasks, .. } = &mut self.leader;
-        let is_finished =
-            |of: &mut Incarnation| !undecided.contains(of) && tasks.iter().all(|task| task.stream() != Some(*of));
+        let Leader { yielding, undecided, tasks, held, .. } = &mut self.leader;
+        let has_tasks =
+            |of| self.streams.get(&of).is_some_and(|entry| tasks.iter().any(|task| task.is_about(of, entry)));
+        let is_finished = |of: &mut Incarnation| !undecided.contains(of) && !held.has(*of) && !has_tasks(*of);
         yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));
     }
 

@@ -331,6 +331,13 @@ enum Timer {
 }
 
 impl Task {
+    fn is_about(&self, of: Incarnation, entry: &StreamEntry) -> bool {
+        match self {
+            Self::Pull(asked) => Some(asked.account) == entry.account && *asked.stream == *entry.config.name,
+            task => task.stream() == Some(of),
+        }
+    }
+
     /// The stream that it is about, if it has found one.
     fn stream(&self) -> Option<Incarnation> {
         Some(match self {
@@ -509,7 +516,7 @@ impl Home {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
         self.leader.pacing.begin_turn(around);
-        self.leader.held.turn(context, around.may_deliver, around.turn_bytes);
+        self.send_held(context, around);
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         // Until then, a push consumer may have a receiver and not know it.
@@ -645,15 +652,11 @@ impl Home {
         }
     }
 
-    pub(super) fn consumer_of_flow(&self, flow: u64) -> Option<ConsumerKey> {
-        self.leader.flows.get(&flow).copied()
-    }
-
     /// Whoever gets the messages of a flow has much waiting.
     pub(super) fn stalled(&mut self, now: &Clock, flow: u64) {
         /// As long as publishers are slowed down for at most.
         const PAUSE_NS: i64 = 5_000_000;
-        let Some(key) = self.consumer_of_flow(flow) else { return };
+        let Some(key) = self.leader.flows.get(&flow).copied() else { return };
         let Some(entry) = self.consumers.get_mut(&key) else { return };
         let until = now.tick() + PAUSE_NS;
         if entry.held_until.is_none_or(|held| held < until) {

@@ -111,12 +111,6 @@ impl Service for Persistence {
         }
     }
 
-    fn returned(&mut self, flow: u64, seq: u64) {
-        if let Some(jetstream) = &self.jetstream {
-            jetstream.returned(&mut self.logs, flow, seq);
-        }
-    }
-
     fn set_lag(&mut self, cid: u64, lag: LagState) {
         if let Some(jetstream) = &mut self.jetstream {
             jetstream.set_lag(cid, lag);

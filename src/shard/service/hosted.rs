@@ -16,9 +16,7 @@ use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
-use super::{
-    Due, Interest as _, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES,
-};
+use super::{Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
@@ -396,16 +394,7 @@ impl Shard {
             match action {
                 ServiceAction::Publish(letter) => {
                     let is_heard = self.post(io, &letter);
-                    match letter.number.filter(|_| !is_heard) {
-                        Some(number) if letter.flow == 0 => unheard.push(number),
-                        // For a subscriber that may not have it, the service would send it again and again.
-                        Some(number)
-                            if !self.interest_for_service().is_wanted(letter.account, letter.message.destination()) =>
-                        {
-                            hosted.call(|service, _, _| service.returned(letter.flow, number));
-                        }
-                        _ => {}
-                    }
+                    unheard.extend(letter.number.filter(|_| !is_heard));
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
@@ -463,10 +452,6 @@ impl Shard {
             }
         }
         unheard
-    }
-
-    fn interest_for_service(&mut self) -> Listeners<'_> {
-        Listeners { accounts: &mut self.accounts, access: &self.config.access, awaited: &self.awaited }
     }
 
     /// Answers a request with 503. Where somebody waits for the answer in another account or on another server, it

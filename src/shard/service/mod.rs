@@ -301,11 +301,6 @@ pub trait Service {
         let _ = (now, number, out);
     }
 
-    /// Nobody listens any more where this [numbered](Outbox::post_numbered) letter of a flow was to go.
-    fn returned(&mut self, flow: u64, number: u64) {
-        let _ = (flow, number);
-    }
-
     /// Whoever gets the messages of this [flow](Letter::flow) has much waiting: for some milliseconds less is welcome.
     fn stalled(&mut self, now: &Clock, flow: u64) {
         let _ = (now, flow);

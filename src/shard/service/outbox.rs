@@ -246,19 +246,17 @@ impl Outbox {
     /// Publishes a message without payload in the default account, and has
     /// [`Service::unheard`](super::Service::unheard) told if nobody listens.
     pub(crate) fn ask(&mut self, subject: &[u8], reply: &[u8], number: u64) {
-        self.post_numbered(&Letter { reply, ..Letter::to(AccountNo::DEFAULT, subject) }, Some(number), |_| ());
+        self.push(&Letter { reply, ..Letter::to(AccountNo::DEFAULT, subject) }, Some(number), |_| ());
     }
 
     /// Publishes a message whose headers and payload are written by `write`.
     #[inline]
     pub(crate) fn post(&mut self, letter: &Letter<'_>, write: impl FnOnce(&mut Vec<u8>)) {
-        self.post_numbered(letter, None, write);
+        self.push(letter, None, write);
     }
 
-    /// The same for a letter of a [flow](Letter::flow), which [comes back](super::Service::returned) under this number if
-    /// nobody listens any more.
     #[inline]
-    pub(crate) fn post_numbered(&mut self, letter: &Letter<'_>, number: Option<u64>, write: impl FnOnce(&mut Vec<u8>)) {
+    fn push(&mut self, letter: &Letter<'_>, number: Option<u64>, write: impl FnOnce(&mut Vec<u8>)) {
         let Letter { account, to, group, subject, reply, header_bytes, payload_bytes, flow, purpose } = *letter;
         let (to, subject) = if subject.is_empty() { (subject, to) } else { (to, subject) };
         let bytes = &mut self.bytes;

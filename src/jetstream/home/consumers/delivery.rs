@@ -62,7 +62,7 @@ impl Outlet<'_> {
         if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
             return Takes::Later;
         }
-        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer) {
+        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer, entry) {
             return Takes::Later;
         }
         match to {
@@ -97,7 +97,7 @@ impl Outlet<'_> {
         message: &Message<'_>,
         delivery: &Delivery,
     ) {
-        let Home { streams, consumers, scratch, leader: Leader { timers, .. }, .. } = &mut *self.home;
+        let Home { streams, consumers, scratch, leader: Leader { timers, held, .. }, .. } = &mut *self.home;
         let Some(entry) = consumers.get_mut(&consumer) else { return };
         scratch.clear();
         scratch.extend_from_slice(&entry.ack_head);
@@ -147,7 +147,10 @@ impl Outlet<'_> {
             flow: entry.flow,
             purpose: if entry.push.is_some() { Purpose::Publication } else { Purpose::Reply },
         };
-        out.post_numbered(&letter, entry.commits_deliveries.then_some(message.seq), |bytes| {
+        if entry.commits_deliveries {
+            held.note(entry, consumer, to, message.seq);
+        }
+        out.post(&letter, |bytes| {
             bytes.extend_from_slice(headers);
             bytes.extend_from_slice(payload);
         });

@@ -7,20 +7,25 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use foldhash::fast::RandomState;
-use indexmap::IndexSet;
+use indexmap::{IndexMap, IndexSet};
+use smallvec::SmallVec;
 
-use super::pull::status;
+use super::ConsumerEntry;
+use super::pull::{PullInbox, status};
+use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
-use crate::shard::service::{Outbox, OutboxPosition, Purpose, ServiceAction};
+use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
+use crate::storage::consumer::{RequestId, Target};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{ConsumerKey, Store};
 
 /// A stream may hold the deliveries of one turn, and a home those of so many. What is held cannot be paced any more.
 const TURNS_MAX: usize = 32;
 const SPARE_MAX: usize = 4;
-/// Nothing more is delivered behind a commit that takes so long: attempts would be used up that no worker has seen.
+/// Behind a commit that takes so long nothing more is delivered, and waits begin anew: no worker has had that time.
 const STALL_NS: i64 = 100_000_000;
 
 /// Those of one home.
@@ -28,16 +33,21 @@ const STALL_NS: i64 = 100_000_000;
 pub(in crate::jetstream::home) struct HeldDeliveries {
     /// None is empty.
     queues: BTreeMap<Incarnation, Queue>,
+    /// Those of the consumer at work.
+    recipients: IndexMap<Option<RequestId>, Recipient, RandomState>,
     bytes: usize,
     turn_bytes: usize,
     /// The number of the last batch.
     count: u64,
-    /// Consumers that wait for room.
+    /// Consumers that wait until a batch has left.
     blocked: IndexSet<ConsumerKey, RandomState>,
+    /// Streams that are being handed over, and whether the server stops. They admit nothing more.
+    draining: BTreeSet<Incarnation>,
+    is_closed: bool,
+    /// The shard had room for deliveries in the last turn.
+    may_send: bool,
     /// Kept for their buffers.
     spare: Vec<Outbox>,
-    may_release: bool,
-    is_closed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +63,17 @@ struct Batch {
     pending: Pending,
     since: Tick,
     letters: Outbox,
+    recipients: Vec<Recipient>,
+}
+
+/// Who gets some messages of a batch.
+#[derive(Debug)]
+struct Recipient {
+    consumer: ConsumerKey,
+    account: AccountNo,
+    /// A copy, as its request may be over. `None` of a push consumer.
+    inbox: Option<PullInbox>,
+    seqs: SmallVec<[u64; 2]>,
 }
 
 impl HeldDeliveries {
@@ -60,26 +81,47 @@ impl HeldDeliveries {
         self.bytes
     }
 
+    pub(in crate::jetstream::home) fn has(&self, of: Incarnation) -> bool {
+        self.queues.contains_key(&of)
+    }
+
     /// Whether a consumer may deliver more. If not, it is woken when it may.
     #[inline]
-    pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey) -> bool {
-        let is_full = |queue: &Queue| queue.bytes >= self.turn_bytes || now - queue.batches[0].since >= STALL_NS;
+    pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey, entry: &ConsumerEntry) -> bool {
+        let is_full = |Queue { batches, bytes }: &Queue| {
+            // An acknowledgement of a later batch would cover what is taken back of this one.
+            let is_unsure = entry.config.ack_policy == AckPolicy::All && batches[0].number <= entry.last_batch;
+            is_unsure || *bytes >= self.turn_bytes || now - batches[0].since >= STALL_NS
+        };
         let is_blocked = self.bytes > TURNS_MAX * self.turn_bytes || self.queues.get(&key.stream).is_some_and(is_full);
         if is_blocked {
             self.blocked.insert(key);
         }
-        !is_blocked && !self.is_closed
+        !is_blocked && !self.is_closed && !self.draining.contains(&key.stream)
+    }
+
+    /// The consumer at work has made a delivery. [`HeldDeliveries::open_batch`] follows its last one.
+    #[inline]
+    pub(super) fn note(&mut self, entry: &ConsumerEntry, consumer: ConsumerKey, to: Target, seq: u64) {
+        let request = if let Target::Request(id) = to { Some(id) } else { None };
+        let recipient = self.recipients.entry(request).or_insert_with(|| {
+            let inbox = request.map(|id| entry.requests[&id.0].clone());
+            Recipient { consumer, account: entry.account, inbox, seqs: SmallVec::new() }
+        });
+        recipient.seqs.push(seq);
     }
 
     /// Returns the number of the batch that waits for `pending`, which is the last one of its stream.
     pub(super) fn open_batch(&mut self, now: Tick, of: Incarnation, pending: Pending) -> u64 {
         let batches = &mut self.queues.entry(of).or_default().batches;
-        if let Some(last) = batches.back().filter(|last| last.pending == pending) {
+        let recipients = self.recipients.drain(..).map(|(_, recipient)| recipient);
+        if let Some(last) = batches.back_mut().filter(|last| last.pending == pending) {
+            last.recipients.extend(recipients);
             return last.number;
         }
         self.count += 1;
         let letters = self.spare.pop().unwrap_or_default();
-        batches.push_back(Batch { number: self.count, pending, since: now, letters });
+        batches.push_back(Batch { number: self.count, pending, since: now, letters, recipients: recipients.collect() });
         self.count
     }
 
@@ -92,47 +134,47 @@ impl HeldDeliveries {
         }
     }
 
-    /// Sends what is committed, if the shard has room for deliveries.
-    pub(in crate::jetstream::home) fn turn(&mut self, context: &mut Context<'_>, may_deliver: bool, turn_bytes: usize) {
-        (self.may_release, self.turn_bytes) = (may_deliver, turn_bytes);
-        if may_deliver {
-            self.release(context, None);
+    /// Before a handover. Nothing could be taken back once the consumers have stopped, so that waits until all has left.
+    pub(in crate::jetstream::home) fn drain(&mut self, of: Incarnation) {
+        self.draining.insert(of);
+    }
+
+    /// A stream is led here no longer, so its group proves nothing more. Who has pulled what waits for that is told.
+    pub(in crate::jetstream::home) fn abandon(&mut self, context: &mut Context<'_>, stream: Incarnation) {
+        self.draining.remove(&stream);
+        let lost = self.take_batches(context, |_, of, pending| of == stream && pending.is_of_group());
+        for Recipient { account, inbox, .. } in lost.into_iter().flat_map(|batch| batch.recipients) {
+            inbox.into_iter().for_each(|inbox| status(context.out, account, &inbox.reply, LEADERSHIP_CHANGE, ""));
         }
     }
 
-    /// Sends what is committed. A group that is `abandoned` here proves nothing more, so what waits for it is dropped.
-    pub(in crate::jetstream::home) fn release(&mut self, context: &mut Context<'_>, abandoned: Option<Incarnation>) {
-        let mut has_room = false;
-        self.queues.retain(|of, queue| {
-            while let Some(pending) = queue.batches.front().map(|batch| batch.pending) {
-                let is_committed = context.store.is_committed(*of, pending);
-                let is_lost = abandoned == Some(*of) && pending.is_of_group();
-                if !is_committed && !is_lost {
-                    return true;
-                }
-                let mut letters = queue.batches.pop_front().expect("it was the first").letters;
-                (queue.bytes, self.bytes, has_room) =
-                    (queue.bytes - letters.bytes(), self.bytes - letters.bytes(), true);
-                if is_committed {
-                    letters.move_to(OutboxPosition::default(), context.out);
-                    self.spare.extend((self.spare.len() < SPARE_MAX).then_some(letters));
-                } else {
-                    end_pulls(&letters, context.out);
-                }
+    /// Takes batches off the fronts of the queues, and wakes who has waited for that.
+    fn take_batches(
+        &mut self,
+        context: &mut Context<'_>,
+        is_over: impl Fn(&Store, Incarnation, Pending) -> bool,
+    ) -> Vec<Batch> {
+        let mut taken = Vec::new();
+        self.queues.retain(|of, Queue { batches, bytes }| {
+            let count = batches.iter().take_while(|batch| is_over(&context.store, *of, batch.pending)).count();
+            for batch in batches.drain(..count) {
+                (*bytes, self.bytes) = (*bytes - batch.letters.bytes(), self.bytes - batch.letters.bytes());
+                taken.push(batch);
             }
-            false
+            !batches.is_empty()
         });
-        if has_room {
+        if !taken.is_empty() {
             // The first one has used up the room, and would do so again.
             let mut blocked = self.blocked.drain(..);
             let first = blocked.next();
             blocked.chain(first).for_each(|key| context.store.wake_consumer(key));
         }
+        taken
     }
 
     /// Whether the next turn has something to send.
     pub(in crate::jetstream::home) fn are_due(&self, store: &Store) -> bool {
-        self.may_release && self.queues.iter().any(|(of, queue)| store.is_committed(*of, queue.batches[0].pending))
+        self.may_send && self.queues.iter().any(|(of, queue)| store.is_committed(*of, queue.batches[0].pending))
     }
 
     pub(in crate::jetstream::home) fn rest(&mut self) {
@@ -141,18 +183,42 @@ impl HeldDeliveries {
     }
 }
 
-/// Tells those who have pulled these deliveries that they will not come.
-fn end_pulls(letters: &Outbox, out: &mut Outbox) {
-    let inboxes = letters.actions().filter_map(|action| match action {
-        ServiceAction::Publish(it) if it.number.is_some() && it.purpose == Purpose::Reply => {
-            Some((it.account, it.message.to))
-        }
-        _ => None,
-    });
-    BTreeSet::from_iter(inboxes).into_iter().for_each(|(account, to)| status(out, account, to, LEADERSHIP_CHANGE, ""));
-}
-
 impl Home {
+    /// Sends what is committed, if the shard has room for deliveries.
+    pub(in crate::jetstream::home) fn send_held(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
+        let held = &mut self.leader.held;
+        (held.may_send, held.turn_bytes) = (around.may_deliver, around.turn_bytes);
+        for mut batch in
+            held.take_batches(context, |store, of, pending| around.may_deliver && store.is_committed(of, pending))
+        {
+            batch.recipients.iter().for_each(|it| self.check_recipient(context, around.interest, it, batch.since));
+            batch.letters.move_to(OutboxPosition::default(), context.out);
+            let spare = &mut self.leader.held.spare;
+            spare.extend((spare.len() < SPARE_MAX).then_some(batch.letters));
+        }
+    }
+
+    /// Takes the messages back if the recipient has gone, by the test that had admitted them.
+    fn check_recipient(
+        &self,
+        context: &mut Context<'_>,
+        interest: &mut dyn Interest,
+        recipient: &Recipient,
+        since: Tick,
+    ) {
+        let (now, Recipient { consumer: key, account, inbox, seqs }) = (context.now.tick(), recipient);
+        let Some(ConsumerEntry { config, .. }) = self.consumers.get(key).map(Box::as_ref) else { return };
+        let listens = match inbox {
+            Some(inbox) => inbox.is_reachable(interest, *account, now),
+            None => interest.is_named(*account, config.deliver_subject.as_bytes(), config.deliver_group.as_bytes()),
+        };
+        if !listens {
+            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| consumer.take_back(*seq)));
+        } else if now - since >= STALL_NS {
+            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| _ = consumer.progress(now, *seq)));
+        }
+    }
+
     /// Before a stop: a further delivery might be committed, and not leave any more.
     pub(in crate::jetstream) fn hold_no_more(&mut self) {
         self.leader.held.is_closed = true;

@@ -39,7 +39,7 @@ pub(in crate::jetstream) struct Asked {
 }
 
 /// Where the messages of a request go.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::jetstream::home) struct PullInbox {
     /// Id of the connection that the request has come from.
     pub(in crate::jetstream::home) client: u64,
