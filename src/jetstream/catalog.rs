@@ -163,11 +163,12 @@ pub(super) enum Command {
         number: u64,
         successor: ServerId,
     },
-    /// In a cluster: these requests have waited at the former leader of that stream.
+    /// In a cluster: these requests have waited at the leader of that stream in an earlier term.
     AdoptPulls {
         account: String,
         name: String,
         number: u64,
+        term: u64,
         pulls: Vec<super::cluster::WaitingPull>,
     },
     /// In a cluster: the clients of that stream are paused, and all that they had sent has come.

@@ -1,7 +1,8 @@
 //! The pull requests that wait at the leaders of this server's replicas, so that the next leader can serve them.
 //!
 //! Leaders tell the servers of a stream what changes. None of it is stored: workers that poll an idle
-//! stream would keep its group and three disks at work.
+//! stream would keep its group and three disks at work. News of different servers comes in any order, so a new leader is offered
+//! all that was left, and takes what is of the term before its own.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,8 +20,8 @@ use crate::storage::consumer::PullRequest;
 
 /// How long a new leader waits for the last word of the former one, which may be frozen.
 const RESIGNATION_TIMEOUT_NS: i64 = 250_000_000;
-/// How long requests are kept for a stream without a leader.
-const LEADERLESS_NS: i64 = 10_000_000_000;
+/// How long requests are kept after their leader has gone.
+const ORPHANED_NS: i64 = 10_000_000_000;
 
 /// The numbers of a consumer and of one of its requests.
 type PullId = (u32, u64);
@@ -38,6 +39,7 @@ pub(in crate::jetstream) struct WaitingPull {
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::jetstream) struct PullChanges {
     pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) term: u64,
     /// By the clock of the sender, as the ends of the requests are.
     pub(in crate::jetstream) at: Tick,
     pub(in crate::jetstream) pulls: Vec<(PullId, Option<WaitingPull>)>,
@@ -46,16 +48,21 @@ pub(in crate::jetstream) struct PullChanges {
 /// See the module. Streams go by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct WaitingPulls {
-    by_leader: BTreeMap<(u64, ServerId), BTreeMap<PullId, WaitingPull>>,
-    /// Those whose leader has gone, and how long they are kept.
-    orphans: Vec<(u64, Tick, Vec<WaitingPull>)>,
+    /// With the leader's term.
+    by_leader: BTreeMap<(u64, ServerId), (u64, BTreeMap<PullId, WaitingPull>)>,
+    /// Those whose leader has gone, by stream and term, and how long they are kept.
+    orphans: BTreeMap<(u64, u64), (Tick, Vec<WaitingPull>)>,
+    /// When those are looked at next.
+    review_at: Option<Tick>,
     /// Former leaders of streams that are led here, and how long they are waited for.
     awaited: VecDeque<(Tick, u64, ServerId)>,
 }
 
 impl WaitingPulls {
-    pub(super) fn update(&mut self, now: Tick, from: ServerId, PullChanges { number, at, pulls }: PullChanges) {
-        let known = self.by_leader.entry((number, from)).or_default();
+    pub(super) fn update(&mut self, now: Tick, from: ServerId, PullChanges { number, term, at, pulls }: PullChanges) {
+        // Only its link had gone.
+        self.orphans.remove(&(number, term));
+        let (_, known) = self.by_leader.entry((number, from)).or_insert((term, BTreeMap::new()));
         for (id, pull) in pulls {
             known.remove(&id);
             if let Some(mut pull) = pull {
@@ -70,18 +77,19 @@ impl WaitingPulls {
 
     /// Repeats this server's own to one whose link has come up.
     pub(super) fn brief(&self, at: Tick, directory: &Directory, peers: &Peers, to: ServerId, out: &mut Outbox) {
-        for (&(number, leader), known) in &self.by_leader {
+        for (&(number, leader), &(term, ref known)) in &self.by_leader {
             if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
                 let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
-                peers.send(to, &Message::Pulls(PullChanges { number, at, pulls }), out);
+                peers.send(to, &Message::Pulls(PullChanges { number, term, at, pulls }), out);
             }
         }
     }
 
     /// A server has ceased to lead a stream, or is lost.
     pub(super) fn resigned(&mut self, now: Tick, leader: ServerId, number: u64) {
-        if let Some(known) = self.by_leader.remove(&(number, leader)) {
-            self.orphans.push((number, now + LEADERLESS_NS, known.into_values().collect()));
+        if let Some((term, known)) = self.by_leader.remove(&(number, leader)) {
+            self.orphans.insert((number, term), (now + ORPHANED_NS, known.into_values().collect()));
+            self.review_at = Some(now);
         }
     }
 
@@ -92,6 +100,7 @@ impl WaitingPulls {
 
     /// This server has begun to lead a stream.
     pub(super) fn elected(&mut self, now: Tick, peers: &Peers, number: u64) {
+        self.review_at = Some(now);
         let former = peers.hellos().filter(|(id, _)| *id != peers.me && self.by_leader.contains_key(&(number, *id)));
         self.awaited.extend(former.map(|(id, _)| (now + RESIGNATION_TIMEOUT_NS, number, id)));
     }
@@ -107,11 +116,16 @@ impl WaitingPulls {
                 self.resigned(now, former, number);
             }
         }
-        let settled = self.orphans.extract_if(.., |(number, end, _)| *end <= now || leaders(*number).next().is_some());
-        for (number, _, pulls) in settled.filter(|(number, ..)| is_led_here(*number)) {
-            let (account, name) = directory.record(number).expect("it has a leader").name();
-            desk.command(None, Command::AdoptPulls { account, name, number, pulls });
+        if self.review_at.is_some_and(|due| due <= now) {
+            let orphans = std::mem::take(&mut self.orphans).into_iter().filter(|(_, (end, _))| now < *end);
+            let (adopted, kept) = orphans.partition(|((number, _), _)| is_led_here(*number));
+            self.orphans = kept;
+            for ((number, term), (_, pulls)) in adopted {
+                let (account, name) = directory.record(number).expect("it has a leader").name();
+                desk.command(None, Command::AdoptPulls { account, name, number, term, pulls });
+            }
+            self.review_at = self.orphans.values().map(|(end, _)| *end).max();
         }
-        self.awaited.front().map(|(due, ..)| *due).into_iter().chain(self.orphans.first().map(|(_, end, _)| *end)).min()
+        self.awaited.front().map(|(due, ..)| *due).into_iter().chain(self.review_at).min()
     }
 }

@@ -183,8 +183,8 @@ impl Home {
                     self.hand_over(context, number, successor);
                     Pending::NONE
                 }
-                Command::AdoptPulls { account, number, pulls, .. } => {
-                    self.adopt_pulls(context, &account, number, pulls);
+                Command::AdoptPulls { account, number, term, pulls, .. } => {
+                    self.adopt_pulls(context, &account, (number, term), pulls);
                     Pending::NONE
                 }
                 Command::Yield { number, .. } => {

@@ -343,6 +343,11 @@ impl Groups {
         self.group(of).filter(|_| self.common.has_histories()).map(Group::history)
     }
 
+    /// The last earlier term in which anything was committed, and the present one.
+    pub(crate) fn terms(&self, of: Incarnation) -> Option<(Option<u64>, u64)> {
+        self.group(of).map(Group::terms)
+    }
+
     /// Whether a history is known to have all that a replica has committed.
     pub(crate) fn is_part_of(&self, of: Incarnation, history: &History) -> bool {
         self.group(of).is_some_and(|group| group.is_part_of(history))

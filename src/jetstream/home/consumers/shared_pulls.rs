@@ -104,24 +104,28 @@ impl Home {
             }
             pulls.extend(former.into_keys().map(|id| ((key.number, id), None)));
         }
-        if let Some(assigned) =
-            keys.first().and_then(|key| self.assigned.get(&key.stream)).filter(|_| !pulls.is_empty())
-        {
-            cluster::share_pulls(context.out, PullChanges { number: assigned.number, at: context.now.tick(), pulls });
+        let Some(of) = keys.first().map(|key| key.stream).filter(|_| !pulls.is_empty()) else { return };
+        if let Some((assigned, (_, term))) = self.assigned.get(&of).zip(context.groups.terms(of)) {
+            cluster::share_pulls(
+                context.out,
+                PullChanges { number: assigned.number, term, at: context.now.tick(), pulls },
+            );
         }
     }
 
-    /// Serves the requests that a former leader has left.
+    /// Serves the requests that a former leader has left, unless another has had them since.
     pub(in crate::jetstream::home) fn adopt_pulls(
         &mut self,
         context: &mut Context<'_>,
         account: &str,
-        number: u64,
+        (number, term): (u64, u64),
         pulls: Vec<WaitingPull>,
     ) {
-        let Some(account) = context.server.accounts.number_of(account) else { return };
+        let is_next = |of: &Incarnation| context.groups.terms(*of).is_some_and(|(former, _)| former == Some(term));
+        let of = self.numbers.get(&number).copied().filter(is_next);
+        let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
-            let key = self.numbers.get(&number).and_then(|of| self.find_consumer(*of, consumer.as_bytes()));
+            let key = self.find_consumer(of, consumer.as_bytes());
             // A pinned client is chosen anew.
             let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {

@@ -101,6 +101,11 @@ impl Group {
         History::new(&self.state.lineage, self.commit_id())
     }
 
+    pub(in crate::storage::replication) fn terms(&self) -> (Option<u64>, u64) {
+        let present = self.node.term();
+        (self.state.lineage.ids().map(|id| id.term).filter(|term| *term < present).last(), present)
+    }
+
     pub(in crate::storage::replication) fn is_part_of(&self, history: &History) -> bool {
         history.has(self.commit_id().max(self.state.committed))
     }
