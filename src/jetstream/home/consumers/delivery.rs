@@ -62,7 +62,7 @@ impl Outlet<'_> {
         if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
             return Takes::Later;
         }
-        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer, entry) {
+        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer) {
             return Takes::Later;
         }
         match to {

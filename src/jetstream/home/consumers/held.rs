@@ -14,7 +14,6 @@ use super::ConsumerEntry;
 use super::pull::{PullInbox, status};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
-use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
@@ -87,12 +86,9 @@ impl HeldDeliveries {
 
     /// Whether a consumer may deliver more. If not, it is woken when it may.
     #[inline]
-    pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey, entry: &ConsumerEntry) -> bool {
-        let is_full = |Queue { batches, bytes }: &Queue| {
-            // An acknowledgement of a later batch would cover what is taken back of this one.
-            let is_unsure = entry.config.ack_policy == AckPolicy::All && batches[0].number <= entry.last_batch;
-            is_unsure || *bytes >= self.turn_bytes || now - batches[0].since >= STALL_NS
-        };
+    pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey) -> bool {
+        let is_full =
+            |Queue { batches, bytes }: &Queue| *bytes >= self.turn_bytes || now - batches[0].since >= STALL_NS;
         let is_blocked = self.bytes > TURNS_MAX * self.turn_bytes || self.queues.get(&key.stream).is_some_and(is_full);
         if is_blocked {
             self.blocked.insert(key);

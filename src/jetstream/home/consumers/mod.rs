@@ -423,9 +423,9 @@ impl Home {
             account.usage.add_consumers(of.config.replicas(), 1);
         }
         let mut entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
-        // A copier knows what it has. Who chooses early acknowledgements wants no wait for the disk.
-        let has_jobs =
-            matches!(entry.config.ack_policy, AckPolicy::Explicit | AckPolicy::All) && !entry.config.copies();
+        // With the policy `all`, a later acknowledgement would cover a delivery that a crash has kept from leaving.
+        let has_jobs = entry.config.ack_policy == AckPolicy::Explicit && !entry.config.copies();
+        // Who chooses early acknowledgements wants no wait for the disk.
         let is_committed = of.is_replica || context.draft(key.stream).config().durability == Durability::Flushed;
         if has_jobs && is_committed {
             entry.commits_deliveries =
