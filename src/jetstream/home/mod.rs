@@ -516,7 +516,7 @@ impl Home {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.leader.turn += 1;
         self.leader.pacing.begin_turn(around);
-        self.send_held(context, around);
+        self.leader.held.turn(context, around);
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         // Until then, a push consumer may have a receiver and not know it.

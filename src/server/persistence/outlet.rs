@@ -95,6 +95,10 @@ impl store::Outlet for Outlet<'_> {
         self.out.bytes() >= self.out_max
     }
 
+    fn can_hold(&mut self, consumer: ConsumerKey) -> bool {
+        self.jetstream.as_mut().is_none_or(|jetstream| jetstream.can_hold(consumer))
+    }
+
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
         if self.is_full() {
             debug_assert!(self.interrupted.is_none_or(|other| other == consumer), "the store stops at a full outlet");

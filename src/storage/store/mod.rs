@@ -170,6 +170,13 @@ pub trait Outlet {
         false
     }
 
+    /// Whether a consumer that [commits its deliveries](Consumer::commit_deliveries) may make any in this turn. If not,
+    /// it gives no message up either, and has to be woken.
+    fn can_hold(&mut self, consumer: ConsumerKey) -> bool {
+        let _ = consumer;
+        true
+    }
+
     /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
     /// looked for.
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {

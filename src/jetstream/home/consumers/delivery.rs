@@ -54,15 +54,17 @@ impl Outlet<'_> {
         self.home.note_growth(stream);
     }
 
+    /// Whether there is room to hold the deliveries of a consumer.
+    pub(crate) fn can_hold(&mut self, consumer: ConsumerKey) -> bool {
+        self.home.leader.held.admits(self.now.tick(), consumer)
+    }
+
     /// Whether a receiver can take a message.
     pub(crate) fn takes(&mut self, interest: &mut dyn Interest, consumer: ConsumerKey, to: Target) -> Takes {
         let turn = self.home.leader.turn;
         let Some(entry) = self.home.consumers.get_mut(&consumer) else { return Takes::Later };
         entry.held_until.take_if(|until| *until <= self.now.tick());
         if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
-            return Takes::Later;
-        }
-        if entry.commits_deliveries && !self.home.leader.held.admits(self.now.tick(), consumer) {
             return Takes::Later;
         }
         match to {

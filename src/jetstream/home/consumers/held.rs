@@ -5,6 +5,7 @@
 //! receiver has gone meanwhile is taken back.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use indexmap::{IndexMap, IndexSet};
@@ -14,6 +15,7 @@ use super::ConsumerEntry;
 use super::pull::{PullInbox, status};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
@@ -70,9 +72,27 @@ struct Batch {
 struct Recipient {
     consumer: ConsumerKey,
     account: AccountNo,
+    /// As it was: an update may move a push consumer.
+    config: Arc<ConsumerConfig>,
     /// A copy, as its request may be over. `None` of a push consumer.
     inbox: Option<PullInbox>,
     seqs: SmallVec<[u64; 2]>,
+}
+
+impl Recipient {
+    /// Takes the messages back if the recipient has gone, by the test that had admitted them.
+    fn check(&self, context: &mut Context<'_>, interest: &mut dyn Interest, since: Tick) {
+        let (now, Self { consumer: key, account, config, inbox, seqs }) = (context.now.tick(), self);
+        let listens = match inbox {
+            Some(inbox) => inbox.is_reachable(interest, *account, now),
+            None => interest.is_named(*account, config.deliver_subject.as_bytes(), config.deliver_group.as_bytes()),
+        };
+        if !listens {
+            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| consumer.take_back(*seq)));
+        } else if now - since >= STALL_NS {
+            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| _ = consumer.progress(now, *seq)));
+        }
+    }
 }
 
 impl HeldDeliveries {
@@ -85,7 +105,6 @@ impl HeldDeliveries {
     }
 
     /// Whether a consumer may deliver more. If not, it is woken when it may.
-    #[inline]
     pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey) -> bool {
         let is_full =
             |Queue { batches, bytes }: &Queue| *bytes >= self.turn_bytes || now - batches[0].since >= STALL_NS;
@@ -102,7 +121,13 @@ impl HeldDeliveries {
         let request = if let Target::Request(id) = to { Some(id) } else { None };
         let recipient = self.recipients.entry(request).or_insert_with(|| {
             let inbox = request.map(|id| entry.requests[&id.0].clone());
-            Recipient { consumer, account: entry.account, inbox, seqs: SmallVec::new() }
+            Recipient {
+                consumer,
+                account: entry.account,
+                config: Arc::clone(&entry.config),
+                inbox,
+                seqs: SmallVec::new(),
+            }
         });
         recipient.seqs.push(seq);
     }
@@ -130,6 +155,17 @@ impl HeldDeliveries {
         }
     }
 
+    /// Sends what is committed, if the shard has room for deliveries.
+    pub(in crate::jetstream::home) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
+        (self.may_send, self.turn_bytes) = (around.may_deliver, around.turn_bytes);
+        let is_due = |store: &Store, of, pending| around.may_deliver && store.is_committed(of, pending);
+        for mut batch in self.take_batches(context, is_due) {
+            batch.recipients.iter().for_each(|it| it.check(context, around.interest, batch.since));
+            batch.letters.move_to(OutboxPosition::default(), context.out);
+            self.spare.extend((self.spare.len() < SPARE_MAX).then_some(batch.letters));
+        }
+    }
+
     /// Before a handover. Nothing could be taken back once the consumers have stopped, so that waits until all has left.
     pub(in crate::jetstream::home) fn drain(&mut self, of: Incarnation) {
         self.draining.insert(of);
@@ -138,7 +174,9 @@ impl HeldDeliveries {
     /// A stream is led here no longer, so its group proves nothing more. Who has pulled what waits for that is told.
     pub(in crate::jetstream::home) fn abandon(&mut self, context: &mut Context<'_>, stream: Incarnation) {
         self.draining.remove(&stream);
-        let lost = self.take_batches(context, |_, of, pending| of == stream && pending.is_of_group());
+        let is_of_group =
+            self.queues.get(&stream).is_some_and(|it| it.batches.iter().any(|batch| batch.pending.is_of_group()));
+        let lost = self.take_batches(context, |_, of, _| of == stream && is_of_group);
         for Recipient { account, inbox, .. } in lost.into_iter().flat_map(|batch| batch.recipients) {
             inbox.into_iter().for_each(|inbox| status(context.out, account, &inbox.reply, LEADERSHIP_CHANGE, ""));
         }
@@ -180,41 +218,6 @@ impl HeldDeliveries {
 }
 
 impl Home {
-    /// Sends what is committed, if the shard has room for deliveries.
-    pub(in crate::jetstream::home) fn send_held(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
-        let held = &mut self.leader.held;
-        (held.may_send, held.turn_bytes) = (around.may_deliver, around.turn_bytes);
-        for mut batch in
-            held.take_batches(context, |store, of, pending| around.may_deliver && store.is_committed(of, pending))
-        {
-            batch.recipients.iter().for_each(|it| self.check_recipient(context, around.interest, it, batch.since));
-            batch.letters.move_to(OutboxPosition::default(), context.out);
-            let spare = &mut self.leader.held.spare;
-            spare.extend((spare.len() < SPARE_MAX).then_some(batch.letters));
-        }
-    }
-
-    /// Takes the messages back if the recipient has gone, by the test that had admitted them.
-    fn check_recipient(
-        &self,
-        context: &mut Context<'_>,
-        interest: &mut dyn Interest,
-        recipient: &Recipient,
-        since: Tick,
-    ) {
-        let (now, Recipient { consumer: key, account, inbox, seqs }) = (context.now.tick(), recipient);
-        let Some(ConsumerEntry { config, .. }) = self.consumers.get(key).map(Box::as_ref) else { return };
-        let listens = match inbox {
-            Some(inbox) => inbox.is_reachable(interest, *account, now),
-            None => interest.is_named(*account, config.deliver_subject.as_bytes(), config.deliver_group.as_bytes()),
-        };
-        if !listens {
-            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| consumer.take_back(*seq)));
-        } else if now - since >= STALL_NS {
-            context.store.with_consumer(*key, |consumer| seqs.iter().for_each(|seq| _ = consumer.progress(now, *seq)));
-        }
-    }
-
     /// Before a stop: a further delivery might be committed, and not leave any more.
     pub(in crate::jetstream) fn hold_no_more(&mut self) {
         self.leader.held.is_closed = true;

@@ -89,13 +89,14 @@ impl Store {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.dirty = false;
+        let is_held = entry.consumer.next_to_commit().is_some();
         let may_begin = entry.begins_after.is_none() && !slot.awaits_expiry();
         #[cfg(test)]
         SERVED.set(SERVED.get() + 1);
         // Each delivery tells how many messages are left. Without filters the stream knows; with filters they are
         // counted, and nothing is delivered before that is done.
         self.count_left(key);
-        if !may_begin || !self.counted(key) {
+        if !may_begin || !self.counted(key) || is_held && !outlet.can_hold(key) {
             // That may take long on a disk that fails: requests end in their time all the same.
             if let Some(entry) = self.entry(key) {
                 entry.expire(now.tick());
