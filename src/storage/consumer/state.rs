@@ -341,8 +341,7 @@ impl Consumer {
     /// When [`Consumer::next`] is to be called again, if nothing happens before. `None`: not at all.
     #[must_use]
     pub(crate) fn next_deadline(&self) -> Option<Tick> {
-        let expires = self.requests.as_ref().map_or(NEVER, |requests| requests.earliest());
-        let mut deadline = expires.min(self.inactive_at());
+        let mut deadline = self.next_expiry().unwrap_or(NEVER);
         if !self.is_idle() {
             let mut work = self.ledger.earliest();
             let new_waits = self.num_pending > 0 && !self.is_full();
@@ -359,6 +358,12 @@ impl Consumer {
             deadline = deadline.min(work);
         }
         (deadline != NEVER).then_some(deadline)
+    }
+
+    /// The same for [`Consumer::expire`], while it may not deliver.
+    pub(crate) fn next_expiry(&self) -> Option<Tick> {
+        let expires = self.requests.as_ref().map_or(NEVER, |requests| requests.earliest());
+        Some(expires.min(self.inactive_at())).filter(|deadline| *deadline != NEVER)
     }
 
     /// What is true of the accounts whenever something is recorded.

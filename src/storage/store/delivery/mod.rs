@@ -10,7 +10,7 @@ pub(super) use self::counting::Count;
 use super::reads::indexed::{Indexed, Selected};
 use super::reads::{Fetched, Pattern, UPCOMING};
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
 use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
 use crate::storage::log::{Incarnation, Pending, Urgency};
@@ -101,7 +101,7 @@ impl Store {
             if let Some(entry) = self.entry(key) {
                 entry.expire(now.tick());
             }
-            return self.tell(now, key, outlet);
+            return self.tell(now, key, Consumer::next_expiry, outlet);
         }
         let mut budget = SLICE;
         let is_short = self.awaiting_memory.is_some();
@@ -176,7 +176,7 @@ impl Store {
                 }
             }
         }
-        self.tell(now, key, outlet);
+        self.tell(now, key, Consumer::next_deadline, outlet);
     }
 
     /// Limits what consumers hold while memory is short, and lets them go on afterwards.
@@ -240,7 +240,13 @@ impl Store {
     }
 
     /// Events, records and the timer, after whatever has happened to a consumer.
-    fn tell(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+    fn tell(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        deadline: fn(&Consumer) -> Option<Tick>,
+        outlet: &mut impl Outlet,
+    ) {
         self.apply_acks(now, key);
         let Some(entry) = self.entry(key) else { return };
         for event in entry.drain_events().filter(|event| !matches!(event, Event::Acknowledged { .. })) {
@@ -249,7 +255,7 @@ impl Store {
         if let Some(urgency) = entry.changed() {
             self.record(now, key, urgency);
         }
-        let due = self.entry(key).and_then(|consumer| consumer.next_deadline());
+        let due = self.consumer(key).and_then(deadline);
         self.arm(Wake::Consumer(key), due);
         self.note_held(key);
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
