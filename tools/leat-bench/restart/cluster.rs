@@ -100,6 +100,8 @@ impl Cluster {
             (server.process, server.url) = (Some(process), url);
         } else {
             self.insist("STREAM.LEADER.STEPDOWN.S", &json!({}), |_| Some(())).await?;
+            // The former leader still answers for a moment.
+            sleep(POLL_INTERVAL).await;
         }
         self.await_leader().await?;
         self.await_health().await
