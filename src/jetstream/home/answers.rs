@@ -31,6 +31,8 @@ pub(super) struct Answers {
     replicas: HashMap<(AccountNo, Box<str>), Incarnation, RandomState>,
     /// By account and name of the stream, until they are committed.
     changes: HashMap<(AccountNo, Box<str>), Changes, RandomState>,
+    /// The earliest flush that deliveries wait for. They leave in the turn after it, and answers behind them.
+    pub(super) deliveries: Option<Pending>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -216,23 +218,28 @@ impl Answers {
             let confirmed = context.store.confirmation(context.now, of, pending);
             return self.replicated.push(of, confirmed, head, [to, headers, payload]);
         }
-        if !context.is_flushed(pending) {
+        if !context.is_flushed(pending) || self.deliveries.is_some_and(|first| context.is_flushed(first)) {
             return self.waiting.push(of, pending, head, [to, headers, payload]);
         }
         // What the last flush has set free goes first: clients count on the order.
-        self.release(context);
+        self.release_flushed(context);
         match headers {
             [] => send(context.out, letter, payload),
             _ => send(context.out, &Letter { header_bytes: headers.len(), ..*letter }, &[headers, payload].concat()),
         }
     }
 
-    /// Sends what is committed.
     #[inline]
-    pub(super) fn release(&mut self, context: &mut Context<'_>) {
+    fn release_flushed(&mut self, context: &mut Context<'_>) {
         if let Some(proof) = &context.proof {
             self.waiting.release(proof, |head, text| head.send(context.out, text));
         }
+    }
+
+    /// Sends what is committed.
+    #[inline]
+    pub(super) fn release(&mut self, context: &mut Context<'_>) {
+        self.release_flushed(context);
         if !self.replicas.is_empty() {
             self.replicated.release_each(|of| context.store.proof_of(of), |head, text| head.send(context.out, text));
         }

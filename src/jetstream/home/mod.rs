@@ -517,6 +517,7 @@ impl Home {
         self.leader.turn += 1;
         self.leader.pacing.begin_turn(around);
         self.leader.held.turn(context, around);
+        self.leader.answers.deliveries = self.leader.held.first_flush();
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         // Until then, a push consumer may have a receiver and not know it.

@@ -170,6 +170,9 @@ impl Outlet<'_> {
         let (leader, Some(entry)) = (&mut self.home.leader, self.home.consumers.get_mut(&consumer)) else { return };
         if !pending.is_none() {
             entry.last_batch = leader.held.open_batch(self.now.tick(), consumer.stream, pending);
+            if !pending.is_of_group() {
+                leader.answers.deliveries.get_or_insert(pending);
+            }
         }
         leader.held.hold((consumer.stream, entry.last_batch), out, from);
         leader.pulls.touch(self.now.tick(), consumer);

@@ -45,8 +45,6 @@ pub(in crate::jetstream::home) struct HeldDeliveries {
     /// Streams that are being handed over, and whether the server stops. They admit nothing more.
     draining: BTreeSet<Incarnation>,
     is_closed: bool,
-    /// The shard had room for deliveries in the last turn.
-    may_send: bool,
     /// Kept for their buffers.
     spare: Vec<Outbox>,
 }
@@ -104,6 +102,11 @@ impl HeldDeliveries {
         self.queues.contains_key(&of)
     }
 
+    /// The earliest flush of the log that a batch waits for.
+    pub(in crate::jetstream::home) fn first_flush(&self) -> Option<Pending> {
+        self.queues.values().map(|queue| queue.batches[0].pending).filter(|pending| !pending.is_of_group()).min()
+    }
+
     /// Whether a consumer may deliver more. If not, it is woken when it may.
     pub(super) fn admits(&mut self, now: Tick, key: ConsumerKey) -> bool {
         let is_full =
@@ -155,11 +158,10 @@ impl HeldDeliveries {
         }
     }
 
-    /// Sends what is committed, if the shard has room for deliveries.
+    /// Sends what is committed, also if the shard has no room for new deliveries: answers must not overtake it.
     pub(in crate::jetstream::home) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
-        (self.may_send, self.turn_bytes) = (around.may_deliver, around.turn_bytes);
-        let is_due = |store: &Store, of, pending| around.may_deliver && store.is_committed(of, pending);
-        for mut batch in self.take_batches(context, is_due) {
+        self.turn_bytes = around.turn_bytes;
+        for mut batch in self.take_batches(context, Store::is_committed) {
             batch.recipients.iter().for_each(|it| it.check(context, around.interest, batch.since));
             batch.letters.move_to(OutboxPosition::default(), context.out);
             self.spare.extend((self.spare.len() < SPARE_MAX).then_some(batch.letters));
@@ -208,7 +210,7 @@ impl HeldDeliveries {
 
     /// Whether the next turn has something to send.
     pub(in crate::jetstream::home) fn are_due(&self, store: &Store) -> bool {
-        self.may_send && self.queues.iter().any(|(of, queue)| store.is_committed(*of, queue.batches[0].pending))
+        self.queues.iter().any(|(of, queue)| store.is_committed(*of, queue.batches[0].pending))
     }
 
     pub(in crate::jetstream::home) fn rest(&mut self) {
