@@ -270,8 +270,8 @@ impl Bounds {
             }
             Step::Append { leader: from, follower: at } => {
                 let [leader, follower] = replicas.get_disjoint_mut([from, at]).ok()?;
-                let is_later = leader.term > follower.term && self.broken != Some(Broken::OnlyVoterFollows);
-                if is_later && follower.doubt_only_vote(at, from, follower.members()[1].version + 1) {
+                let is_heard = leader.term >= follower.term && self.broken != Some(Broken::OnlyVoterFollows);
+                if is_heard && follower.doubt_only_vote(at, from, follower.members()[1].version + 1) {
                     return Some(());
                 }
                 let Role::Leader { matched, .. } = &mut leader.role else { return None };

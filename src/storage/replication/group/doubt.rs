@@ -225,6 +225,14 @@ impl Group {
         }
     }
 
+    /// Any other leader shows the only voter that there are later members, also in a term that a learner has reported
+    /// already. One report has to do: a leader of another history names no members that count.
+    pub(super) fn ask_unexpected_leader(&mut self, cx: &Context<'_>, leader: ServerId, term: u64) {
+        if term >= self.node.term() && term > self.reported_term {
+            self.doubt_only_vote(cx, leader, self.members().version + 1);
+        }
+    }
+
     /// A replica in doubt takes note of the members that it knows itself.
     pub(super) fn ask_members(&mut self) {
         let members = [self.node.certain_members(), self.node.members()];
@@ -379,6 +387,9 @@ impl Group {
         doubt.learn_members(self.state.me, members.each_ref());
         doubt.meet(from, boot);
         doubt.term = doubt.term.max(message.term);
+        if is_leader {
+            self.reported_term = self.reported_term.max(message.term);
+        }
         // Any other later report would only move the goal.
         let (is_of_round, is_awaited) = (round == doubt.round, is_leader && doubt.awaits_leader());
         if let Some(asked) = doubt.server(from).filter(|asked| is_of_round && (asked.report.is_none() || is_awaited)) {

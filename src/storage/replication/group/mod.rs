@@ -127,6 +127,8 @@ pub(super) struct Group {
     members_version: u64,
     /// The last term that it has led since its log began, or 0.
     led_term: u64,
+    /// The last term whose leader has answered an inquiry, or 0.
+    reported_term: u64,
     following: Following,
     leading: Option<Box<Leading>>,
     doubt: Option<Box<Doubt>>,
@@ -248,6 +250,7 @@ impl Group {
             is_superseded: false,
             leader: None,
             led_term: 0,
+            reported_term: 0,
             following: Following::new(now),
             leading: None,
             doubt: None,
@@ -299,10 +302,11 @@ impl Group {
         let matched = self.node.matched(from);
         self.meet(from, sender, matches!(message.body, Body::Inquiry { round: 0, .. }));
         let term = message.term;
-        if term > self.node.term()
-            && matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Transfer(..))
+        if let Body::Append { .. }
+        | Body::Heartbeat { .. }
+        | Body::Transfer(_, Step::Offer | Step::Begin { .. } | Step::Chunk { .. }) = message.body
         {
-            self.doubt_only_vote(cx, from, self.members().version + 1);
+            self.ask_unexpected_leader(cx, from, term);
         }
         match message.body {
             Body::Inquiry { seeks_after: Some(last), .. } if self.send_stranded(cx, from, last) => {}
