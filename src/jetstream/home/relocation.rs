@@ -9,12 +9,20 @@ use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
 use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::replication::{GroupId, Members};
+use crate::storage::replication::{GroupId, History, Members};
 use crate::storage::shared::describe_superseded;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
     GroupId { place: key.hash, number: assignment.number }
+}
+
+/// For a replica that is about to be deleted: afterwards a notice of the store would find no name.
+fn warn_of_dropped_tail(context: &Context<'_>, of: Incarnation, history: &History) {
+    let dropped = context.store.replica(of).and_then(|it| it.dropped_tail(of, |id| history.has_passed_by(id)));
+    if let Some((notice, name)) = dropped.zip(context.store.stream_meta(of).and_then(crate::jetstream::name_in_meta)) {
+        tracing::warn!("JetStream: {notice} ({name})");
+    }
 }
 
 impl Home {
@@ -111,12 +119,13 @@ impl Home {
         let is_ahead = own_version > Some(members_version);
         let is_of_epoch = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
         // This volume or those of the others may have been set back.
-        let has_gone_on = history.is_some_and(|history| !context.groups.is_part_of(of, &history));
+        let has_gone_on = history.as_ref().is_some_and(|history| !context.groups.is_part_of(of, history));
         // No move can have ended without the only voter.
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
         let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
         if members_version == u64::MAX || has_given_all {
+            history.iter().for_each(|history| warn_of_dropped_tail(context, of, history));
             return self.discard(context, of);
         }
         if is_current || !is_ahead {

@@ -168,7 +168,10 @@ impl store::Outlet for Outlet<'_> {
                 self.faults.clear();
             }
             Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
-            Notice::Repaired { stream, .. } | Notice::Unrepaired { stream, .. } | Notice::Emptied { stream } => {
+            Notice::Repaired { stream, .. }
+            | Notice::Unrepaired { stream, .. }
+            | Notice::Emptied { stream }
+            | Notice::TailDropped { stream, .. } => {
                 tracing::warn!("{}", self.about(*stream, notice))
             }
             Notice::Damaged { stream, .. }

@@ -30,6 +30,11 @@ impl History {
         let term = self.0.iter().rfind(|(_, index)| *index <= id.index).map(|(term, _)| *term);
         id == ORIGIN || term == Some(id.term) && self.0.last().is_some_and(|(_, last)| id.index <= *last)
     }
+
+    /// Whether it reaches as far as an entry, and is not known to have that.
+    pub(crate) fn has_passed_by(&self, id: EntryId) -> bool {
+        self.0.last().is_some_and(|(_, last)| id.index <= *last) && !self.has(id)
+    }
 }
 
 impl Lineage {

@@ -69,6 +69,15 @@ pub enum Notice {
         /// The stream.
         stream: Incarnation,
     },
+    /// A replica drops messages whose commit it has not heard of. It cannot tell whether a majority has lost them.
+    TailDropped {
+        /// The stream.
+        stream: Incarnation,
+        /// The number of the first one.
+        first: u64,
+        /// That of the last one.
+        last: u64,
+    },
     /// A replica stays before an entry that it does not understand.
     UnknownEntry {
         /// The stream.
@@ -152,6 +161,13 @@ impl fmt::Display for Notice {
             Self::Emptied { stream } => {
                 write!(f, "stream {} in memory is emptied here: its group has another history", stream.get())
             }
+            Self::TailDropped { stream, first, last } => write!(
+                f,
+                "a former leader's messages {first} to {last} of stream {} are dropped here, as the other replicas have \
+                 gone on without them. None was acknowledged, unless volumes were restored or a majority was lost: then \
+                 publish them again",
+                stream.get()
+            ),
             Self::UnknownEntry { stream, index } => write!(
                 f,
                 "the replica of stream {} stops: this version does not understand entry {index}; upgrade this server",

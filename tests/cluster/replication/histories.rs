@@ -274,3 +274,32 @@ fn a_member_without_its_cluster_block_says_why_it_serves_nothing() {
     let health = cluster[0].get("/healthz");
     assert!(health.status == 503 && health.body.contains("no cluster block"), "{}", health.body);
 }
+
+#[test]
+fn messages_without_a_known_commit_are_dropped_with_a_warning() {
+    skip_on_peer(ON_PEER);
+    let (mut cluster, streams) = (Cluster::start(&[1, 1, 1]), ["STAYS", "SHRINKS"]);
+    let mut caller = cluster.caller(2);
+    for stream in streams {
+        create(&mut caller, stream, &json!({}));
+        cluster.make_leader(stream, 2);
+        fill(&mut caller, stream, 1..=3);
+        cluster.await_current(stream);
+    }
+    (0..2).for_each(|server| cluster.pause(server));
+    streams.iter().for_each(|stream| _ = caller.send(stream, &[], "only at the leader"));
+    caller.client.messages_to_fence();
+    cluster.stop(2, libc::SIGINT);
+    (0..2).for_each(|server| cluster.kill(server));
+    (0..2).for_each(|server| cluster.restart(server));
+    let mut caller = cluster.caller(0);
+    streams.iter().for_each(|stream| fill(&mut caller, stream, 4..=5));
+    update(&mut caller, "SHRINKS", &json!({"num_replicas": 2}));
+    await_servers(&mut caller, "SHRINKS", 2);
+
+    cluster.restart(2);
+    for stream in streams {
+        let is_warning = |line: &str| line.contains("a former leader's messages 4 to 4 ") && line.contains(stream);
+        wait_until("the log names the message", ELECTION, || cluster[2].stderr().lines().any(is_warning));
+    }
+}

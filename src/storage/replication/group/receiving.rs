@@ -82,6 +82,10 @@ impl Group {
             self.declined = self.receiving.take().map_or(0, |receiving| receiving.number);
             return self.confirm(leader, at.index);
         }
+        let is_replaced = |id: EntryId| id.index <= at.index && lineage.has_other_at(id);
+        if let Some(notice) = cx.store.replica(self.of).and_then(|replica| replica.dropped_tail(self.of, is_replaced)) {
+            cx.store.notify(notice);
+        }
         self.node.learn_members(members);
         (self.state.committed, self.state.lineage, self.is_state_changed) = (at, lineage, true);
         self.state.lineage.leap_to(at);

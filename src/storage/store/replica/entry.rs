@@ -128,6 +128,11 @@ impl<'a> Body<'a> {
         self.head.first() == Some(&RECORDS)
     }
 
+    /// The numbers of its first and last message.
+    pub(super) fn span(&self) -> Option<(u64, u64)> {
+        (self.count > 0).then_some((self.first_seq, self.last_seq))
+    }
+
     /// Whether a number lies among those of its messages.
     pub(super) fn spans(&self, seq: u64) -> bool {
         self.count > 0 && (self.first_seq..=self.last_seq).contains(&seq)

@@ -46,7 +46,7 @@ pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 pub(crate) use self::watch::ValueWatch;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
-use super::{Store, StreamSlot, decode_meta, encode_meta};
+use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
@@ -257,6 +257,14 @@ impl Replica {
     fn id_at(&self, index: u64) -> Option<EntryId> {
         let place = usize::try_from(index.checked_sub(self.applied.index)?).ok()?;
         place.checked_sub(1).map_or(Some(self.applied), |place| Some(self.unapplied.get(place)?.entry.id))
+    }
+
+    /// The notice for the entries from the first one that the group has gone on without, if they have messages.
+    pub(crate) fn dropped_tail(&self, stream: Incarnation, is_replaced: impl Fn(EntryId) -> bool) -> Option<Notice> {
+        let tail = self.unapplied().skip_while(|entry| !is_replaced(entry.id));
+        let spans = tail.filter_map(|entry| Body::of(&entry.data).span());
+        let (first, last) = spans.reduce(|(first, _), (_, last)| (first, last))?;
+        Some(Notice::TailDropped { stream, first, last })
     }
 
     /// Takes out the entries from an index on that is not applied.
@@ -508,6 +516,8 @@ impl Store {
         assert!(!replica.is_incomplete(), "{id:?} is appended during a transfer");
         assert!(id.index > replica.commit, "{id:?} is appended, and {} is committed", replica.commit);
         let before = replica.id_at(id.index - 1).expect("entries are appended without a gap");
+        let is_conflict = replica.id_at(id.index).is_some_and(|own| own != id);
+        let dropped = if is_conflict { replica.dropped_tail(of, |own| own.index == id.index) } else { None };
         let replaced = replica.truncate(id.index);
         if let Some(leader) = replica.leader_mut() {
             assert!(replaced.is_empty(), "a leader keeps its entries");
@@ -521,6 +531,7 @@ impl Store {
         };
         let replaced_bytes = bytes_of(&replaced);
         self.discard(replaced);
+        self.notices.extend(dropped);
         let mut pending = Pending::NONE;
         if !self.streams[&of].stream.config().is_memory() {
             self.replicas.unapplied_bytes = self.replicas.unapplied_bytes - replaced_bytes + entry.data.len() as u64;
@@ -553,7 +564,7 @@ impl Store {
     }
 
     /// Has the face tell the operator something of a group, with the name of its stream.
-    pub(crate) fn notify(&mut self, notice: super::Notice) {
+    pub(crate) fn notify(&mut self, notice: Notice) {
         self.notices.push(notice);
     }
 
