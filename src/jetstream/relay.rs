@@ -1,11 +1,11 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
-use super::catalog::{Abandoned, ChannelNews, Command};
+use super::catalog::{Abandoned, CATALOG, ChannelNews, Command};
 use super::cluster::{Claim, HomeReport, Membership, Mirror, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
-use crate::shard::service::{PausedSubjects, ReturnPath};
+use crate::shard::service::{Outbox, PausedSubjects, PullSubjects, ReturnPath, Source};
 
 /// Their first byte is not below this: NATS Streaming has the others.
 pub(crate) const KINDS: u8 = 64;
@@ -33,6 +33,7 @@ const CLAIMS: u8 = KINDS + 20;
 const PAUSE: u8 = KINDS + 21;
 const RESUME: u8 = KINDS + 22;
 const FOR_FOLLOWER: u8 = KINDS + 23;
+const PROBE_PULLS: u8 = KINDS + 24;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +100,8 @@ pub(super) enum RelayMessage<'a> {
     Pause(u64, Box<PausedSubjects>),
     /// To all: that is over.
     Resume(u64),
+    /// To all: these streams have a leader again after a failure.
+    ProbePulls(PullSubjects),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -118,6 +121,11 @@ impl<'a> RelayMessage<'a> {
             },
             _ => None,
         }
+    }
+
+    /// Sends it to all shards, in the name of the catalog's.
+    pub(super) fn broadcast(&self, out: &mut Outbox) {
+        out.relay(None, Source::of_service(CATALOG), |bytes| self.encode(bytes));
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -181,6 +189,10 @@ impl<'a> RelayMessage<'a> {
                 serde_json::to_writer(out, &(number, subjects)).expect("plain strings and numbers always serialise");
             }
             Self::Resume(number) => out.extend([&[RESUME], &number.to_le_bytes()[..]].concat()),
+            Self::ProbePulls(streams) => {
+                out.push(PROBE_PULLS);
+                serde_json::to_writer(out, streams).expect("plain strings and numbers always serialise");
+            }
             Self::Mirror(change) => {
                 out.push(MIRROR);
                 serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
@@ -245,6 +257,7 @@ impl<'a> RelayMessage<'a> {
             CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
             PAUSE => serde_json::from_slice(rest).map(|(number, subjects)| Self::Pause(number, subjects)).ok()?,
             RESUME => Self::Resume(u64::from_le_bytes(*rest.first_chunk()?)),
+            PROBE_PULLS => Self::ProbePulls(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),

@@ -697,6 +697,20 @@ const alone = {
     }
     await changes;
   },
+
+  /** Its heartbeats are too rare to tell it that the leader has died with its request. */
+  async lost_pull() {
+    const { connection, js } = await open();
+    const worker = await js.consumers.get("S", "w");
+    await ask("freeze");
+    const jobs = await worker.consume({ expires: 600_000, idle_heartbeat: 30_000 });
+    await connection.flush();
+    await ask("kill");
+    const timer = setTimeout(() => jobs.stop(), PATIENCE);
+    const { value: job } = await jobs[Symbol.asyncIterator]().next();
+    clearTimeout(timer);
+    assert.equal(job?.seq, 1);
+  },
 };
 
 async function open(login = {}) {

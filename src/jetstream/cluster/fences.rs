@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
-use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{Outbox, RouteEvent, Source};
 
@@ -57,7 +56,7 @@ impl Fences {
 
     pub(in crate::jetstream) fn raise(&self, out: &mut Outbox) -> Fence {
         let fence = Fence(self.count.fetch_add(1, Ordering::AcqRel) + 1);
-        out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::FenceRaised.encode(bytes));
+        RelayMessage::FenceRaised.broadcast(out);
         fence
     }
 

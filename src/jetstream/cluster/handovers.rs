@@ -19,10 +19,9 @@ use super::{Desk, Fence};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::listening;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{PausedSubjects, Source};
+use crate::shard::service::PausedSubjects;
 
 /// Stands for the meta group among the numbers of streams.
 pub(super) const META_GROUP: u64 = 0;
@@ -100,7 +99,7 @@ impl Handovers {
         requester: Option<ServerId>,
     ) {
         let pause = self.pauses.entry(number).or_insert_with(|| {
-            tell_shards(desk, &RelayMessage::Pause(number, Box::new(subjects_of(desk, directory, number))));
+            RelayMessage::Pause(number, Box::new(subjects_of(desk, directory, number))).broadcast(desk.out);
             let timeout_ns = if requester.is_some() { HANDOVER_TIMEOUT_NS } else { ELECTION_TIMEOUT_NS };
             Pause { shards: desk.places.shards(), requester, fence: None, deadline: desk.now.tick() + timeout_ns }
         });
@@ -121,6 +120,10 @@ impl Handovers {
                 self.pause(desk, directory, stream.number, None);
             }
         }
+    }
+
+    pub(super) fn is_paused(&self, number: u64) -> bool {
+        self.pauses.contains_key(&number)
     }
 
     /// The next leader of a stream is at work.
@@ -153,7 +156,7 @@ impl Handovers {
                 peers.send(requester, &Message::Paused(*number), desk.out);
             }
             if ends {
-                tell_shards(desk, &RelayMessage::Resume(*number));
+                RelayMessage::Resume(*number).broadcast(desk.out);
             }
             !ends
         });
@@ -219,8 +222,4 @@ fn subjects_of(desk: &Desk<'_>, directory: &Directory, number: u64) -> PausedSub
         None => Vec::new(),
     };
     PausedSubjects { account, patterns: patterns.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect() }
-}
-
-fn tell_shards(desk: &mut Desk<'_>, message: &RelayMessage<'_>) {
-    desk.out.relay(None, Source::of_service(CATALOG), |bytes| message.encode(bytes));
 }

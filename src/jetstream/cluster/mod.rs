@@ -27,7 +27,7 @@
 //! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
-//! | `handovers.rs`, `pulls.rs` | clients and their pull requests wait while a leader changes |
+//! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
@@ -41,6 +41,7 @@ mod confirmation;
 pub(super) mod definitions;
 mod directory;
 mod errands;
+mod failovers;
 mod fences;
 mod founding;
 mod handovers;
@@ -75,6 +76,7 @@ use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
+use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::handovers::{Handovers, META_GROUP};
@@ -308,6 +310,7 @@ pub(super) struct Cluster {
     balance: Balance,
     handovers: Handovers,
     pulls: WaitingPulls,
+    failovers: Failovers,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -368,6 +371,7 @@ impl Cluster {
             balance: Balance::default(),
             handovers: Handovers::default(),
             pulls: WaitingPulls::default(),
+            failovers: Failovers::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -418,6 +422,7 @@ impl Cluster {
             self.errands.server_lost(desk, &self.peers, id);
             self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer.leads);
             peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
+            peer.leads.iter().for_each(|number| self.failovers.leader_lost(*number));
             self.leaders_changed(peer.leads);
         }
     }
@@ -525,6 +530,13 @@ impl Cluster {
                 if self.peers.is_online(from) {
                     gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
                 }
+                for stream in gained.iter().filter_map(|number| self.directory.assignment(*number)) {
+                    // The former leader is frozen or cut off.
+                    if self.peers.leaders(stream).any(|it| it != from) && !self.handovers.is_paused(stream.number) {
+                        self.failovers.leader_lost(stream.number);
+                    }
+                }
+                self.failovers.led(desk, &gained);
                 self.handovers.led(desk, &gained);
                 lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
                 if from == self.peers.me {
@@ -624,7 +636,7 @@ impl Cluster {
     fn learn_claims(&mut self, desk: &mut Desk<'_>, claims: Vec<Claim>) {
         let new = self.claims.add(desk.now.tick(), claims);
         if !new.is_empty() {
-            desk.out.relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Claims(new).encode(bytes));
+            RelayMessage::Claims(new).broadcast(desk.out);
         }
     }
 
@@ -768,6 +780,7 @@ impl Cluster {
         }
         self.replicas.tell(&self.peers, desk.out);
         let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
+        let failovers = self.failovers.turn(desk, &self.directory);
         self.handovers.review_pauses(desk, &self.directory, &self.peers);
         let is_busy = !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(desk, &self.peers, is_busy) {
@@ -784,7 +797,7 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion, pulls])
+            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion, pulls, failovers])
             .flatten()
             .min()
     }
@@ -866,6 +879,9 @@ impl Cluster {
                 let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
                 if old.iter().any(is_own) && !new.iter().any(is_own) {
                     self.pulls.forget(number);
+                }
+                if assignment.is_none() {
+                    self.failovers.stream_deleted(number);
                 }
                 self.is_stirred |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 let is_moving = |record: &Option<Arc<StreamRecord>>| {
@@ -997,8 +1013,7 @@ impl Cluster {
         }
         if membership != self.membership {
             self.membership = membership.clone();
-            let news = RelayMessage::Membership(Box::new(membership));
-            desk.out.relay(None, Source::of_service(CATALOG), |bytes| news.encode(bytes));
+            RelayMessage::Membership(Box::new(membership)).broadcast(desk.out);
         }
     }
 

@@ -18,7 +18,7 @@ use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::purpose::{Purpose, may_leave};
+use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 use crate::wire::message::Message;
 
@@ -52,6 +52,14 @@ impl Shard {
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> bool {
+        if message.reply_bytes != 0
+            && is_pull(message.destination())
+            && self.local.hosts_service
+            && publisher.origin.purpose_in_cluster().is_none()
+            && passage.from != Side::Route
+        {
+            self.neighbours.pulls.add(self.now, account, message);
+        }
         let reached = abroad.plain.iter().filter(|holder| passage.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.card, None));
         if chosen.is_empty() {

@@ -14,6 +14,7 @@
 //! | `hearing` | its interest |
 //! | `telling` | the interest that it is told |
 //! | [`delivery`] | messages to neighbours |
+//! | [`forwarded_pulls`] | pull requests that a failing leader may take with it |
 //! | [`replies`] | answers that cross a gateway ahead of the interest in them |
 //!
 //! # Interest and messages
@@ -37,6 +38,7 @@ pub(crate) mod card;
 mod commands;
 pub(super) mod delivery;
 mod filter;
+pub(crate) mod forwarded_pulls;
 pub(crate) mod handover;
 mod hearing;
 mod life;
@@ -51,6 +53,7 @@ use tokio::sync::mpsc;
 
 use self::card::Card;
 use self::filter::Filter;
+use self::forwarded_pulls::ForwardedPulls;
 use self::handover::{Event, Role, RouteAccounts};
 use self::hearing::Heard;
 use self::pings::Unanswered;
@@ -71,6 +74,7 @@ pub(crate) struct Neighbours {
     /// Who is told what is wanted here, by account.
     audiences: Vec<Vec<Audience>>,
     pub(super) replies: Replies,
+    pub(super) pulls: ForwardedPulls,
 }
 
 impl Neighbours {

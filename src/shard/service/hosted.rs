@@ -362,6 +362,7 @@ impl Shard {
     pub(crate) fn trim_service(&mut self) {
         if let Some(hosted) = &mut self.service {
             self.local.intake.trim();
+            self.neighbours.pulls.trim(self.now);
             hosted.outbox = Outbox::new(BlockPool::new(&self.config));
             hosted.mail = Waiting::default();
             hosted.service.rest();
@@ -417,6 +418,11 @@ impl Shard {
                 }
                 ServiceAction::PauseClients(number, subjects) => self.client_pauses.begin(number, subjects.clone()),
                 ServiceAction::ResumeClients(number) => self.resume_clients(number),
+                ServiceAction::ProbePulls(streams) => {
+                    let Self { accounts, config, awaited, neighbours, now, .. } = self;
+                    let interest = &mut Listeners { accounts, access: &config.access, awaited };
+                    neighbours.pulls.probe(*now, streams, interest, &mut hosted.outbox);
+                }
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);
                     let Subscription { account, tag, pattern, of_own_shard } = subscription;

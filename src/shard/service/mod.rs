@@ -62,6 +62,7 @@ pub(crate) use return_path::{ReturnPath, UsedImport};
 pub use roster::{Peer, Roster};
 
 pub(crate) use crate::shard::connection::client_pauses::PausedSubjects;
+pub(crate) use crate::shard::neighbours::forwarded_pulls::{PULL_PROBE, PullSubjects};
 pub use crate::wire::frames::FRAME_BYTES_MAX;
 
 use crate::auth::AccountNo;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Purpose, Source, Subscription};
+use super::{PullSubjects, Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::clock::Steering;
 use crate::base::cluster_version::ClusterVersion;
@@ -52,6 +52,7 @@ enum RecordedAction {
     SetSuspended { source: Source, is_on: bool },
     PauseClients(u64, Box<PausedSubjects>),
     ResumeClients(u64),
+    ProbePulls(PullSubjects),
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
@@ -111,6 +112,8 @@ pub(crate) enum ServiceAction<'a> {
     PauseClients(u64, &'a PausedSubjects),
     /// End the pause with this number.
     ResumeClients(u64),
+    /// Ask the leaders of these streams about the pull requests that this shard has forwarded.
+    ProbePulls(&'a PullSubjects),
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
@@ -341,6 +344,11 @@ impl Outbox {
         self.entries.push(RecordedAction::ResumeClients(number));
     }
 
+    /// See [`forwarded_pulls`](crate::shard::neighbours::forwarded_pulls).
+    pub(crate) fn probe_pulls(&mut self, streams: PullSubjects) {
+        self.entries.push(RecordedAction::ProbePulls(streams));
+    }
+
     fn text(&mut self, text: &[u8]) -> u32 {
         self.bytes.extend_from_slice(text);
         text.len() as u32
@@ -450,6 +458,7 @@ impl Outbox {
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::PauseClients(number, ref subjects) => ServiceAction::PauseClients(number, subjects),
             RecordedAction::ResumeClients(number) => ServiceAction::ResumeClients(number),
+            RecordedAction::ProbePulls(ref streams) => ServiceAction::ProbePulls(streams),
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
             RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),

@@ -108,13 +108,25 @@ impl ApiSubject {
     }
 }
 
+/// What follows the prefix of JetStream's API in a subject, with or without a domain.
+#[inline]
+fn jetstream_call(subject: &[u8]) -> Option<&[u8]> {
+    let rest = subject.strip_prefix(b"$JS.")?;
+    let behind_domain = rest[memchr::memchr(b'.', rest)?..].strip_prefix(b".API.");
+    behind_domain.or_else(|| rest.strip_prefix(b"API."))
+}
+
 /// Whether a subject asks JetStream for a new stream, which goes to the cluster of its client.
 #[inline]
 pub(crate) fn places_stream(subject: &[u8]) -> bool {
-    let Some(rest) = subject.strip_prefix(b"$JS.") else { return false };
-    let behind_domain = || rest[memchr::memchr(b'.', rest)?..].strip_prefix(b".API.STREAM.");
-    let call = rest.strip_prefix(b"API.STREAM.").or_else(behind_domain);
-    call.is_some_and(|call| call.starts_with(b"CREATE.") || call.starts_with(b"RESTORE."))
+    jetstream_call(subject)
+        .is_some_and(|call| call.starts_with(b"STREAM.CREATE.") || call.starts_with(b"STREAM.RESTORE."))
+}
+
+/// Whether a subject asks a consumer for messages.
+#[inline]
+pub(crate) fn is_pull(subject: &[u8]) -> bool {
+    jetstream_call(subject).is_some_and(|call| call.starts_with(b"CONSUMER.MSG.NEXT."))
 }
 
 /// Whether a message may go to another server: neither it nor the reply to it would pass there as a request that

@@ -14,6 +14,7 @@ use super::{MS, SECOND};
 const STREAM: &str = "W";
 /// It begins no further requests while so many are open.
 const OPEN_MAX: usize = 32;
+const BATCH: usize = 5;
 
 pub(super) struct Witness {
     client: Client,
@@ -25,8 +26,10 @@ pub(super) struct Witness {
     open: BTreeMap<u64, (String, Option<u64>)>,
     /// Those that were pushed, and those that were pulled.
     jobs: [BTreeSet<u64>; 2],
-    /// Of each pull request. The next is sent when one is complete.
-    batch: usize,
+    /// The numbers of its pull requests. The next is sent when one is over.
+    pulls: BTreeSet<u64>,
+    /// The jobs that the last one has yet to bring.
+    awaited: usize,
 }
 
 impl Witness {
@@ -52,7 +55,13 @@ impl Witness {
     }
 
     fn pull(&mut self, network: &mut Network) {
-        self.client.request(network, "$JS.API.CONSUMER.MSG.NEXT.W.pull", "", self.batch.to_string().as_bytes());
+        self.pulls.insert(self.client.request(
+            network,
+            "$JS.API.CONSUMER.MSG.NEXT.W.pull",
+            "",
+            BATCH.to_string().as_bytes(),
+        ));
+        self.awaited = BATCH;
     }
 
     fn take(&mut self, network: &mut Network, reply: Reply) {
@@ -61,11 +70,18 @@ impl Witness {
             let is_pulled = reply.reply.contains("pull");
             let jobs = &mut self.jobs[usize::from(is_pulled)];
             assert!(jobs.insert(answer.as_u64().expect("a job is a number")), "a job comes again: {}", reply.reply);
-            if is_pulled && jobs.len().is_multiple_of(self.batch) {
+            self.awaited -= usize::from(is_pulled);
+            if self.awaited == 0 {
                 self.pull(network);
             }
             return self.request(network, &reply.reply, "+ACK", None);
         };
+        if self.excused > 0 && self.pulls.contains(&request) {
+            if self.pulls.last() == Some(&request) {
+                self.pull(network);
+            }
+            return;
+        }
         // Requests to the API reach all servers, and a late copy may get an answer of its own.
         if request <= self.excused || !self.open.contains_key(&request) && answer["type"].is_string() {
             return;
@@ -79,7 +95,7 @@ impl Witness {
 }
 
 /// Sets a witness to work, and returns its server.
-fn call_witness(world: &mut World, max_ack_pending: i64, batch: usize) -> usize {
+fn call_witness(world: &mut World, max_ack_pending: i64) -> usize {
     let own = world.any(world.running());
     let client = Client::connect(&mut world.network, &mut world.servers[own], APP, Owner::Nobody);
     let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true});
@@ -94,8 +110,8 @@ fn call_witness(world: &mut World, max_ack_pending: i64, batch: usize) -> usize 
     }
     // A server can pause only for a stream that it has heard of.
     world.run_for(SECOND);
-    let (open, jobs) = Default::default();
-    let witness = Witness { client, is_publishing: true, published: 0, excused: 0, open, jobs, batch };
+    let (open, jobs, pulls) = Default::default();
+    let witness = Witness { client, is_publishing: true, published: 0, excused: 0, open, jobs, pulls, awaited: 0 };
     world.witness.insert(witness).pull(&mut world.network);
     world.network.plan(world.network.now(), Event::Witness);
     own
@@ -123,7 +139,7 @@ fn await_rest(world: &mut World, after: u64) {
 
 /// Leaders step down and servers restart, but for that of the witness.
 pub(super) fn change_leaders_unnoticed(world: &mut World) {
-    let own = call_witness(world, 16, 20);
+    let own = call_witness(world, 16);
     for _ in 0..6 {
         let server = world.any(world.running());
         if server == own || world.rng().bool() {
@@ -138,9 +154,9 @@ pub(super) fn change_leaders_unnoticed(world: &mut World) {
     await_rest(world, 0);
 }
 
-/// Leaders are killed. No job comes twice, and both consumers go on by themselves.
+/// Leaders are killed. No job comes twice, both consumers go on by themselves, and later requests wait for the next leader.
 pub(super) fn kill_leaders(world: &mut World) {
-    let own = call_witness(world, -1, 1_000_000);
+    let own = call_witness(world, -1);
     for _ in 0..3 {
         world.run_for(SECOND / 2);
         let info = world.insist("a leader", |world| world.ask(APP, "STREAM.INFO.W", &Value::Null));
@@ -151,14 +167,15 @@ pub(super) fn kill_leaders(world: &mut World) {
         };
         witness(world).excused = u64::MAX;
         world.crash(leader, Crash::Kill);
-        let before = witness(world).published;
-        let goes_on = |world: &mut World| witness(world).jobs.iter().all(|jobs| jobs.last() > Some(&before));
-        assert!(world.run_until(SECOND / 2, goes_on), "the consumers do not go on");
-        world.start(leader);
-        world.await_health();
+        let notice = crate::sim::seeds::number("NOTICE").unwrap_or(50) * MS;
+        world.run_for(notice);
         let it = witness(world);
         it.excused = it.client.last_request();
         let recovered = it.published;
+        let goes_on = |world: &mut World| witness(world).jobs.iter().all(|jobs| jobs.last() > Some(&recovered));
+        assert!(world.run_until(SECOND / 2 - notice, goes_on), "the consumers do not go on");
+        world.start(leader);
+        world.await_health();
         world.run_for(SECOND / 10);
         await_rest(world, recovered);
         witness(world).is_publishing = true;

@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 
 use super::{MOMENT, create, fetch, fill, info};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::node_scripts::node_script;
+use crate::support::scripts::run_case_with;
 use crate::support::{Msg, Server, skip_on_peer, wait_for, wait_until};
 
 const HOUR_NS: u64 = 3_600_000_000_000;
@@ -33,6 +35,7 @@ fn assert_job_outlasts(mut caller: Caller, kill: impl FnOnce() -> Caller) {
 
 #[test]
 fn a_running_job_outlasts_its_leader() {
+    skip_on_peer("its consumers have leaders of their own");
     let mut cluster = Cluster::start(&[1, 2, 1]);
     create(&mut cluster.caller(0), "S", &json!({}));
     let leader = cluster.await_current("S");
@@ -98,6 +101,38 @@ fn an_idle_watcher_and_a_waiting_pull_go_on_at_the_next_leader() {
     for client in [&mut watcher, &mut worker.client] {
         assert_eq!(numbers(&client.next_msg()), ["1", "1", "1"]);
     }
+}
+
+/// A cluster whose server 1 leads a stream with the consumer `w`.
+fn start_with_worker() -> Cluster {
+    skip_on_peer("its consumers have leaders of their own");
+    let cluster = Cluster::start(&[2, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    cluster.make_leader("S", 1);
+    create_worker(&mut cluster.caller(0), "w");
+    cluster
+}
+
+#[test]
+fn a_pull_that_went_to_a_frozen_leader_is_ended_by_the_next() {
+    let mut cluster = start_with_worker();
+    let mut worker = cluster.caller(0);
+    cluster.pause(1);
+    let end = worker.reply_to("$JS.API.CONSUMER.MSG.NEXT.S.w", &[], "10", ELECTION).expect("a status comes");
+    let headers = String::from_utf8(end.headers.unwrap_or_default()).expect("it is text");
+    assert!(headers.contains("408 Request Timeout") && headers.contains("Nats-Pending-Messages: 10"), "{headers}");
+}
+
+#[test]
+fn a_node_worker_asks_again_for_what_a_killed_leader_has_not_read() {
+    let mut cluster = start_with_worker();
+    run_case_with(&mut node_script("jetstream.mjs", "lost_pull", &cluster[0].url()), |wish| {
+        if wish == "freeze" {
+            return cluster.pause(1);
+        }
+        cluster.kill(1);
+        fill(&mut cluster.caller(0), "S", 1..=1);
+    });
 }
 
 #[test]

@@ -185,7 +185,7 @@ impl Outlet<'_> {
         match event {
             Event::RequestEnded { request, reason, messages_left, bytes_left } => {
                 if let Some(inbox) = entry.requests.remove(&request.0) {
-                    ended(out, entry.account, &inbox, reason, messages_left, bytes_left);
+                    ended(out, entry.account, &inbox.reply, reason, messages_left, bytes_left);
                 }
             }
             Event::MaxDeliveries { seq, deliveries, .. } => {

@@ -11,7 +11,7 @@ use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
-use crate::shard::service::{Interest, Letter, Outbox, ReturnPath, Source, Surroundings};
+use crate::shard::service::{Interest, Letter, Outbox, PULL_PROBE, ReturnPath, Source, Surroundings};
 use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
 use crate::storage::store::{Barrier, ConsumerKey};
 
@@ -124,7 +124,8 @@ impl Home {
         if entry.push.is_some() {
             return say(context.out, "409 Consumer is push based");
         }
-        let request = match read(&asked.body) {
+        let probed = asked.body.strip_prefix(PULL_PROBE);
+        let request = match read(probed.unwrap_or(&asked.body)) {
             Ok(request) => request,
             Err(text) => return say(context.out, &format!("400 Bad Request - {text}")),
         };
@@ -163,6 +164,9 @@ impl Home {
             min_ack_pending: u64::try_from(request.min_ack_pending).ok().filter(|least| *least > 0),
             is_pinned,
         };
+        if probed.is_some() {
+            return self.answer_probe(context, key, &asked.reply, pull);
+        }
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));
@@ -277,7 +281,7 @@ pub(in crate::jetstream::home) fn last_delivery(context: &Context<'_>, key: Cons
 pub(in crate::jetstream::home) fn ended(
     out: &mut Outbox,
     account: AccountNo,
-    inbox: &PullInbox,
+    reply: &[u8],
     reason: Ended,
     messages_left: u32,
     bytes_left: u64,
@@ -293,5 +297,5 @@ pub(in crate::jetstream::home) fn ended(
         Ended::Shutdown => ("409 Server Shutdown", left()),
         Ended::Deleted => ("409 Consumer Deleted", String::new()),
     };
-    status(out, account, &inbox.reply, line, &more);
+    status(out, account, reply, line, &more);
 }

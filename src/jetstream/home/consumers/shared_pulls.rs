@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use super::pull::{PullInbox, status};
+use super::pull::{PullInbox, ended, status};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::cluster::{self, PullChanges, WaitingPull};
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
-use crate::storage::consumer::Consumer;
+use crate::storage::consumer::{Consumer, Ended, PullRequest};
 use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 
@@ -111,6 +111,40 @@ impl Home {
                 PullChanges { number: assigned.number, term, at: context.now.tick(), pulls },
             );
         }
+    }
+
+    /// Ends the requests of an inbox, unless its `last` one before a failure waits here in full. Otherwise that is lost, or
+    /// messages for it may be. The status is that of a timeout: after any other, some clients wait for two missed heartbeats.
+    pub(super) fn answer_probe(
+        &mut self,
+        context: &mut Context<'_>,
+        key: ConsumerKey,
+        reply: &[u8],
+        last: PullRequest,
+    ) {
+        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
+        let waiting = context.store.consumer(key).into_iter().flat_map(Consumer::waiting_requests);
+        let own =
+            Vec::from_iter(waiting.filter(|(id, _)| entry.requests.get(&id.0).is_some_and(|it| *it.reply == *reply)));
+        let wanted = |request: &PullRequest| (request.batch.get(), request.max_bytes.map_or(0, u64::from));
+        if own.iter().any(|(_, request)| wanted(request) == wanted(&last)) {
+            return;
+        }
+        let (mut messages, mut bytes) = (0_u32, 0_u64);
+        for (id, request) in own {
+            entry.requests.remove(&id.0);
+            context.store.with_consumer(key, |consumer| consumer.cancel(id));
+            (messages, bytes) = (messages.saturating_add(wanted(&request).0), bytes.saturating_add(wanted(&request).1));
+        }
+        // A client that pulls ahead asks again only if it gets back as much as it has asked for last.
+        ended(
+            context.out,
+            entry.account,
+            reply,
+            Ended::Expired,
+            messages.max(wanted(&last).0),
+            bytes.max(wanted(&last).1),
+        );
     }
 
     /// Serves the requests that a former leader has left, unless another has had them since.
