@@ -1,14 +1,15 @@
 //! Subjects that a service cannot take for a moment. A client that publishes to one waits before that command.
 //!
 //! Nothing of the command is carried out, and the rest stays in the socket. So the client's order holds, and a pause takes no
-//! more memory than one read for each client. Other servers are never paused: their connections carry many clients.
+//! more memory than one read for each client. A leafnode waits like a client, and is not told meanwhile that the
+//! subjects have lost their subscriber. Other servers are never paused: a pause ends by what they send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::Index;
 use crate::shard::Shard;
-use crate::shard::service::signals::Signal;
+use crate::shard::neighbours::card::Side;
 use crate::shard::slots::ConnSlot;
 
 /// A request is followed through so many service imports.
@@ -50,15 +51,23 @@ impl ClientPauses {
         assert!(former.is_none(), "pause {number} begins twice");
     }
 
-    /// Returns the clients that have waited.
-    fn end(&mut self, number: u64) -> Vec<(ConnSlot, u64)> {
-        let Pause { subjects, clients } = self.pauses.remove(&number).expect("only a pause that has begun ends");
+    fn end(&mut self, number: u64) -> Pause {
+        let pause = self.pauses.remove(&number).expect("only a pause that has begun ends");
+        let subjects = &pause.subjects;
         let index = self.indexes.entry(subjects.account).or_default();
         subjects.patterns.iter().for_each(|pattern| _ = index.remove(pattern.as_bytes(), None, number));
         if index.is_empty() {
             self.indexes.remove(&subjects.account);
         }
-        clients
+        pause
+    }
+
+    /// Whether a pause of this account alone has such a pattern.
+    pub(crate) fn has_pattern(&self, account: AccountNo, pattern: &[u8]) -> bool {
+        let Some(index) = self.indexes.get(&Some(account)) else { return false };
+        let (text, mut has) = (String::from_utf8_lossy(pattern), false);
+        index.visit(pattern, |number| has |= self.pauses[&number].subjects.patterns.contains(&*text));
+        has
     }
 
     /// Stream imports are not followed: an account must not be able to hold up those that export to it.
@@ -78,14 +87,14 @@ impl ClientPauses {
 impl Shard {
     /// Whether a pause may concern the clients of an account.
     #[inline]
-    pub(super) fn may_be_paused(&self, account: AccountNo) -> bool {
+    pub(crate) fn may_be_paused(&self, account: AccountNo) -> bool {
         let has = |account| self.client_pauses.indexes.contains_key(&account);
         !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account.index()].crosses)
     }
 
-    /// Suspends a client if its next publish, whose line is valid, has to wait. Returns whether it does.
+    /// Suspends a client or a leafnode if its next publish, whose line is valid, has to wait. Returns whether it does.
     #[inline]
-    pub(super) fn pause_before(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
+    pub(crate) fn pause_before(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
         !self.client_pauses.is_empty() && self.pause_publisher(slot, publish)
     }
 
@@ -94,6 +103,9 @@ impl Shard {
         let mut words = publish.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
         let Some(subject) = words.nth(1) else { return false };
         let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
+        if conn.neighbour.as_ref().is_some_and(|neighbour| neighbour.card.side != Side::Spoke) {
+            return false;
+        }
         let mapped = access.account(conn.account).mappings().and_then(|mappings| mappings.map(subject, &mut |_| 0));
         let number = self.client_pauses.find(access, conn.account, mapped.as_deref().unwrap_or(subject), IMPORTS_MAX);
         let Some(pause) = number.and_then(|number| self.client_pauses.pauses.get_mut(&number)) else { return false };
@@ -103,8 +115,12 @@ impl Shard {
     }
 
     pub(crate) fn resume_clients(&mut self, number: u64) {
-        for (slot, cid) in self.client_pauses.end(number) {
-            self.take_signal(Signal::Resume(slot, cid));
+        let Pause { subjects, clients } = self.client_pauses.end(number);
+        subjects.account.into_iter().for_each(|account| self.tell_deferred(account));
+        for (slot, cid) in clients {
+            if self.local.conns.get(slot).is_some_and(|conn| conn.cid == cid) {
+                self.end_suspension(slot);
+            }
         }
     }
 }

@@ -220,7 +220,7 @@ impl Shard {
 
     /// A large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
-        if self.local.conns[slot].neighbour.is_none() && self.pause_before(slot, &block) {
+        if self.pause_before(slot, &block) {
             self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }

@@ -11,6 +11,7 @@ use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::connection::commands::may_be_reserved;
+use crate::shard::connection::conn::Input;
 use crate::shard::connection::trace;
 use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
@@ -32,6 +33,10 @@ impl Shard {
         let mut at = 0;
         while self.local.conns[slot].closing.is_none() {
             match parse(&bytes[at..], dialect) {
+                Ok(Step::Done(Command::Message(_), _)) if self.pause_before(slot, &bytes[at..]) => {
+                    self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
+                    break;
+                }
                 Ok(Step::Done(command, used)) => {
                     self.obey_neighbour(io, slot, &command, &bytes[at..], None);
                     at += used;
@@ -53,6 +58,9 @@ impl Shard {
         let neighbour = self.local.neighbour(slot);
         let Some((account, beginning)) = neighbour.last_account.clone().filter(|_| !traces) else { return 0 };
         let (card, dialect) = (neighbour.card.clone(), neighbour.dialect);
+        if card.side == Side::Spoke && self.may_be_paused(account) {
+            return 0;
+        }
         let passage = passage_from(&card);
         let mut at = 0;
         while let Some((canonical, used)) = parse_canonical(&bytes[at..], &beginning, dialect)

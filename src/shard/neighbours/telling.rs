@@ -31,6 +31,9 @@ pub(super) struct Audience {
     members: Vec<ConnSlot>,
     /// Keys begin with the origin, which may be empty, and a blank.
     tally: Tally,
+    /// Interest that has ended during a [pause](crate::shard::connection::client_pauses), and still counts: a leafnode would
+    /// answer "no responders" by itself.
+    deferred: Vec<(Box<[u8]>, i64)>,
 }
 
 /// Which interest an audience is told.
@@ -193,12 +196,33 @@ impl Shard {
     }
 
     fn count_for_all(&mut self, account: AccountNo, holder: Option<&Holder>, key: &[u8], by: i64) {
+        let is_paused = by < 0 && self.client_pauses.has_pattern(account, key);
         for audience in &mut self.neighbours.audiences[account.index()] {
-            audience.count(holder, key, by);
+            if !is_paused || !matches!(audience.view, View::Leaf { side: Side::Spoke, .. }) {
+                audience.count(holder, key, by);
+            } else if holder.is_none_or(|holder| audience.view.shows(holder, key)) {
+                audience.deferred.push((key.into(), by));
+            }
         }
         if by > 0 && self.config.gateway.is_some() && holder.is_none_or(|holder| View::Gateways.shows(holder, key)) {
             self.neighbours.replies.note_subscription(account, split_key(key).0, self.now);
         }
+    }
+
+    /// A pause in this account has ended.
+    pub(crate) fn tell_deferred(&mut self, account: AccountNo) {
+        if self.neighbours.audiences.get(account.index()).is_none_or(Vec::is_empty) {
+            return;
+        }
+        // The interest that takes its place comes first.
+        self.tell_news(account);
+        for audience in &mut self.neighbours.audiences[account.index()] {
+            let deferred = std::mem::take(&mut audience.deferred).into_iter();
+            let (paused, ended) = deferred.partition(|(key, _)| self.client_pauses.has_pattern(account, key));
+            audience.deferred = paused;
+            ended.into_iter().for_each(|(key, by)| audience.count(None, &key, by));
+        }
+        self.tell_changes(account);
     }
 
     fn tell_changes(&mut self, account: AccountNo) {
@@ -273,7 +297,7 @@ impl Shard {
     /// The place of the audience with this view, which is made if there is none.
     fn audience_of(&self, audiences: &mut Vec<Audience>, account: AccountNo, view: View) -> usize {
         audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
-            let mut audience = Audience { view, members: Vec::new(), tally: Tally::default() };
+            let mut audience = Audience { view, members: Vec::new(), tally: Tally::default(), deferred: Vec::new() };
             audience.tally.is_being_filled = true;
             self.count_all(&mut audience, account);
             audience.tally.is_being_filled = false;
@@ -297,6 +321,7 @@ impl Shard {
             let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
             for audience in &mut audiences {
                 audience.tally.reset();
+                audience.deferred.clone().iter().for_each(|(key, by)| audience.count(None, key, -by));
                 self.count_all(audience, account);
             }
             self.neighbours.audiences[account.index()] = audiences;

@@ -70,6 +70,13 @@ impl Shard {
         }
     }
 
+    pub(crate) fn end_suspension(&mut self, slot: ConnSlot) {
+        let conn = &mut self.local.conns[slot];
+        conn.suspensions -= 1;
+        conn.reservation.progress_at = self.now;
+        self.make_ready(slot);
+    }
+
     /// Acts on a signal for this shard.
     pub(crate) fn take_signal(&mut self, signal: Signal) {
         match signal {
@@ -80,9 +87,7 @@ impl Shard {
                     conn.suspensions += 1;
                     self.local.counters.stalled_clients += 1;
                 } else {
-                    conn.suspensions -= 1;
-                    conn.reservation.progress_at = self.now;
-                    self.make_ready(slot);
+                    self.end_suspension(slot);
                 }
             }
             // The system account replies too, and is not paced.

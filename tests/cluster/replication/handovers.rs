@@ -10,12 +10,13 @@ use async_nats::jetstream::{self, Context};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::create;
-use crate::support::cluster::{Cluster, ELECTION};
+use super::{create, info};
+use crate::support::cluster::{Caller, Cluster, ELECTION};
+use crate::support::config::Config;
 use crate::support::node_scripts::node_script;
 use crate::support::python_scripts::python_script;
 use crate::support::scripts::run_case_with;
-use crate::support::{skip_on_peer, wait_for};
+use crate::support::{Server, free_port, skip_on_peer, wait_for};
 
 /// Returns the next leader of the stream `S`.
 fn step_down(cluster: &Cluster, request: &Value) -> usize {
@@ -38,9 +39,10 @@ fn the_lead_goes_round_or_to_a_server_with_the_tags() {
     assert!(refusal["error"]["description"].to_string().contains("no replacement peer"), "{refusal}");
 }
 
-fn start() -> Cluster {
+/// The first server has `more` in its configuration.
+fn start(more: &str) -> Cluster {
     skip_on_peer("it has no responders meanwhile");
-    let cluster = Cluster::start(&[2, 1, 2]);
+    let cluster = Cluster::start_with(&[2, 1, 2], |server, it| it.top += if server == 0 { more } else { "" });
     create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
     cluster.await_current("S");
     cluster
@@ -80,26 +82,43 @@ async fn work(context: Context, is_over: Arc<AtomicBool>) -> Result<u64, async_n
     Ok(seq)
 }
 
-#[test]
 #[tokio::main(worker_threads = 1)]
-async fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Error> {
-    let mut cluster = start();
-    let (context, is_over) = (jetstream::new(async_nats::connect(cluster[0].url()).await?), Arc::default());
+async fn work_through_changes(cluster: &mut Cluster, url: &str) -> Result<(), async_nats::Error> {
+    let (context, is_over) = (jetstream::new(async_nats::connect(url).await?), Arc::default());
     let worker = tokio::spawn(work(context, Arc::clone(&is_over)));
-    change_leaders(&mut cluster);
+    change_leaders(cluster);
     is_over.store(true, Ordering::Relaxed);
     assert!(worker.await?? > 0);
     Ok(())
 }
 
 #[test]
+fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Error> {
+    let mut cluster = start("");
+    let url = cluster[0].url();
+    work_through_changes(&mut cluster, &url)
+}
+
+#[test]
+fn a_client_of_a_leafnode_notices_neither() -> Result<(), async_nats::Error> {
+    let port = free_port();
+    let mut cluster =
+        start(&format!("\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}\ndefault_js_domain {{ A: \"\" }}"));
+    let remotes = format!("leafnodes {{ remotes: [{{ url: \"nats://A:x@127.0.0.1:{port}\" }}] }}");
+    let config = Config::new(&format!("{remotes}\ndefault_js_domain {{ \"$G\": \"\" }}"));
+    let edge = Server::builder().args(&["-c", config.path()]).start();
+    info(&mut Caller::new(edge.requester()), "S");
+    work_through_changes(&mut cluster, &edge.url())
+}
+
+#[test]
 fn a_python_client_notices_neither() {
-    let mut cluster = start();
+    let mut cluster = start("");
     run_case_with(&mut python_script("jetstream.py", "handovers", &cluster[0].url()), |_| change_leaders(&mut cluster));
 }
 
 #[test]
 fn a_node_client_notices_neither() {
-    let mut cluster = start();
+    let mut cluster = start("");
     run_case_with(&mut node_script("jetstream.mjs", "handovers", &cluster[0].url()), |_| change_leaders(&mut cluster));
 }
