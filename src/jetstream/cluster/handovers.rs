@@ -10,11 +10,11 @@
 //! A request that is paused is not copied, so it keeps its sender, its permissions and its place in the client's order, and the
 //! usual way of a message stays as it is. Forwarding would have to carry all that, and to tell its copies from those that routes bring.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::directory::Directory;
 use super::messages::Message;
-use super::peers::Peers;
+use super::peers::{Peer, Peers};
 use super::{Desk, Fence};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
@@ -106,16 +106,14 @@ impl Handovers {
         (pause.requester, pause.fence) = (requester, None);
     }
 
-    /// Pauses the clients of those streams of a lost server that can elect another leader.
-    pub(super) fn leader_lost(
-        &mut self,
-        desk: &mut Desk<'_>,
-        directory: &Directory,
-        peers: &Peers,
-        led: &HashSet<u64>,
-    ) {
+    /// Pauses the clients of those groups of a lost server that can elect another leader.
+    pub(super) fn leader_lost(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers, lost: &Peer) {
         self.silent.retain(|server| peers.is_online(*server));
-        for stream in BTreeSet::from_iter(led).into_iter().filter_map(|number| directory.assignment(*number)) {
+        let was_meta_leader = lost.hello.as_ref().is_some_and(|hello| hello.is_meta_leader);
+        if was_meta_leader && can_elect(directory, peers, META_GROUP) && peers.meta_leaders().next().is_none() {
+            self.pause(desk, directory, META_GROUP, None);
+        }
+        for stream in BTreeSet::from_iter(&lost.leads).into_iter().filter_map(|number| directory.assignment(*number)) {
             if can_elect(directory, peers, stream.number) && peers.leaders(stream).next().is_none() {
                 self.pause(desk, directory, stream.number, None);
             }

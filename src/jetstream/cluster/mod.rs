@@ -420,7 +420,7 @@ impl Cluster {
             self.calendar.retain(|server| server != id);
             usage::forget(&desk.server.accounts, &peer);
             self.errands.server_lost(desk, &self.peers, id);
-            self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer.leads);
+            self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer);
             peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
             peer.leads.iter().for_each(|number| self.failovers.leader_lost(*number));
             self.leaders_changed(peer.leads);
