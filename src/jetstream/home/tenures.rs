@@ -88,6 +88,13 @@ impl Home {
         let Some(next) = keys.pop().filter(|_| keys.len() == CONSUMERS_PER_TURN && context.is_replica(of)) else {
             return false;
         };
+        if self.leader.tenures.opening_in(of).is_none() {
+            // A table that grew on the way would move all its entries in one turn.
+            let count = context.store.consumer_count(of);
+            self.consumers.reserve(count);
+            self.leader.flows.reserve(count);
+            self.streams.get_mut(&of).expect("a consumer has its stream").consumers.reserve(count);
+        }
         let opening = Opening { account, from: 0, unbound: Vec::new() };
         self.leader.tenures.openings.entry(of).or_insert(opening).from = next.number;
         cluster::prolong_pause(context.out, self.assigned[&of].number);

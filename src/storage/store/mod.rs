@@ -161,7 +161,7 @@ pub enum Takes {
 }
 
 /// So many consumers of a stream are opened, woken or closed in one turn.
-pub(crate) const CONSUMERS_PER_TURN: usize = 512;
+pub(crate) const CONSUMERS_PER_TURN: usize = 256;
 
 /// Where a store's results go: a protocol face, or several.
 pub trait Outlet {
@@ -523,6 +523,10 @@ impl Store {
         let slots =
             self.streams.get(&of).into_iter().flat_map(move |slot| slot.consumers.range((from, Bound::Unbounded)));
         slots.map(|(number, _)| *number)
+    }
+
+    pub(crate) fn consumer_count(&self, of: Incarnation) -> usize {
+        self.streams.get(&of).map_or(0, |slot| slot.consumers.len())
     }
 }
 

@@ -51,7 +51,7 @@ impl Store {
             std::mem::take(&mut self.paused).into_iter().for_each(|of| self.wake(Wake::Stream(of)));
         }
         // Woken during this loop: handled next turn.
-        for _ in 0..self.dirty.len().min(4 * CONSUMERS_PER_TURN) {
+        for _ in 0..self.dirty.len().min(8 * CONSUMERS_PER_TURN) {
             let Some(wake) = self.dirty.pop_front() else { break };
             match wake {
                 Wake::Stream(of) => {
