@@ -101,7 +101,8 @@ impl Cluster {
         } else {
             self.insist("STREAM.LEADER.STEPDOWN.S", &json!({}), |_| Some(())).await?;
             // The former leader still answers for a moment.
-            sleep(POLL_INTERVAL).await;
+            let is_other = |name: &str| (name != leader.to_string()).then_some(());
+            self.insist("STREAM.INFO.S", &json!({}), |info| is_other(info["cluster"]["leader"].as_str()?)).await?;
         }
         self.await_leader().await?;
         self.await_health().await
