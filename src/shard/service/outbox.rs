@@ -219,9 +219,15 @@ impl Outbox {
     /// Moves the actions from a position on to the end of another outbox, and returns their bytes.
     pub(crate) fn move_to(&mut self, from: OutboxPosition, other: &mut Self) -> usize {
         let before = self.bytes();
-        other.bytes.extend_from_slice(&self.bytes[from.bytes..]);
-        self.bytes.truncate(from.bytes);
-        other.entries.extend(self.entries.drain(from.entries..));
+        // A large buffer must not wait with little in it.
+        if from.entries == 0 && other.is_empty() && 4 * self.bytes.len() >= self.bytes.capacity() {
+            std::mem::swap(&mut self.bytes, &mut other.bytes);
+            std::mem::swap(&mut self.entries, &mut other.entries);
+        } else {
+            other.bytes.extend_from_slice(&self.bytes[from.bytes..]);
+            self.bytes.truncate(from.bytes);
+            other.entries.extend(self.entries.drain(from.entries..));
+        }
         for block in self.blocks.drain(from.blocks..) {
             self.block_bytes -= block.len();
             other.block_bytes += block.len();
