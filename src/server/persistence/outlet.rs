@@ -7,7 +7,7 @@ use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{Delivery, Event, Target};
 use crate::storage::log::{Durable, Incarnation, Message, Outcome, Pending, RequestId};
 use crate::storage::shared::SharedLog;
-use crate::storage::store::{self, ConsumerKey, Next, Notice, Takes};
+use crate::storage::store::{self, ConsumerKey, Next, Notice, Store, Takes};
 use crate::storage::stream::Marked;
 use crate::streaming;
 
@@ -17,7 +17,7 @@ struct Outlet<'a> {
     jetstream: Option<jetstream::Outlet<'a>>,
     interest: &'a mut dyn Interest,
     proof: &'a mut Option<Durable>,
-    faults: &'a mut Vec<String>,
+    notices: Vec<Notice>,
     out: &'a mut Outbox,
     /// Deliveries end for this turn when `out` has so many bytes.
     out_max: usize,
@@ -40,8 +40,11 @@ pub(super) fn turn(
     let SharedLog { store, proof, faults, requests, .. } = log;
     let interest = &mut *around.interest;
     let (out_max, from) = (out.bytes() + around.turn_bytes, out.position());
-    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max, from, interrupted: None };
+    let mut outlet =
+        Outlet { streaming, jetstream, interest, proof, notices: Vec::new(), out, out_max, from, interrupted: None };
     let mut next = store.turn(now, &mut outlet, requests);
+    let label = if outlet.streaming.is_some() { "STREAM" } else { "JetStream" };
+    outlet.notices.iter().for_each(|notice| report(store, label, faults, notice));
     if let Some(consumer) = outlet.interrupted {
         store.wake_consumer(consumer);
         next.again = true;
@@ -58,8 +61,10 @@ pub(super) fn completed(log: &mut SharedLog, now: &Clock, id: RequestId, outcome
     // Deliveries are of the turn.
     let out = &mut Outbox::default();
     let (streaming, jetstream, interest, from) = (None, None, &mut Nobody, out.position());
-    let mut outlet = Outlet { streaming, jetstream, interest, proof, faults, out, out_max: 0, from, interrupted: None };
+    let mut outlet =
+        Outlet { streaming, jetstream, interest, proof, notices: Vec::new(), out, out_max: 0, from, interrupted: None };
     store.completed(now, id, outcome, &mut outlet);
+    outlet.notices.iter().for_each(|notice| report(store, "JetStream", faults, notice));
     debug_assert!(out.is_empty(), "nothing is delivered here");
 }
 
@@ -73,16 +78,6 @@ impl Interest for Nobody {
 }
 
 impl<'a> Outlet<'a> {
-    /// A notice with the name of its stream.
-    fn about(&self, stream: Incarnation, notice: &Notice) -> String {
-        if let Some(name) = self.jetstream.as_ref().and_then(|jetstream| jetstream.name_of(stream)) {
-            return format!("JetStream: {notice} (stream {name})");
-        }
-        // A follower does not know the name of its stream for a moment after the start.
-        let Some(streaming) = &self.streaming else { return format!("JetStream: {notice}") };
-        format!("STREAM: {notice} (channel {})", streaming.channel_of(stream).unwrap_or("none"))
-    }
-
     /// The protocol of a stream, if it is JetStream.
     fn jetstream_of(&mut self, stream: Incarnation) -> Option<&mut jetstream::Outlet<'a>> {
         let is_only = self.streaming.is_none();
@@ -157,33 +152,45 @@ impl store::Outlet for Outlet<'_> {
     }
 
     fn notice(&mut self, notice: &Notice) {
-        let label = if self.streaming.is_some() { "STREAM" } else { "JetStream" };
-        match notice {
-            Notice::Faulted(_) => {
-                tracing::error!("{label}: {notice}");
-                self.faults.push(notice.to_string());
-            }
-            Notice::Healed => {
-                tracing::warn!("{label}: {notice}");
-                self.faults.clear();
-            }
-            Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
-            Notice::Repaired { stream, .. }
-            | Notice::Unrepaired { stream, .. }
-            | Notice::Emptied { stream }
-            | Notice::TailDropped { stream, .. } => {
-                tracing::warn!("{}", self.about(*stream, notice))
-            }
-            Notice::Damaged { stream, .. }
-            | Notice::Lost { stream, .. }
-            | Notice::Diverged { stream, .. }
-            | Notice::UnknownEntry { stream, .. }
-            | Notice::CommitLost { stream, .. } => {
-                tracing::error!("{}", self.about(*stream, notice));
-            }
-            Notice::ReadFailed { .. } | Notice::CutShort { .. } => {
-                tracing::error!("{label}: {notice}")
-            }
+        self.notices.push(notice.clone());
+    }
+}
+
+/// Logs a notice. Names come from the store, since a protocol may not know the streams that it does not lead.
+fn report(store: &Store, label: &str, faults: &mut Vec<String>, notice: &Notice) {
+    let about = |stream| {
+        let meta = store.meta_before_aside(stream).unwrap_or_default();
+        match (jetstream::KnownStream::decode(meta), streaming::channel_of(meta)) {
+            (Some(known), _) => format!("JetStream: {notice} (stream {} > {})", known.account, known.config.name),
+            (None, Some(channel)) => format!("STREAM: {notice} (channel {channel})"),
+            (None, None) => format!("{label}: {notice}"),
+        }
+    };
+    match notice {
+        Notice::Faulted(_) => {
+            tracing::error!("{label}: {notice}");
+            faults.push(notice.to_string());
+        }
+        Notice::Healed => {
+            tracing::warn!("{label}: {notice}");
+            faults.clear();
+        }
+        Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
+        Notice::Repaired { stream, .. }
+        | Notice::Unrepaired { stream, .. }
+        | Notice::Emptied { stream }
+        | Notice::TailDropped { stream, .. } => {
+            tracing::warn!("{}", about(*stream))
+        }
+        Notice::Damaged { stream, .. }
+        | Notice::Lost { stream, .. }
+        | Notice::Diverged { stream, .. }
+        | Notice::UnknownEntry { stream, .. }
+        | Notice::CommitLost { stream, .. } => {
+            tracing::error!("{}", about(*stream));
+        }
+        Notice::ReadFailed { .. } | Notice::CutShort { .. } => {
+            tracing::error!("{label}: {notice}")
         }
     }
 }

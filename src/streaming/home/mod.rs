@@ -297,8 +297,8 @@ impl Home {
 
     /// Takes what the store gives out for the service.
     pub(super) fn outlet<'a>(&'a self, traffic: &'a mut Traffic) -> Outlet<'a> {
-        let Self { channels, groups, members, recipients, .. } = self;
-        Outlet { channels, groups, members, recipients, traffic }
+        let Self { groups, members, recipients, .. } = self;
+        Outlet { groups, members, recipients, traffic }
     }
 
     /// Channels that have come and gone since the last call.

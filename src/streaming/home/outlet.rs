@@ -3,18 +3,16 @@
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use slab::Slab;
 
-use super::{Channel, Group, Member, Recipient, Traffic};
+use super::{Group, Member, Recipient, Traffic};
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{Delivery, MemberId, Target};
-use crate::storage::log::{Incarnation, Message};
+use crate::storage::log::Message;
 use crate::storage::store::ConsumerKey;
 use crate::streaming::protocol::wire::MsgProto;
 
 /// Takes what a store gives out.
 pub(crate) struct Outlet<'a> {
-    pub(super) channels: &'a Slab<Box<Channel>>,
     pub(super) groups: &'a HashMap<ConsumerKey, Group, RandomState>,
     pub(super) members: &'a HashMap<u64, Member, RandomState>,
     pub(super) recipients: &'a HashMap<(ConsumerKey, MemberId), Recipient, RandomState>,
@@ -35,11 +33,6 @@ impl Outlet<'_> {
 }
 
 impl Outlet<'_> {
-    /// The channel whose messages a stream holds.
-    pub(crate) fn channel_of(&self, stream: Incarnation) -> Option<&str> {
-        self.channels.iter().find(|(_, channel)| channel.stream == stream).map(|(_, channel)| &*channel.name)
-    }
-
     /// Sends a message to a subscriber.
     pub(crate) fn deliver(
         &mut self,

@@ -32,15 +32,6 @@ impl Outlet<'_> {
         entry.is_some_and(|entry| !entry.is_channel || self.home.consumers.contains_key(&consumer))
     }
 
-    /// The stream's name, for people.
-    pub(crate) fn name_of(&self, stream: crate::storage::log::Incarnation) -> Option<String> {
-        if let Some(entry) = self.home.streams.get(&stream) {
-            return Some(format!("{} > {}", entry.account_name, entry.config.name));
-        }
-        let assignment = self.home.assigned.get(&stream)?.assignment.as_ref()?;
-        Some(format!("{} > {}", assignment.account, assignment.config.name))
-    }
-
     /// A marker has been stored.
     pub(crate) fn marked(&mut self, stream: crate::storage::log::Incarnation, marked: &Marked) {
         self.home.note_growth(stream);
