@@ -5,7 +5,7 @@ use super::cluster::{Claim, HomeReport, Membership, Mirror, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
-use crate::shard::service::{Outbox, PausedSubjects, PullSubjects, ReturnPath, Source};
+use crate::shard::service::{LeaderChange, Outbox, PausedSubjects, ReturnPath, Source};
 
 /// Their first byte is not below this: NATS Streaming has the others.
 pub(crate) const KINDS: u8 = 64;
@@ -33,7 +33,7 @@ const CLAIMS: u8 = KINDS + 20;
 const PAUSE: u8 = KINDS + 21;
 const RESUME: u8 = KINDS + 22;
 const FOR_FOLLOWER: u8 = KINDS + 23;
-const PROBE_PULLS: u8 = KINDS + 24;
+const RESUME_PULLS: u8 = KINDS + 24;
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +100,8 @@ pub(super) enum RelayMessage<'a> {
     Pause(u64, Box<PausedSubjects>),
     /// To all: that is over.
     Resume(u64),
-    /// To all: these streams have a leader again after a failure.
-    ProbePulls(PullSubjects),
+    /// To all: these streams have got a leader.
+    ResumePulls(Vec<LeaderChange>),
 }
 
 impl<'a> RelayMessage<'a> {
@@ -189,9 +189,9 @@ impl<'a> RelayMessage<'a> {
                 serde_json::to_writer(out, &(number, subjects)).expect("plain strings and numbers always serialise");
             }
             Self::Resume(number) => out.extend([&[RESUME], &number.to_le_bytes()[..]].concat()),
-            Self::ProbePulls(streams) => {
-                out.push(PROBE_PULLS);
-                serde_json::to_writer(out, streams).expect("plain strings and numbers always serialise");
+            Self::ResumePulls(changes) => {
+                out.push(RESUME_PULLS);
+                serde_json::to_writer(out, changes).expect("plain strings and numbers always serialise");
             }
             Self::Mirror(change) => {
                 out.push(MIRROR);
@@ -257,7 +257,7 @@ impl<'a> RelayMessage<'a> {
             CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
             PAUSE => serde_json::from_slice(rest).map(|(number, subjects)| Self::Pause(number, subjects)).ok()?,
             RESUME => Self::Resume(u64::from_le_bytes(*rest.first_chunk()?)),
-            PROBE_PULLS => Self::ProbePulls(serde_json::from_slice(rest).ok()?),
+            RESUME_PULLS => Self::ResumePulls(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),

@@ -430,7 +430,7 @@ impl JetStream {
                 self.new_pauses.push(number);
             }
             Some(RelayMessage::Resume(number)) => out.resume_clients(number),
-            Some(RelayMessage::ProbePulls(streams)) => out.probe_pulls(streams),
+            Some(RelayMessage::ResumePulls(changes)) => out.resume_pulls(changes),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
             Some(RelayMessage::Answered { number, answer }) => {

@@ -1,62 +1,67 @@
-//! Streams whose leader has gone without a handover. When the next one can be reached, the shards ask it about the
-//! [pull requests that they have forwarded](crate::shard::neighbours::forwarded_pulls).
+//! Tells the shards of each new leader of a stream, and whether the former one has failed. They go on with the
+//! [pull requests that they have forwarded](crate::shard::neighbours::forwarded_pulls) to that.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::directory::Directory;
-use super::pulls::RESIGNATION_TIMEOUT_NS;
 use super::{Desk, Fence};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
+use crate::base::server_id::ServerId;
 use crate::jetstream::listening::api_subjects;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::PullSubjects;
+use crate::shard::service::LeaderChange;
 
-/// The route to a frozen leader passes no fence. By this time its successor has taken over the requests that it knows.
-const FENCE_TIMEOUT_NS: i64 = RESIGNATION_TIMEOUT_NS + 50_000_000;
+/// The route to a frozen leader passes no fence.
+const FENCE_TIMEOUT_NS: i64 = 250_000_000;
 
-/// Streams go by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct Failovers {
-    leaderless: BTreeSet<u64>,
-    /// Behind the fence this server knows the subscriptions of their next leader.
-    led: VecDeque<(Fence, Tick, Vec<u64>)>,
+    /// The last leaders of streams that have none, by the numbers of those.
+    failed: BTreeMap<u64, ServerId>,
+    /// Behind the fence this server has the last messages of the former leader, and the subscriptions of the next.
+    untold: VecDeque<(Fence, Tick, Vec<LeaderChange>)>,
 }
 
 impl Failovers {
-    pub(super) fn leader_lost(&mut self, number: u64) {
-        self.leaderless.insert(number);
+    pub(super) fn leader_failed(&mut self, number: u64, leader: ServerId) {
+        self.failed.insert(number, leader);
     }
 
     pub(super) fn stream_deleted(&mut self, number: u64) {
-        self.leaderless.remove(&number);
+        self.failed.remove(&number);
     }
 
     /// A server has begun to lead these streams.
-    pub(super) fn led(&mut self, desk: &mut Desk<'_>, numbers: &[u64]) {
-        let numbers = Vec::from_iter(numbers.iter().copied().filter(|number| self.leaderless.remove(number)));
-        // An earlier version would take the probe for a request.
-        if !numbers.is_empty() && desk.server.membership.version >= ClusterVersion::PAUSES {
-            self.led.push_back((desk.server.fences.raise(desk.out), desk.now.tick() + FENCE_TIMEOUT_NS, numbers));
+    pub(super) fn led(&mut self, desk: &mut Desk<'_>, directory: &Directory, leader: ServerId, numbers: &[u64]) {
+        let (server, mut changes) = (desk.server, Vec::new());
+        for number in numbers {
+            // An earlier version would take a remainder for a request of one message.
+            let failed = self.failed.remove(number).filter(|_| server.membership.version >= ClusterVersion::PAUSES);
+            let Some(stream) = directory.assignment(*number) else { continue };
+            let Some(account) = server.accounts.number_of(&stream.account) else { continue };
+            for subject in api_subjects(server, &format!("CONSUMER.MSG.NEXT.{}", stream.config.name)) {
+                changes.push(LeaderChange {
+                    account,
+                    subject: String::from_utf8_lossy(&subject).into_owned(),
+                    leader,
+                    failed,
+                });
+            }
+        }
+        if changes.iter().any(|change| change.failed.is_some()) {
+            self.untold.push_back((server.fences.raise(desk.out), desk.now.tick() + FENCE_TIMEOUT_NS, changes));
+        } else if !changes.is_empty() {
+            RelayMessage::ResumePulls(changes).broadcast(desk.out);
         }
     }
 
     /// Returns when there may be more to do.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory) -> Option<Tick> {
-        let (server, now, mut subjects) = (desk.server, desk.now.tick(), PullSubjects::new());
-        let due = self
-            .led
-            .partition_point(|(fence, end, _)| *end <= now || server.fences.is_passed(*fence, Fence::default()));
-        for stream in self.led.drain(..due).flat_map(|(.., numbers)| numbers).filter_map(|it| directory.assignment(it))
-        {
-            let Some(account) = server.accounts.number_of(&stream.account) else { continue };
-            for subject in api_subjects(server, &format!("CONSUMER.MSG.NEXT.{}", stream.config.name)) {
-                subjects.insert((account, String::from_utf8_lossy(&subject).into_owned()));
-            }
-        }
-        if !subjects.is_empty() {
-            RelayMessage::ProbePulls(subjects).broadcast(desk.out);
-        }
-        self.led.front().map(|(_, end, _)| *end)
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        let (fences, now) = (&desk.server.fences, desk.now.tick());
+        let due =
+            self.untold.partition_point(|(fence, end, _)| *end <= now || fences.is_passed(*fence, Fence::default()));
+        self.untold.drain(..due).for_each(|(.., changes)| RelayMessage::ResumePulls(changes).broadcast(desk.out));
+        self.untold.front().map(|(_, end, _)| *end)
     }
 }

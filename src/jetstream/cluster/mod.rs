@@ -422,7 +422,11 @@ impl Cluster {
             self.errands.server_lost(desk, &self.peers, id);
             self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer);
             peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
-            peer.leads.iter().for_each(|number| self.failovers.leader_lost(*number));
+            for stream in peer.leads.iter().filter_map(|number| self.directory.assignment(*number)) {
+                if self.peers.leaders(stream).next().is_none() {
+                    self.failovers.leader_failed(stream.number, id);
+                }
+            }
             self.leaders_changed(peer.leads);
         }
     }
@@ -532,11 +536,12 @@ impl Cluster {
                 }
                 for stream in gained.iter().filter_map(|number| self.directory.assignment(*number)) {
                     // The former leader is frozen or cut off.
-                    if self.peers.leaders(stream).any(|it| it != from) && !self.handovers.is_paused(stream.number) {
-                        self.failovers.leader_lost(stream.number);
+                    let former = self.peers.leaders(stream).find(|it| *it != from);
+                    if let Some(former) = former.filter(|_| !self.handovers.is_paused(stream.number)) {
+                        self.failovers.leader_failed(stream.number, former);
                     }
                 }
-                self.failovers.led(desk, &gained);
+                self.failovers.led(desk, &self.directory, from, &gained);
                 self.handovers.led(desk, &gained);
                 lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
                 if from == self.peers.me {
@@ -780,7 +785,7 @@ impl Cluster {
         }
         self.replicas.tell(&self.peers, desk.out);
         let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
-        let failovers = self.failovers.turn(desk, &self.directory);
+        let failovers = self.failovers.turn(desk);
         self.handovers.review_pauses(desk, &self.directory, &self.peers);
         let is_busy = !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(desk, &self.peers, is_busy) {

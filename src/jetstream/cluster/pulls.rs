@@ -19,7 +19,7 @@ use crate::shard::service::Outbox;
 use crate::storage::consumer::PullRequest;
 
 /// How long a new leader waits for the last word of the former one, which may be frozen.
-pub(super) const RESIGNATION_TIMEOUT_NS: i64 = 250_000_000;
+const RESIGNATION_TIMEOUT_NS: i64 = 250_000_000;
 /// How long requests are kept after their leader has gone.
 const ORPHANED_NS: i64 = 10_000_000_000;
 

@@ -166,6 +166,7 @@ impl Shard {
         };
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
+        self.neighbours.pulls.count(card.address.id(), account, &message);
         let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
         let mut passage =
             Passage { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..passage_from(&card) };

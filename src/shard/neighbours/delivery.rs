@@ -52,14 +52,6 @@ impl Shard {
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> bool {
-        if message.reply_bytes != 0
-            && is_pull(message.destination())
-            && self.local.hosts_service
-            && publisher.origin.purpose_in_cluster().is_none()
-            && passage.from != Side::Route
-        {
-            self.neighbours.pulls.add(self.now, account, message);
-        }
         let reached = abroad.plain.iter().filter(|holder| passage.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.card, None));
         if chosen.is_empty() {
@@ -242,6 +234,14 @@ impl Shard {
             }
         }
         let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
+        if message.reply_bytes != 0
+            && is_pull(message.destination())
+            && purpose.is_none()
+            && local.hosts_service
+            && neighbour.card.side == Side::Route
+        {
+            self.neighbours.pulls.add(self.now, &neighbour.card, account, message);
+        }
         let pending = conn.out.pending();
         if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
             for part in [b"PURPOSE ".as_slice(), purpose.map(Purpose::name).unwrap_or_default(), b"\r\n"] {

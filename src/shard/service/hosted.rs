@@ -418,10 +418,10 @@ impl Shard {
                 }
                 ServiceAction::PauseClients(number, subjects) => self.client_pauses.begin(number, subjects.clone()),
                 ServiceAction::ResumeClients(number) => self.resume_clients(number),
-                ServiceAction::ProbePulls(streams) => {
+                ServiceAction::ResumePulls(changes) => {
                     let Self { accounts, config, awaited, neighbours, now, .. } = self;
                     let interest = &mut Listeners { accounts, access: &config.access, awaited };
-                    neighbours.pulls.probe(*now, streams, interest, &mut hosted.outbox);
+                    neighbours.resume_pulls(*now, changes, interest, &mut hosted.outbox);
                 }
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);

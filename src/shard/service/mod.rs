@@ -62,7 +62,7 @@ pub(crate) use return_path::{ReturnPath, UsedImport};
 pub use roster::{Peer, Roster};
 
 pub(crate) use crate::shard::connection::client_pauses::PausedSubjects;
-pub(crate) use crate::shard::neighbours::forwarded_pulls::{PULL_PROBE, PullSubjects};
+pub(crate) use crate::shard::neighbours::forwarded_pulls::{LeaderChange, PullRemainder};
 pub use crate::wire::frames::FRAME_BYTES_MAX;
 
 use crate::auth::AccountNo;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{PullSubjects, Purpose, Source, Subscription};
+use super::{LeaderChange, Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::clock::Steering;
 use crate::base::cluster_version::ClusterVersion;
@@ -52,7 +52,7 @@ enum RecordedAction {
     SetSuspended { source: Source, is_on: bool },
     PauseClients(u64, Box<PausedSubjects>),
     ResumeClients(u64),
-    ProbePulls(PullSubjects),
+    ResumePulls(Vec<LeaderChange>),
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
@@ -112,8 +112,8 @@ pub(crate) enum ServiceAction<'a> {
     PauseClients(u64, &'a PausedSubjects),
     /// End the pause with this number.
     ResumeClients(u64),
-    /// Ask the leaders of these streams about the pull requests that this shard has forwarded.
-    ProbePulls(&'a PullSubjects),
+    /// Ask new leaders for the rest of the pull requests that this shard has forwarded.
+    ResumePulls(&'a [LeaderChange]),
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
@@ -351,8 +351,8 @@ impl Outbox {
     }
 
     /// See [`forwarded_pulls`](crate::shard::neighbours::forwarded_pulls).
-    pub(crate) fn probe_pulls(&mut self, streams: PullSubjects) {
-        self.entries.push(RecordedAction::ProbePulls(streams));
+    pub(crate) fn resume_pulls(&mut self, changes: Vec<LeaderChange>) {
+        self.entries.push(RecordedAction::ResumePulls(changes));
     }
 
     fn text(&mut self, text: &[u8]) -> u32 {
@@ -464,7 +464,7 @@ impl Outbox {
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
             RecordedAction::PauseClients(number, ref subjects) => ServiceAction::PauseClients(number, subjects),
             RecordedAction::ResumeClients(number) => ServiceAction::ResumeClients(number),
-            RecordedAction::ProbePulls(ref streams) => ServiceAction::ProbePulls(streams),
+            RecordedAction::ResumePulls(ref changes) => ServiceAction::ResumePulls(changes),
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
             RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),

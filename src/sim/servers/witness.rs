@@ -14,7 +14,7 @@ use super::{MS, SECOND};
 const STREAM: &str = "W";
 /// It begins no further requests while so many are open.
 const OPEN_MAX: usize = 32;
-const BATCH: usize = 5;
+const BATCH: usize = 20;
 
 pub(super) struct Witness {
     client: Client,
@@ -26,9 +26,8 @@ pub(super) struct Witness {
     open: BTreeMap<u64, (String, Option<u64>)>,
     /// Those that were pushed, and those that were pulled.
     jobs: [BTreeSet<u64>; 2],
-    /// The numbers of its pull requests. The next is sent when one is over.
-    pulls: BTreeSet<u64>,
-    /// The jobs that the last one has yet to bring.
+    /// The number of that request, and the jobs that it has yet to bring. The next is sent when it is over.
+    last_pull: u64,
     awaited: usize,
 }
 
@@ -55,12 +54,8 @@ impl Witness {
     }
 
     fn pull(&mut self, network: &mut Network) {
-        self.pulls.insert(self.client.request(
-            network,
-            "$JS.API.CONSUMER.MSG.NEXT.W.pull",
-            "",
-            BATCH.to_string().as_bytes(),
-        ));
+        self.last_pull =
+            self.client.request(network, "$JS.API.CONSUMER.MSG.NEXT.W.pull", "", BATCH.to_string().as_bytes());
         self.awaited = BATCH;
     }
 
@@ -76,11 +71,8 @@ impl Witness {
             }
             return self.request(network, &reply.reply, "+ACK", None);
         };
-        if self.excused > 0 && self.pulls.contains(&request) {
-            if self.pulls.last() == Some(&request) {
-                self.pull(network);
-            }
-            return;
+        if request == self.last_pull && request <= self.excused {
+            return self.pull(network);
         }
         // Requests to the API reach all servers, and a late copy may get an answer of its own.
         if request <= self.excused || !self.open.contains_key(&request) && answer["type"].is_string() {
@@ -110,8 +102,9 @@ fn call_witness(world: &mut World, max_ack_pending: i64) -> usize {
     }
     // A server can pause only for a stream that it has heard of.
     world.run_for(SECOND);
-    let (open, jobs, pulls) = Default::default();
-    let witness = Witness { client, is_publishing: true, published: 0, excused: 0, open, jobs, pulls, awaited: 0 };
+    let (open, jobs) = Default::default();
+    let witness =
+        Witness { client, is_publishing: true, published: 0, excused: 0, open, jobs, last_pull: 0, awaited: 0 };
     world.witness.insert(witness).pull(&mut world.network);
     world.network.plan(world.network.now(), Event::Witness);
     own
@@ -171,8 +164,9 @@ pub(super) fn kill_leaders(world: &mut World) {
         world.run_for(notice);
         let it = witness(world);
         it.excused = it.client.last_request();
-        let recovered = it.published;
-        let goes_on = |world: &mut World| witness(world).jobs.iter().all(|jobs| jobs.last() > Some(&recovered));
+        let (recovered, counts) = (it.published, it.jobs.each_ref().map(BTreeSet::len));
+        let goes_on =
+            |world: &mut World| witness(world).jobs.iter().zip(counts).all(|(jobs, count)| jobs.len() > count);
         assert!(world.run_until(SECOND / 2 - notice, goes_on), "the consumers do not go on");
         world.start(leader);
         world.await_health();

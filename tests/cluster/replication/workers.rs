@@ -93,7 +93,6 @@ fn an_idle_watcher_and_a_waiting_pull_go_on_at_the_next_leader() {
     create_worker(&mut caller, "w");
     worker.send("$JS.API.CONSUMER.MSG.NEXT.S.w", &[], "10");
     wait_until("the request waits", ELECTION, || caller.expect("CONSUMER.INFO.S.w", &Value::Null)["num_waiting"] == 1);
-    worker.client.expect_silence(MOMENT);
 
     cluster.kill(1);
     cluster.await_leader("S");
@@ -114,17 +113,24 @@ fn start_with_worker() -> Cluster {
 }
 
 #[test]
-fn a_pull_that_went_to_a_frozen_leader_is_ended_by_the_next() {
+fn the_successor_of_a_frozen_leader_serves_exactly_what_a_worker_waits_for() {
     let mut cluster = start_with_worker();
-    let mut worker = cluster.caller(0);
+    let (mut caller, mut worker) = (cluster.caller(0), cluster.caller(0).client);
+    let pull = |batch: u8| format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.w jobs 1\r\n{batch}\r\n");
+    worker.subscribe("jobs", "1");
+    fill(&mut caller, "S", 1..=1);
+    worker.send(pull(3));
+    worker.next_msg();
     cluster.pause(1);
-    let end = worker.reply_to("$JS.API.CONSUMER.MSG.NEXT.S.w", &[], "10", ELECTION).expect("a status comes");
-    let headers = String::from_utf8(end.headers.unwrap_or_default()).expect("it is text");
-    assert!(headers.contains("408 Request Timeout") && headers.contains("Nats-Pending-Messages: 10"), "{headers}");
+    worker.send(pull(4));
+    cluster.await_leader("S");
+    fill(&mut caller, "S", 2..=10);
+    assert_eq!(Vec::from_iter(worker.next_msgs(6).iter().map(Msg::text)), ["2", "3", "4", "5", "6", "7"]);
+    assert_eq!(fetch(&mut caller, "S", "w").text(), "8");
 }
 
 #[test]
-fn a_node_worker_asks_again_for_what_a_killed_leader_has_not_read() {
+fn a_node_worker_goes_on_although_a_killed_leader_has_not_read_its_request() {
     let mut cluster = start_with_worker();
     run_case_with(&mut node_script("jetstream.mjs", "lost_pull", &cluster[0].url()), |wish| {
         if wish == "freeze" {

@@ -11,7 +11,7 @@ use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
-use crate::shard::service::{Interest, Letter, Outbox, PULL_PROBE, ReturnPath, Source, Surroundings};
+use crate::shard::service::{Interest, Letter, Outbox, PullRemainder, ReturnPath, Source, Surroundings};
 use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
 use crate::storage::store::{Barrier, ConsumerKey};
 
@@ -124,8 +124,8 @@ impl Home {
         if entry.push.is_some() {
             return say(context.out, "409 Consumer is push based");
         }
-        let probed = asked.body.strip_prefix(PULL_PROBE);
-        let request = match read(probed.unwrap_or(&asked.body)) {
+        let resumed = asked.source.purpose_in_cluster().and_then(|_| PullRemainder::decode(&asked.body));
+        let mut request = match read(resumed.map_or(&asked.body, |(_, last)| last)) {
             Ok(request) => request,
             Err(text) => return say(context.out, &format!("400 Bad Request - {text}")),
         };
@@ -149,6 +149,21 @@ impl Home {
         if is_early || !context.store.is_counted(key) || !context.store.has_delivery_lease(context.now, key) {
             return self.leader.tasks.push(Task::Pull(Box::new(asked)));
         }
+        if let Some((remainder, _)) = resumed {
+            let Some(PullRemainder { batch, max_bytes, expires }) =
+                entry.unserved_part(context, key, &asked.reply, remainder)
+            else {
+                return;
+            };
+            if expires < 0 {
+                return ended(context.out, asked.account, &asked.reply, Ended::Expired, batch, max_bytes);
+            }
+            // It may be the sum of several requests.
+            let within = |wanted: i64, max: i64| if max > 0 { wanted.min(max) } else { wanted };
+            request.batch = within(batch.into(), entry.config.max_batch);
+            request.max_bytes = within(max_bytes.try_into().unwrap_or(i64::MAX), entry.config.max_bytes);
+            request.expires = expires;
+        }
         let now = context.now.tick();
         let batch = u32::try_from(request.batch.max(0)).unwrap_or(u32::MAX);
         // An export with single responses would drop the rest of a batch.
@@ -164,9 +179,6 @@ impl Home {
             min_ack_pending: u64::try_from(request.min_ack_pending).ok().filter(|least| *least > 0),
             is_pinned,
         };
-        if probed.is_some() {
-            return self.answer_probe(context, key, &asked.reply, pull);
-        }
         match context.store.pull(context.now, key, pull) {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));

@@ -7,13 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use super::pull::{PullInbox, ended, status};
+use super::ConsumerEntry;
+use super::pull::{PullInbox, status};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::cluster::{self, PullChanges, WaitingPull};
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
-use crate::storage::consumer::{Consumer, Ended, PullRequest};
+use crate::shard::service::PullRemainder;
+use crate::storage::consumer::{Consumer, PullRequest};
 use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 
@@ -46,6 +48,47 @@ impl SharedPulls {
     fn consumers_of(&self, stream: Incarnation) -> Vec<ConsumerKey> {
         let [first, last] = [0, u32::MAX].map(|number| ConsumerKey { stream, number });
         self.told.range(first..=last).map(|(key, _)| *key).collect()
+    }
+}
+
+/// How the requests of an inbox have come to this leader. Both ways may bring the same ones, in any order.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TakenOver {
+    /// So much, from the former leader.
+    Adopted(PullRemainder),
+    /// All, from the server that had [forwarded](crate::shard::neighbours::forwarded_pulls) them.
+    Resumed,
+}
+
+fn add(sum: PullRemainder, request: PullRequest) -> PullRemainder {
+    sum.plus(request.batch.get(), request.max_bytes.map_or(0, u64::from))
+}
+
+impl ConsumerEntry {
+    /// Takes note of a request that the former leader has left. Returns whether it is yet to be served.
+    fn adopts(&mut self, reply: &[u8], request: PullRequest) -> bool {
+        let known = self.taken_over.entry(reply.into()).or_insert(TakenOver::Adopted(PullRemainder::default()));
+        let TakenOver::Adopted(sum) = known else { return false };
+        *sum = add(*sum, request);
+        true
+    }
+
+    /// What this leader has not heard of a remainder. It may have been the former leader too, behind a route that broke.
+    pub(super) fn unserved_part(
+        &mut self,
+        context: &Context<'_>,
+        key: ConsumerKey,
+        reply: &[u8],
+        remainder: PullRemainder,
+    ) -> Option<PullRemainder> {
+        let waiting = context.store.consumer(key).into_iter().flat_map(Consumer::waiting_requests);
+        let own = waiting.filter(|(id, _)| self.requests.get(&id.0).is_some_and(|inbox| *inbox.reply == *reply));
+        let waiting = own.map(|(_, request)| request).fold(PullRemainder::default(), add);
+        let known = match self.taken_over.insert(reply.into(), TakenOver::Resumed) {
+            Some(TakenOver::Adopted(adopted)) if adopted.batch > waiting.batch => adopted,
+            _ => waiting,
+        };
+        remainder.minus(known.batch, known.max_bytes)
     }
 }
 
@@ -113,40 +156,6 @@ impl Home {
         }
     }
 
-    /// Ends the requests of an inbox, unless its `last` one before a failure waits here in full. Otherwise that is lost, or
-    /// messages for it may be. The status is that of a timeout: after any other, some clients wait for two missed heartbeats.
-    pub(super) fn answer_probe(
-        &mut self,
-        context: &mut Context<'_>,
-        key: ConsumerKey,
-        reply: &[u8],
-        last: PullRequest,
-    ) {
-        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
-        let waiting = context.store.consumer(key).into_iter().flat_map(Consumer::waiting_requests);
-        let own =
-            Vec::from_iter(waiting.filter(|(id, _)| entry.requests.get(&id.0).is_some_and(|it| *it.reply == *reply)));
-        let wanted = |request: &PullRequest| (request.batch.get(), request.max_bytes.map_or(0, u64::from));
-        if own.iter().any(|(_, request)| wanted(request) == wanted(&last)) {
-            return;
-        }
-        let (mut messages, mut bytes) = (0_u32, 0_u64);
-        for (id, request) in own {
-            entry.requests.remove(&id.0);
-            context.store.with_consumer(key, |consumer| consumer.cancel(id));
-            (messages, bytes) = (messages.saturating_add(wanted(&request).0), bytes.saturating_add(wanted(&request).1));
-        }
-        // A client that pulls ahead asks again only if it gets back as much as it has asked for last.
-        ended(
-            context.out,
-            entry.account,
-            reply,
-            Ended::Expired,
-            messages.max(wanted(&last).0),
-            bytes.max(wanted(&last).1),
-        );
-    }
-
     /// Serves the requests that a former leader has left, unless another has had them since.
     pub(in crate::jetstream::home) fn adopt_pulls(
         &mut self,
@@ -160,6 +169,10 @@ impl Home {
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
+            if key.and_then(|key| self.consumers.get_mut(&key)).is_some_and(|it| !it.adopts(reply.as_bytes(), request))
+            {
+                continue;
+            }
             // A pinned client is chosen anew.
             let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {
