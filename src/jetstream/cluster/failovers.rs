@@ -17,19 +17,22 @@ const FENCE_TIMEOUT_NS: i64 = 250_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Failovers {
-    /// The last leaders of streams that have none, by the numbers of those.
-    failed: BTreeMap<u64, ServerId>,
+    /// By the numbers of streams: who has last begun to lead, and has not taken care of its requests since.
+    leaders: BTreeMap<u64, ServerId>,
     /// Behind the fence this server has the last messages of the former leader, and the subscriptions of the next.
     untold: VecDeque<(Fence, Tick, Vec<LeaderChange>)>,
 }
 
 impl Failovers {
-    pub(super) fn leader_failed(&mut self, number: u64, leader: ServerId) {
-        self.failed.insert(number, leader);
+    /// A server has handed over or ended the requests for a stream.
+    pub(super) fn resigned(&mut self, number: u64, leader: ServerId) {
+        if self.leaders.get(&number) == Some(&leader) {
+            self.leaders.remove(&number);
+        }
     }
 
     pub(super) fn stream_deleted(&mut self, number: u64) {
-        self.failed.remove(&number);
+        self.leaders.remove(&number);
     }
 
     /// A server has begun to lead these streams.
@@ -37,7 +40,8 @@ impl Failovers {
         let (server, mut changes) = (desk.server, Vec::new());
         for number in numbers {
             // An earlier version would take a remainder for a request of one message.
-            let failed = self.failed.remove(number).filter(|_| server.membership.version >= ClusterVersion::PAUSES);
+            let failed =
+                self.leaders.insert(*number, leader).filter(|_| server.membership.version >= ClusterVersion::PAUSES);
             let Some(stream) = directory.assignment(*number) else { continue };
             let Some(account) = server.accounts.number_of(&stream.account) else { continue };
             for subject in api_subjects(server, &format!("CONSUMER.MSG.NEXT.{}", stream.config.name)) {

@@ -422,11 +422,6 @@ impl Cluster {
             self.errands.server_lost(desk, &self.peers, id);
             self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer);
             peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
-            for stream in peer.leads.iter().filter_map(|number| self.directory.assignment(*number)) {
-                if self.peers.leaders(stream).next().is_none() {
-                    self.failovers.leader_failed(stream.number, id);
-                }
-            }
             self.leaders_changed(peer.leads);
         }
     }
@@ -534,12 +529,11 @@ impl Cluster {
                 if self.peers.is_online(from) {
                     gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
                 }
-                for stream in gained.iter().filter_map(|number| self.directory.assignment(*number)) {
-                    // The former leader is frozen or cut off.
-                    let former = self.peers.leaders(stream).find(|it| *it != from);
-                    if let Some(former) = former.filter(|_| !self.handovers.is_paused(stream.number)) {
-                        self.failovers.leader_failed(stream.number, former);
-                    }
+                lost.iter().for_each(|number| self.failovers.resigned(*number, from));
+                // In a handover the successor may be heard first.
+                let paused = gained.iter().filter(|number| self.handovers.is_paused(**number));
+                for stream in paused.filter_map(|number| self.directory.assignment(*number)) {
+                    self.peers.leaders(stream).for_each(|leader| self.failovers.resigned(stream.number, leader));
                 }
                 self.failovers.led(desk, &self.directory, from, &gained);
                 self.handovers.led(desk, &gained);

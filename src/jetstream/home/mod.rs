@@ -79,6 +79,7 @@ pub(crate) use self::consumers::delivery::Outlet;
 use self::consumers::held::HeldDeliveries;
 pub(super) use self::consumers::pull::{Asked, status};
 use self::consumers::shared_pulls::SharedPulls;
+use self::consumers::takeovers::Takeovers;
 use self::definitions::{Definitions, HeldAnswer};
 use self::inheritance::Preparation;
 use self::messages::Get;
@@ -397,6 +398,7 @@ struct Leader {
     answers: Answers,
     tenures: Tenures,
     pulls: SharedPulls,
+    takeovers: Takeovers,
     held: HeldDeliveries,
     /// Why the last publish that was not stored was not, for traces.
     refusal: Option<std::borrow::Cow<'static, str>>,
@@ -518,6 +520,7 @@ impl Home {
         self.leader.pacing.begin_turn(around);
         self.leader.held.turn(context, around);
         self.leader.answers.deliveries = self.leader.held.first_flush();
+        self.leader.takeovers.expire(context.now.tick());
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         // Until then, a push consumer may have a receiver and not know it.

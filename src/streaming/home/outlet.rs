@@ -3,7 +3,6 @@
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-
 use super::{Group, Member, Recipient, Traffic};
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{Delivery, MemberId, Target};

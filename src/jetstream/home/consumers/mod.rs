@@ -11,6 +11,7 @@ pub(super) mod pull;
 pub(super) mod push;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
+pub(super) mod takeovers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,8 +81,6 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) push: Option<Box<Push>>,
     /// Who has asked for messages, by the engine's number.
     pub(super) requests: BTreeMap<u64, PullInbox>,
-    /// The inboxes that have waited at the former leader.
-    taken_over: BTreeMap<Box<[u8]>, shared_pulls::TakenOver>,
     /// The client that gets all messages.
     pub(super) pin: Option<Pin>,
     /// When the timer for the end of its pause is due, and that end.
@@ -127,7 +126,6 @@ impl ConsumerEntry {
             last_batch: 0,
             push,
             requests: BTreeMap::new(),
-            taken_over: BTreeMap::new(),
             pin: None,
             end_of_pause: None,
         })

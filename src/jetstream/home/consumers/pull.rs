@@ -151,7 +151,7 @@ impl Home {
         }
         if let Some((remainder, _)) = resumed {
             let Some(PullRemainder { batch, max_bytes, expires }) =
-                entry.unserved_part(context, key, &asked.reply, remainder)
+                self.leader.takeovers.resume(key, &asked.reply, remainder)
             else {
                 return;
             };
@@ -179,7 +179,13 @@ impl Home {
             min_ack_pending: u64::try_from(request.min_ack_pending).ok().filter(|least| *least > 0),
             is_pinned,
         };
-        match context.store.pull(context.now, key, pull) {
+        let outcome = context.store.pull(context.now, key, pull);
+        if matches!(outcome, Err(NotAccepted::Waiting(_))) && !asked.has_room {
+            self.leader.crowded.push(key);
+            return self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
+        }
+        self.leader.takeovers.count(key, &asked.reply, pull);
+        match outcome {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));
                 let inbox = PullInbox::remote(now, asked.reply, request.idle_heartbeat);
@@ -194,10 +200,6 @@ impl Home {
                 say(context.out, &format!("409 Exceeded MaxRequestExpires of {max}"));
             }
             Err(NotAccepted::Bytes(max)) => say(context.out, &format!("409 Exceeded MaxRequestMaxBytes of {max}")),
-            Err(NotAccepted::Waiting(_)) if !asked.has_room => {
-                self.leader.crowded.push(key);
-                self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
-            }
             // Who expects heartbeats learns of it by their absence, and does not come back at once.
             Err(NotAccepted::Waiting(_)) if request.idle_heartbeat > 0 => {}
             Err(NotAccepted::Waiting(_)) => say(context.out, "409 Exceeded MaxWaiting"),

@@ -7,15 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-use super::ConsumerEntry;
 use super::pull::{PullInbox, status};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::cluster::{self, PullChanges, WaitingPull};
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
-use crate::shard::service::PullRemainder;
-use crate::storage::consumer::{Consumer, PullRequest};
+use crate::storage::consumer::Consumer;
 use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 
@@ -48,47 +46,6 @@ impl SharedPulls {
     fn consumers_of(&self, stream: Incarnation) -> Vec<ConsumerKey> {
         let [first, last] = [0, u32::MAX].map(|number| ConsumerKey { stream, number });
         self.told.range(first..=last).map(|(key, _)| *key).collect()
-    }
-}
-
-/// How the requests of an inbox have come to this leader. Both ways may bring the same ones, in any order.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum TakenOver {
-    /// So much, from the former leader.
-    Adopted(PullRemainder),
-    /// All, from the server that had [forwarded](crate::shard::neighbours::forwarded_pulls) them.
-    Resumed,
-}
-
-fn add(sum: PullRemainder, request: PullRequest) -> PullRemainder {
-    sum.plus(request.batch.get(), request.max_bytes.map_or(0, u64::from))
-}
-
-impl ConsumerEntry {
-    /// Takes note of a request that the former leader has left. Returns whether it is yet to be served.
-    fn adopts(&mut self, reply: &[u8], request: PullRequest) -> bool {
-        let known = self.taken_over.entry(reply.into()).or_insert(TakenOver::Adopted(PullRemainder::default()));
-        let TakenOver::Adopted(sum) = known else { return false };
-        *sum = add(*sum, request);
-        true
-    }
-
-    /// What this leader has not heard of a remainder. It may have been the former leader too, behind a route that broke.
-    pub(super) fn unserved_part(
-        &mut self,
-        context: &Context<'_>,
-        key: ConsumerKey,
-        reply: &[u8],
-        remainder: PullRemainder,
-    ) -> Option<PullRemainder> {
-        let waiting = context.store.consumer(key).into_iter().flat_map(Consumer::waiting_requests);
-        let own = waiting.filter(|(id, _)| self.requests.get(&id.0).is_some_and(|inbox| *inbox.reply == *reply));
-        let waiting = own.map(|(_, request)| request).fold(PullRemainder::default(), add);
-        let known = match self.taken_over.insert(reply.into(), TakenOver::Resumed) {
-            Some(TakenOver::Adopted(adopted)) if adopted.batch > waiting.batch => adopted,
-            _ => waiting,
-        };
-        remainder.minus(known.batch, known.max_bytes)
     }
 }
 
@@ -169,10 +126,10 @@ impl Home {
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
-            if key.and_then(|key| self.consumers.get_mut(&key)).is_some_and(|it| !it.adopts(reply.as_bytes(), request))
-            {
+            if key.is_some_and(|key| self.leader.takeovers.is_resumed(key, reply.as_bytes())) {
                 continue;
             }
+            key.into_iter().for_each(|key| self.leader.takeovers.count(key, reply.as_bytes(), request));
             // A pinned client is chosen anew.
             let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {
