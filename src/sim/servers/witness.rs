@@ -14,6 +14,8 @@ use super::{MS, SECOND};
 const STREAM: &str = "W";
 /// It begins no further requests while so many are open.
 const OPEN_MAX: usize = 32;
+/// By then all shards of the other servers know of a kill, also behind the slowest connections.
+const DETECTION: u64 = 100 * MS;
 const BATCH: usize = 20;
 
 pub(super) struct Witness {
@@ -160,14 +162,13 @@ pub(super) fn kill_leaders(world: &mut World) {
         };
         witness(world).excused = u64::MAX;
         world.crash(leader, Crash::Kill);
-        let notice = crate::sim::seeds::number("NOTICE").unwrap_or(50) * MS;
-        world.run_for(notice);
+        world.run_for(DETECTION);
         let it = witness(world);
         it.excused = it.client.last_request();
         let (recovered, counts) = (it.published, it.jobs.each_ref().map(BTreeSet::len));
         let goes_on =
             |world: &mut World| witness(world).jobs.iter().zip(counts).all(|(jobs, count)| jobs.len() > count);
-        assert!(world.run_until(SECOND / 2 - notice, goes_on), "the consumers do not go on");
+        assert!(world.run_until(SECOND / 2 - DETECTION, goes_on), "the consumers do not go on");
         world.start(leader);
         world.await_health();
         world.run_for(SECOND / 10);
