@@ -1,7 +1,7 @@
 //! Tells the shards of each new leader of a stream, and whether the former one has failed. They go on with the
 //! [pull requests that they have forwarded](crate::shard::neighbours::forwarded_pulls) to that.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::directory::Directory;
 use super::{Desk, Fence};
@@ -52,6 +52,11 @@ impl Failovers {
                     failed,
                 });
             }
+        }
+        // Only the leader in between knew what it had served of the requests to the one before.
+        let subjects: BTreeSet<_> = changes.iter().map(|it| (it.account, &it.subject)).collect();
+        for (.., earlier) in &mut self.untold {
+            earlier.retain(|it| !subjects.contains(&(it.account, &it.subject)));
         }
         if changes.iter().any(|change| change.failed.is_some()) {
             self.untold.push_back((server.fences.raise(desk.out), desk.now.tick() + FENCE_TIMEOUT_NS, changes));
