@@ -1,7 +1,7 @@
 //! Subjects that a service cannot take for a moment. A client that publishes to one waits before that command.
 //!
 //! Nothing of the command is carried out, and the rest stays in the socket. So the client's order holds, and a pause takes no
-//! more memory than one read for each client. A leafnode waits like a client, and is not told meanwhile that the
+//! more memory than one read for each client. A leafnode waits too, but is read ahead, and is not told meanwhile that the
 //! subjects have lost their subscriber. Other servers are never paused: a pause ends by what they send.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,6 +19,8 @@ use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
 const READ_BYTES: usize = 64 << 10;
+/// Most bytes kept of a paused leafnode.
+const READ_AHEAD_BYTES: usize = 4 << 20;
 /// Most bytes read into a block of a large message in a turn.
 const BLOCK_READ_BYTES: usize = 256 << 10;
 /// A command of more bytes than this gets a block of its own when it does not arrive at once.
@@ -77,6 +79,9 @@ impl Shard {
         }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
+            if conn.suspensions != 0 && conn.neighbour.is_some() {
+                return self.read_ahead(io, slot);
+            }
             if conn.closing.is_some()
                 || conn.stage == Stage::Undecided
                 || !conn.held.is_empty()
@@ -100,6 +105,25 @@ impl Shard {
         self.make_ready(slot);
     }
 
+    /// Takes what a paused leafnode sends. Its clients have flushed that, and its socket would drop it if it stopped now.
+    fn read_ahead<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let conn = &mut self.local.conns[slot];
+        let (Input::Paused(kept), Some(neighbour)) = (&mut conn.input, &mut conn.neighbour) else { return };
+        let start = kept.len();
+        if start >= READ_AHEAD_BYTES || neighbour.input_end.is_some() || conn.closing.is_some() {
+            return;
+        }
+        kept.resize(start + READ_BYTES, 0);
+        let received = io.recv(slot, &mut kept[start..]);
+        let Recv::Data { bytes, .. } = received else {
+            neighbour.input_end = Some(received).filter(|it| !matches!(it, Recv::Nothing));
+            return kept.truncate(start);
+        };
+        kept.truncate(start + bytes);
+        self.local.charge(slot);
+        self.make_ready(slot);
+    }
+
     /// One read.
     fn serve_once<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> Served {
         let (before, looks, uncopied) = (self.local.counters, self.local.looks, self.local.buffers.uncopied_bytes);
@@ -108,6 +132,11 @@ impl Shard {
             Input::Paused(kept) => {
                 let used = self.run(io, slot, &kept);
                 self.keep(slot, &kept, used);
+                let resumed =
+                    self.local.conns.get_mut(slot).filter(|conn| !conn.input.is_paused() && conn.closing.is_none());
+                if let Some(end) = resumed.and_then(|conn| conn.neighbour.as_mut()?.input_end.take()) {
+                    self.input_ended(io, slot, end);
+                }
                 true
             }
             Input::Block { block, filled, want } if filled == want => {
@@ -218,10 +247,15 @@ impl Shard {
         more
     }
 
-    /// A large message that was begun before a pause keeps its reservation.
+    /// A client's large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
         if self.pause_before(slot, &block) {
-            self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
+            self.local.conns[slot].input = if self.local.conns[slot].neighbour.is_some() {
+                self.release_input(slot);
+                Input::Paused(block.into())
+            } else {
+                Input::Block { filled: block.len(), want: block.len(), block }
+            };
             return;
         }
         self.release_input(slot);

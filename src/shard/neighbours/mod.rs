@@ -59,6 +59,7 @@ use self::hearing::Heard;
 use self::pings::Unanswered;
 use self::replies::Replies;
 use self::telling::Audience;
+use super::io::Recv;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
@@ -99,6 +100,8 @@ pub(crate) struct Neighbour {
     last_account: Option<(AccountNo, Arc<[u8]>)>,
     /// Of the messages that it sends now, and of the last one that it was sent.
     purpose_heard: Option<Purpose>,
+    /// How its input has ended, behind messages that wait for the end of a pause.
+    pub(super) input_end: Option<Recv>,
     purpose_told: Option<Purpose>,
     /// Bytes that had been written when the write deadline passed last.
     written_at_deadline: u64,
@@ -118,6 +121,7 @@ impl Neighbour {
             compression: None,
             last_account: None,
             purpose_heard: None,
+            input_end: None,
             purpose_told: None,
             written_at_deadline: 0,
             farewell: None,
