@@ -27,10 +27,17 @@ step() {
     printf '== %s: %d s\n' "$title" $((SECONDS - begin))
 }
 
-# The model takes only the processor time that other steps leave.
-check_model() (
+# in_model ARGUMENT...: runs cargo in the workspace of the model.
+in_model() (
     cd tools/model || exit
-    renice -n 19 "$BASHPID" >/dev/null
     unset CARGO_TARGET_DIR
-    cargo fmt --check && cargo clippy --all-targets --locked -- -D warnings && cargo test --locked
+    cargo "$@"
 )
+
+lint_model() {
+    in_model fmt --check && in_model clippy --all-targets --locked -- -D warnings
+}
+
+check_model() {
+    lint_model && in_model test --locked
+}
