@@ -115,12 +115,13 @@ impl Assignment {
     /// Whether a replica can have come to these members by this assignment or an earlier one. Any others are of a later
     /// assignment, which may be of a directory that was lost when volumes were set back.
     pub(in crate::jetstream) fn accounts_for(&self, members: &Members) -> bool {
+        let are_all_named = members.all().all(|member| self.servers.contains(&member));
         match members.version.cmp(&self.members_version) {
             Ordering::Less => true,
-            Ordering::Equal => self.has_voters_of(members),
+            // A plain stream gets its learners as it becomes a replica, with no new version.
+            Ordering::Equal => self.has_voters_of(members) && (are_all_named || members.voters.len() > 1),
             Ordering::Greater => self.relocation.as_ref().is_some_and(|relocation| {
-                (relocation.first_revision..=self.revision).contains(&members.goal)
-                    && members.all().all(|member| self.servers.contains(&member))
+                (relocation.first_revision..=self.revision).contains(&members.goal) && are_all_named
             }),
         }
     }
