@@ -3,12 +3,16 @@
 use std::io::IoSlice;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
 
 use super::io::{Io, Recv, Sent};
 use super::links::siblings;
+use super::neighbours::handover::{Established, Event, LeafSettings, LinkSettings, Role};
 use super::slots::ConnSlot;
 use super::{Config, Next, ServerState, Shard};
-use crate::auth::{AccessTable, Check};
+use crate::auth::{AccessTable, AccountNo, Check};
 use crate::base::clock::Time;
 use crate::config::Options;
 use crate::storage::log::{Answer, LogId, Request, RequestId};
@@ -16,6 +20,7 @@ use crate::wire::info::{ServerInfo, TlsNotice};
 
 /// Nanoseconds from the zero of the shards' clock to that of the calendar.
 pub(super) const EPOCH: Time = 1_700_000_000_000_000_000;
+const NEVER: Duration = Duration::from_secs(1 << 20);
 
 /// The sockets of one shard by slot, its clocks, its files, and what it wants to have decided.
 pub(crate) struct World {
@@ -181,6 +186,33 @@ impl Rig {
         (shard, slot)
     }
 
+    /// Connects another server.
+    pub(crate) fn adopt(&mut self, index: usize, name: &str, role: Role) -> (Place, mpsc::Receiver<Event>) {
+        let settings = LinkSettings {
+            server_id: name.to_owned(),
+            server_name: name.to_owned(),
+            role,
+            has_dialled: index == 0,
+            is_configured: true,
+            headers: true,
+            traces: true,
+            imports: Vec::new(),
+            exports: Vec::new(),
+            compression: "off",
+            ping_interval: NEVER,
+            ping_max: 2,
+            write_deadline: NEVER,
+            retries_writes: true,
+        };
+        let (id, (sender, events)) = (self.shared.next_id(), mpsc::channel(64));
+        let peer = SocketAddr::from(([127, 0, 0, 1], 1));
+        let (shard, world) = &mut self.shards[index];
+        world.open(shard.next_slot());
+        let established =
+            Established { id, peer, tls: None, settings, unread: Vec::new(), awaits_pong: false, events: sender };
+        ((index, shard.adopt_neighbour(world, established)), events)
+    }
+
     /// Gives a client's bytes to its shard, which takes one turn.
     pub(super) fn give(&mut self, (shard, slot): Place, text: &str) -> Next {
         let (core, world) = &mut self.shards[shard];
@@ -214,4 +246,16 @@ impl Rig {
         let output = std::mem::take(&mut self.shards[shard].1.socket(slot).output);
         String::from_utf8(output).expect("text")
     }
+}
+
+pub(crate) fn leaf_role(account: AccountNo, cluster: &str, is_spoke: bool) -> Role {
+    Role::Leafnode(LeafSettings {
+        account,
+        cluster: cluster.to_owned(),
+        is_spoke,
+        is_isolated: false,
+        user: Default::default(),
+        max_payload: None,
+        max_subscriptions: None,
+    })
 }

@@ -339,7 +339,7 @@ impl Local {
             Input::Partial(bytes) | Input::Paused(bytes) => bytes.len(),
             Input::Block { block, .. } => block.len(),
         };
-        let bytes = if conn.closing.is_some() { 0 } else { input + conn.out.pending() };
+        let bytes = if conn.closing.is_some() { 0 } else { input + conn.read_ahead_bytes() + conn.out.pending() };
         self.meter.connections = self.meter.connections + bytes - std::mem::replace(&mut conn.charged, bytes);
     }
 }

@@ -18,9 +18,7 @@ use crate::wire::message::Message;
 use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
-const READ_BYTES: usize = 64 << 10;
-/// Most bytes kept of a paused leafnode.
-const READ_AHEAD_BYTES: usize = 4 << 20;
+pub(super) const READ_BYTES: usize = 64 << 10;
 /// Most bytes read into a block of a large message in a turn.
 const BLOCK_READ_BYTES: usize = 256 << 10;
 /// A command of more bytes than this gets a block of its own when it does not arrive at once.
@@ -79,7 +77,7 @@ impl Shard {
         }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
-            if conn.suspensions != 0 && conn.neighbour.is_some() {
+            if conn.suspensions != 0 && conn.neighbour.is_some() && conn.closing.is_none() {
                 return self.read_ahead(io, slot);
             }
             if conn.closing.is_some()
@@ -105,25 +103,6 @@ impl Shard {
         self.make_ready(slot);
     }
 
-    /// Takes what a paused leafnode sends. Its clients have flushed that, and its socket would drop it if it stopped now.
-    fn read_ahead<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
-        let (Input::Paused(kept), Some(neighbour)) = (&mut conn.input, &mut conn.neighbour) else { return };
-        let start = kept.len();
-        if start >= READ_AHEAD_BYTES || neighbour.input_end.is_some() || conn.closing.is_some() {
-            return;
-        }
-        kept.resize(start + READ_BYTES, 0);
-        let received = io.recv(slot, &mut kept[start..]);
-        let Recv::Data { bytes, .. } = received else {
-            neighbour.input_end = Some(received).filter(|it| !matches!(it, Recv::Nothing));
-            return kept.truncate(start);
-        };
-        kept.truncate(start + bytes);
-        self.local.charge(slot);
-        self.make_ready(slot);
-    }
-
     /// One read.
     fn serve_once<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> Served {
         let (before, looks, uncopied) = (self.local.counters, self.local.looks, self.local.buffers.uncopied_bytes);
@@ -132,11 +111,6 @@ impl Shard {
             Input::Paused(kept) => {
                 let used = self.run(io, slot, &kept);
                 self.keep(slot, &kept, used);
-                let resumed =
-                    self.local.conns.get_mut(slot).filter(|conn| !conn.input.is_paused() && conn.closing.is_none());
-                if let Some(end) = resumed.and_then(|conn| conn.neighbour.as_mut()?.input_end.take()) {
-                    self.input_ended(io, slot, end);
-                }
                 true
             }
             Input::Block { block, filled, want } if filled == want => {
@@ -173,7 +147,7 @@ impl Shard {
             buffer.resize(room.max(READ_BYTES + BLOCK_BYTES_MIN), 0);
         }
         buffer[..kept.len()].copy_from_slice(&kept);
-        let received = io.recv(slot, &mut buffer[kept.len()..room]);
+        let received = conn.receive(io, slot, &mut buffer[kept.len()..room]);
         let more = match received {
             Recv::Data { bytes, more } => {
                 self.look_before_parsing(io);
@@ -225,7 +199,7 @@ impl Shard {
         if block.len() < end {
             block.resize(end, 0);
         }
-        let received = io.recv(slot, &mut block[filled..end]);
+        let received = self.local.conns[slot].receive(io, slot, &mut block[filled..end]);
         let Recv::Data { bytes, more } = received else {
             self.local.conns[slot].input = Input::Block { block, filled, want };
             self.input_ended(io, slot, received);
@@ -250,12 +224,7 @@ impl Shard {
     /// A client's large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
         if self.pause_before(slot, &block) {
-            self.local.conns[slot].input = if self.local.conns[slot].neighbour.is_some() {
-                self.release_input(slot);
-                Input::Paused(block.into())
-            } else {
-                Input::Block { filled: block.len(), want: block.len(), block }
-            };
+            self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }
         self.release_input(slot);

@@ -398,7 +398,11 @@ impl Shard {
     #[must_use]
     pub(crate) fn has_drained_input(&self) -> bool {
         let is_waiting = |conn: &Conn| {
-            conn.closing.is_none() && (!conn.held.is_empty() || conn.suspensions != 0 || conn.stalled_until != 0)
+            conn.closing.is_none()
+                && (!conn.held.is_empty()
+                    || conn.suspensions != 0
+                    || conn.stalled_until != 0
+                    || conn.has_paused_input())
         };
         let is_answered = self.has_service_answered();
         is_answered

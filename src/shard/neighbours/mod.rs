@@ -59,7 +59,7 @@ use self::hearing::Heard;
 use self::pings::Unanswered;
 use self::replies::Replies;
 use self::telling::Audience;
-use super::io::Recv;
+use super::connection::read_ahead::ReadAhead;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
@@ -100,9 +100,8 @@ pub(crate) struct Neighbour {
     last_account: Option<(AccountNo, Arc<[u8]>)>,
     /// Of the messages that it sends now, and of the last one that it was sent.
     purpose_heard: Option<Purpose>,
-    /// How its input has ended, behind messages that wait for the end of a pause.
-    pub(super) input_end: Option<Recv>,
     purpose_told: Option<Purpose>,
+    pub(super) read_ahead: ReadAhead,
     /// Bytes that had been written when the write deadline passed last.
     written_at_deadline: u64,
     /// This server is leaving, and has asked whether so many messages have arrived: their number, and when.
@@ -121,8 +120,8 @@ impl Neighbour {
             compression: None,
             last_account: None,
             purpose_heard: None,
-            input_end: None,
             purpose_told: None,
+            read_ahead: ReadAhead::default(),
             written_at_deadline: 0,
             farewell: None,
         }
@@ -186,7 +185,7 @@ fn dialect(role: &Role) -> Dialect {
 }
 
 impl super::Local {
-    fn neighbour(&mut self, slot: ConnSlot) -> &mut Neighbour {
+    pub(super) fn neighbour(&mut self, slot: ConnSlot) -> &mut Neighbour {
         self.conns[slot].neighbour.as_deref_mut().expect("asked only of connections to other servers")
     }
 }

@@ -8,7 +8,6 @@
 //! - no interest is left when the connections have ended.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
@@ -16,10 +15,8 @@ use super::notation::{bytes, words};
 use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
 use crate::shard::Next;
-use crate::shard::fake::{Rig, Socket};
-use crate::shard::neighbours::handover::{
-    Established, Event, LeafSettings, LinkSettings, Role, RouteAccounts, RouteSettings,
-};
+use crate::shard::fake::{Rig, Socket, leaf_role};
+use crate::shard::neighbours::handover::{Event, Role, RouteAccounts, RouteSettings};
 use crate::shard::slots::ConnSlot;
 use crate::sim::scenarios::access::options;
 use crate::wire::cluster::{Command, Dialect, Step, parse};
@@ -29,7 +26,6 @@ const CONFIGURATION: &str = r#"accounts {
     B { imports: [{stream: {account: A, subject: "s.>"}, to: "t.>"}, {service: {account: A, subject: svc}}] }
 }"#;
 const CONNECT: &str = r#"CONNECT {"user":"A","pass":"x","verbose":false,"headers":true,"no_responders":true}<>"#;
-const NEVER: Duration = Duration::from_secs(1 << 20);
 
 /// The shard and slot of a connection.
 type Place = (usize, ConnSlot);
@@ -132,17 +128,6 @@ impl Server {
         let route = |accounts| {
             Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true, has_purposes: true })
         };
-        let leaf = |cluster: &str, is_spoke| {
-            Role::Leafnode(LeafSettings {
-                account: AccountNo(1),
-                cluster: cluster.to_owned(),
-                is_spoke,
-                is_isolated: false,
-                user: Default::default(),
-                max_payload: None,
-                max_subscriptions: None,
-            })
-        };
         let of_route = Dialect { has_origins: true, has_origins_in_unsub: true, ..Dialect::GATEWAY };
         let of_dedicated = Dialect { names_accounts: false, ..of_route };
         let outbound = Role::OutboundGateway { cluster: "G".into(), is_interest_only: false, has_purposes: false };
@@ -151,35 +136,13 @@ impl Server {
             self.adopt(1, "dedicated", route(RouteAccounts::Dedicated("A".into())), of_dedicated),
             self.adopt(0, "outbound", outbound, Dialect::GATEWAY),
             self.adopt(1, "inbound", Role::InboundGateway { cluster: "G".into() }, Dialect::GATEWAY),
-            self.adopt(0, "hub", leaf("H", true), Dialect::LEAF),
-            self.adopt(1, "leaf", leaf("L", false), Dialect::LEAF),
+            self.adopt(0, "hub", leaf_role(AccountNo(1), "H", true), Dialect::LEAF),
+            self.adopt(1, "leaf", leaf_role(AccountNo(1), "L", false), Dialect::LEAF),
         ]
     }
 
     fn adopt(&mut self, index: usize, name: &'static str, role: Role, dialect: Dialect) -> Link {
-        let settings = LinkSettings {
-            server_id: name.to_owned(),
-            server_name: name.to_owned(),
-            role,
-            has_dialled: index == 0,
-            is_configured: true,
-            headers: true,
-            traces: true,
-            imports: Vec::new(),
-            exports: Vec::new(),
-            compression: "off",
-            ping_interval: NEVER,
-            ping_max: 2,
-            write_deadline: NEVER,
-            retries_writes: true,
-        };
-        let (id, (sender, events)) = (self.0.shared.next_id(), mpsc::channel(64));
-        let peer = SocketAddr::from(([127, 0, 0, 1], 1));
-        let (shard, world) = &mut self.0.shards[index];
-        world.open(shard.next_slot());
-        let established =
-            Established { id, peer, tls: None, settings, unread: Vec::new(), awaits_pong: false, events: sender };
-        let place = (index, shard.adopt_neighbour(world, established));
+        let (place, events) = self.0.adopt(index, name, role);
         self.settle();
         Link { name, place, dialect, events, has_sent: false }
     }
