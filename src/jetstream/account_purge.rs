@@ -76,9 +76,7 @@ impl AccountPurges {
             number,
             PurgeRequest { system_account: request.account, reply: request.reply.into(), shards_left, change },
         );
-        office
-            .out
-            .relay(None, Source::of_service(CATALOG), |bytes| RelayMessage::Purge { number, account }.encode(bytes));
+        RelayMessage::Purge { number, account }.broadcast(office.out);
     }
 
     /// This shard has deleted the streams.

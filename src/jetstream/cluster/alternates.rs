@@ -8,9 +8,8 @@ use super::directory::StreamRecord;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::answers::Alternate;
-use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{Outbox, Source};
+use crate::shard::service::Outbox;
 
 /// A mirror of a stream of the same account.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -43,8 +42,7 @@ impl Mirror {
 pub(super) fn follow(old: Option<&StreamRecord>, new: Option<&StreamRecord>, out: &mut Outbox) {
     let change = [old, new].map(|record| record.and_then(Mirror::of));
     if change[0] != change[1] {
-        let news = RelayMessage::Mirror(Box::new(change));
-        out.relay(None, Source::of_service(CATALOG), |bytes| news.encode(bytes));
+        RelayMessage::Mirror(Box::new(change)).broadcast(out);
     }
 }
 

@@ -135,7 +135,7 @@ impl<'a> Body<'a> {
 
     /// Whether a number lies among those of its messages.
     pub(super) fn spans(&self, seq: u64) -> bool {
-        self.count > 0 && (self.first_seq..=self.last_seq).contains(&seq)
+        self.span().is_some_and(|(first, last)| (first..=last).contains(&seq))
     }
 
     pub(super) fn messages(&self) -> impl Iterator<Item = Record<'a>> + use<'a> {
