@@ -32,6 +32,7 @@
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
 //! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
 //! | [`SharedPulls`] | [`Leader`] | what other replicas know of the pull requests that wait |
+//! | [`PullTotals`] | [`Leader`] | what each inbox has asked for since an election |
 //! | [`Tenures`] | [`Leader`] | consumers that are being opened, announced or closed after an election |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
@@ -78,8 +79,8 @@ use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 use self::consumers::held::HeldDeliveries;
 pub(super) use self::consumers::pull::{Asked, status};
+use self::consumers::pull_totals::PullTotals;
 use self::consumers::shared_pulls::SharedPulls;
-use self::consumers::takeovers::Takeovers;
 use self::definitions::{Definitions, HeldAnswer};
 use self::inheritance::Preparation;
 use self::messages::Get;
@@ -398,7 +399,7 @@ struct Leader {
     answers: Answers,
     tenures: Tenures,
     pulls: SharedPulls,
-    takeovers: Takeovers,
+    pull_totals: PullTotals,
     held: HeldDeliveries,
     /// Why the last publish that was not stored was not, for traces.
     refusal: Option<std::borrow::Cow<'static, str>>,
@@ -520,7 +521,7 @@ impl Home {
         self.leader.pacing.begin_turn(around);
         self.leader.held.turn(context, around);
         self.leader.answers.deliveries = self.leader.held.first_flush();
-        self.leader.takeovers.expire(context.now.tick());
+        self.leader.pull_totals.expire(context.now.tick());
         self.go_on_with_tenures(context);
         self.bind_receivers(context, around);
         // Until then, a push consumer may have a receiver and not know it.

@@ -110,7 +110,7 @@ impl Home {
         self.unopened(context, of, usize::MAX).into_iter().for_each(|key| self.open_consumer(context, key));
         self.leader.touched.extend(self.leader.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
         if context.store.consumer_count(of) > 0 && context.server.membership.mode != cluster::Mode::Standalone {
-            self.leader.takeovers.begin(context.now.tick(), of);
+            self.leader.pull_totals.begin(context.now.tick(), of);
         }
     }
 

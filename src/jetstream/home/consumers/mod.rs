@@ -8,10 +8,10 @@ pub(super) mod held;
 pub(super) mod pause;
 pub(super) mod pins;
 pub(super) mod pull;
+pub(super) mod pull_totals;
 pub(super) mod push;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
-pub(super) mod takeovers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

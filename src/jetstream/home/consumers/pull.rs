@@ -151,7 +151,7 @@ impl Home {
         }
         if let Some((remainder, _)) = resumed {
             let Some(PullRemainder { batch, max_bytes, expires }) =
-                self.leader.takeovers.resume(key, &asked.reply, remainder)
+                self.leader.pull_totals.resume(key, &asked.reply, remainder)
             else {
                 return;
             };
@@ -184,7 +184,7 @@ impl Home {
             self.leader.crowded.push(key);
             return self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
         }
-        self.leader.takeovers.count(key, &asked.reply, pull);
+        self.leader.pull_totals.count(key, &asked.reply, pull);
         match outcome {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));

@@ -126,10 +126,10 @@ impl Home {
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
-            if key.is_some_and(|key| self.leader.takeovers.is_resumed(key, reply.as_bytes())) {
+            if key.is_some_and(|key| self.leader.pull_totals.is_resumed(key, reply.as_bytes())) {
                 continue;
             }
-            key.into_iter().for_each(|key| self.leader.takeovers.count(key, reply.as_bytes(), request));
+            key.into_iter().for_each(|key| self.leader.pull_totals.count(key, reply.as_bytes(), request));
             // A pinned client is chosen anew.
             let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {

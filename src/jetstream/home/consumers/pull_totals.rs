@@ -21,13 +21,13 @@ const INBOX_BYTES: usize = 100;
 
 /// Those of one home.
 #[derive(Debug, Default)]
-pub(in crate::jetstream::home) struct Takeovers {
-    streams: BTreeMap<Incarnation, Takeover>,
+pub(in crate::jetstream::home) struct PullTotals {
+    streams: BTreeMap<Incarnation, StreamTotals>,
     ends: VecDeque<(Tick, Incarnation)>,
 }
 
 #[derive(Debug)]
-struct Takeover {
+struct StreamTotals {
     end: Tick,
     /// By consumer and subject.
     inboxes: BTreeMap<(u32, Box<[u8]>), Inbox>,
@@ -40,17 +40,17 @@ struct Inbox {
     is_resumed: bool,
 }
 
-impl Takeovers {
+impl PullTotals {
     /// A stream is served from now on.
     pub(in crate::jetstream::home) fn begin(&mut self, now: Tick, of: Incarnation) {
         let end = now + COUNTING_NS;
-        self.streams.insert(of, Takeover { end, inboxes: BTreeMap::new(), bytes: 0 });
+        self.streams.insert(of, StreamTotals { end, inboxes: BTreeMap::new(), bytes: 0 });
         self.ends.push_back((end, of));
     }
 
     pub(in crate::jetstream::home) fn expire(&mut self, now: Tick) {
         while let Some((_, of)) = self.ends.front().filter(|(end, _)| *end <= now) {
-            if self.streams.get(of).is_some_and(|takeover| takeover.end <= now) {
+            if self.streams.get(of).is_some_and(|totals| totals.end <= now) {
                 self.streams.remove(of);
             }
             self.ends.pop_front();
@@ -58,7 +58,7 @@ impl Takeovers {
     }
 
     fn inbox(&mut self, key: ConsumerKey, reply: &[u8]) -> Option<&mut Inbox> {
-        let Takeover { inboxes, bytes, .. } = self.streams.get_mut(&key.stream)?;
+        let StreamTotals { inboxes, bytes, .. } = self.streams.get_mut(&key.stream)?;
         let name = (key.number, reply.into());
         if *bytes >= BYTES_MAX {
             return inboxes.get_mut(&name);
