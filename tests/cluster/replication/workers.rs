@@ -126,8 +126,11 @@ fn the_successor_of_a_frozen_leader_serves_exactly_what_a_worker_waits_for() {
     cluster.await_leader("S");
     fill(&mut caller, "S", 2..=10);
     // This request goes to both leaders.
-    fetch(&mut caller, "S", "w");
-    worker.next_msgs(6);
+    let mut jobs = vec![fetch(&mut caller, "S", "w")];
+    jobs.extend(worker.next_msgs(6));
+    let mut seqs = Vec::from_iter(jobs.iter().map(|job| numbers(job)[1]));
+    seqs.sort_unstable();
+    assert_eq!(seqs, ["2", "3", "4", "5", "6", "7", "8"]);
     assert_eq!(caller.expect("CONSUMER.INFO.S.w", &Value::Null)["num_ack_pending"], 8);
 }
 
