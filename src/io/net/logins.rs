@@ -1,19 +1,18 @@
 //! Threads that decide logins which take long: password hashes, signatures.
+//!
+//! They have the priority of the shards. With a lower one, a tenant that keeps the cores busy locks all others out.
 
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use crate::auth::Check;
-use crate::host;
 use crate::io::driver::Order;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::slots::ConnSlot;
 
 /// More threads would only take the processors from the shards.
 const THREADS_MAX: usize = 4;
-/// Added to the niceness of the threads, so that a storm of logins yields to traffic.
-const NICENESS: i32 = 10;
 
 /// A login to be decided. Each connection has at most one under way, so their number is bounded by `max_connections`.
 #[derive(Debug)]
@@ -97,7 +96,6 @@ impl Logins {
 }
 
 fn decide(logins: &Queue, orders: &Arc<[Sender<Order>]>, bells: &Arc<[Doorbell]>) {
-    host::lower_priority(NICENESS);
     while let Some(Login { shard, slot, cid, check }) = logins.next() {
         check.presence().set_begun();
         let (orders, bells) = (orders.clone(), bells.clone());
