@@ -19,9 +19,9 @@ use crate::shard::snapshot::{ShardSnapshot, Want};
 #[derive(Debug, Default)]
 pub(crate) struct HealthzParams {
     details: bool,
-    /// Accounts and streams do not matter.
+    /// Accounts, streams and disks do not matter: this is a readiness probe, and somebody has to get in to purge.
     only_server: bool,
-    /// Nor do other servers and disks: this is a liveness probe, and a restart would not help.
+    /// Nor do other servers: this is a liveness probe, and a restart would not help.
     pub(crate) only_enabled: bool,
     /// Of a cluster, only the meta group matters.
     only_meta: bool,
@@ -251,7 +251,7 @@ pub(crate) fn healthz(
         Some(Problem::new(CONNECTION, "NATS Streaming is not connected to its NATS server"))
     } else if readiness != Readiness::Accepting {
         Some(Problem::new(CONNECTION, NOT_READY))
-    } else if let Some(fault) = faults.first().filter(|_| !params.only_enabled) {
+    } else if let Some(fault) = faults.first().filter(|_| !params.only_server) {
         Some(Problem::new(STORAGE, fault))
     } else {
         obstacle.filter(|_| !params.only_enabled).map(|obstacle| Problem::unavailable(JETSTREAM, obstacle))
@@ -297,6 +297,7 @@ mod tests {
         let faults = ["log 0: no \"space\"".to_owned(), "log 1".to_owned()];
         let cases = [
             ("", Readiness::Accepting, 503, r#"{"status":"error","error":"log 0: no \"space\""}"#),
+            ("js-server-only=true", Readiness::Accepting, 200, r#"{"status":"ok"}"#),
             ("js-enabled-only=true", Readiness::Accepting, 200, r#"{"status":"ok"}"#),
             (
                 "details=1",
