@@ -3,7 +3,7 @@
 //! [`subject`] has the grammar of subjects and the subscription index, [`ring`] the queues between two threads, and
 //! [`clock`] monotonic time and timestamps. The rest are single files: [`compact`] collections, the [`parts`] of a message
 //! in one buffer, the switch that breaks [`rules`] in tests, the [`server_id`] of a replica's server, safe wrappers of
-//! system calls ([`sys`]), [`text`] files as editors save them, and the [`version`] numbers.
+//! system calls ([`sys`]), [`text`] files as editors save them, the [`version`] numbers, and the budget of [`work`].
 
 pub mod clock;
 pub(crate) mod cluster_version;
@@ -16,3 +16,4 @@ pub mod subject;
 pub(crate) mod sys;
 pub(crate) mod text;
 pub(crate) mod version;
+pub(crate) mod work;

@@ -684,8 +684,8 @@ impl JetStream {
         }
         let home = &mut self.homes[place];
         match call {
-            Call::StreamInfo(stream) => home.asked_for_info(context, asker, stream, payload),
-            Call::PurgeStream(stream) => home.asked_to_purge(context, asker, stream, payload),
+            Call::StreamInfo(stream) => home.asked_for_info(context, source, asker, stream, payload),
+            Call::PurgeStream(stream) => home.asked_to_purge(context, source, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
             Call::GetMessage(stream) => home.asked_for_message(context, source, asker, stream, payload),
             Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
@@ -699,7 +699,7 @@ impl JetStream {
             Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
                 // It may be about to measure its acknowledgements.
                 self.last_ack = None;
-                home.asked_for_consumer(context, asker, &call, headers, payload);
+                home.asked_for_consumer(context, source, asker, &call, headers, payload);
             }
             Call::ConsumerNames(stream) => home.asked_for_consumers(context, asker, stream, payload, true),
             Call::ConsumerList(stream) => home.asked_for_consumers(context, asker, stream, payload, false),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::subject::matches;
+use crate::base::work::{self, WorkMeter};
 use crate::config::jetstream;
 use crate::config::streaming::{Options, StoreType};
 use crate::monitor::{ServiceReport, ServiceWant};
@@ -408,7 +409,7 @@ impl World {
         self.delay -= u32::from(is_delayed);
         let (mut busy, mut deadline) = (is_delayed, None);
         for index in 0..self.instances.len() {
-            let mut out = Outbox::default();
+            let (mut out, meter) = (Outbox::default(), WorkMeter::start());
             self.take_in(index);
             let may_deliver = self.may_deliver;
             let around = &mut Surroundings {
@@ -418,6 +419,7 @@ impl World {
                 backlogs: &[],
             };
             let due = self.instances[index].service.turn(&self.clock, around, &mut out);
+            assert!(meter.spent() <= work::TURN_MAX, "a turn takes {} looks", meter.spent());
             let mut requests = Vec::new();
             self.instances[index].service.take_requests(&mut requests);
             busy |= due.again || !out.is_empty() || !requests.is_empty();

@@ -16,7 +16,7 @@ macro_rules! pages {
                      [tracing]: crate::cli::manual::tracing\n[tuning]: crate::cli::manual::tuning\n\
                      [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
                      [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
-                     [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n\
+                     [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n[tenants]: crate::cli::manual::tenants\n\
                      [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n[tls]: crate::cli::manual::tls\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
@@ -67,6 +67,8 @@ pages! {
     scaling
     /// what to do when a disk, a server or a majority is lost
     recovery
+    /// how accounts share time and memory; rate limits
+    tenants
     /// from a cluster of nats-servers to Leat and back, without a stop
     rolling
     /// several clusters, connected to a super-cluster

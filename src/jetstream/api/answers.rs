@@ -100,6 +100,27 @@ pub(crate) struct ConsumerList<'a> {
     pub(crate) consumers: Vec<ConsumerInfo<'a>>,
 }
 
+/// Subjects with their numbers of messages. They share a buffer, as a page has up to 100,000.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SubjectCounts {
+    texts: String,
+    counts: Vec<(std::ops::Range<usize>, u64)>,
+}
+
+impl SubjectCounts {
+    pub(crate) fn push(&mut self, subject: &[u8], count: u64) {
+        let start = self.texts.len();
+        self.texts += &String::from_utf8_lossy(subject);
+        self.counts.push((start..self.texts.len(), count));
+    }
+}
+
+impl Serialize for SubjectCounts {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.counts.iter().map(|(text, count)| (&self.texts[text.clone()], count)))
+    }
+}
+
 /// The state of a stream.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct StreamState {
@@ -112,7 +133,7 @@ pub(crate) struct StreamState {
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) num_subjects: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) subjects: Option<BTreeMap<String, u64>>,
+    pub(crate) subjects: Option<SubjectCounts>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) num_deleted: u64,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -6,25 +6,19 @@
 //! A leader first has a majority confirm it. After a failover a request reaches the former leader too, and while a client
 //! takes only the first answer to a single get, it would take two batches for one.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::consumers::pull::status;
 use super::leadership::LEADERSHIP_CHANGE;
 use super::messages::{send, status_of};
+use super::multi_last::MultiLast;
+use super::scans::Lane;
 use super::{Asker, Context, Home, StoreView, Task};
 use crate::base::clock::Time;
-use crate::base::subject::{ONE, PatternMap, has_wildcard, is_valid_subscription, tokens};
+use crate::base::work::WorkMeter;
 use crate::jetstream::api::requests::GetRequest;
 use crate::storage::log::{Incarnation, Message, Pending};
 use crate::storage::store::{Barrier, Got, Hold, ReadError, Search};
-use crate::storage::stream::{Lookup, Stream};
+use crate::storage::stream::{Lookup, Scanned};
 
-/// Wildcard filters that get a scan of their own, each of which may visit all subjects. More share one scan.
-const SCANS_MAX: usize = 16;
-/// Arrangements of `*` among the filters of a request. The shared scan compares each subject once for each of them.
-const SHAPES_MAX: usize = 64;
-/// Subjects whose last messages one request gets.
-const SUBJECTS_MAX: usize = 1024;
 /// Bytes after which a batch ends, also if more are asked for.
 const BYTES_MAX: u64 = 16 << 20;
 /// Messages that are looked for, or sent, in one turn.
@@ -77,7 +71,7 @@ enum Sought {
     From(u64, Vec<u8>),
     /// The subjects that some filters match.
     Subjects {
-        filters: Vec<String>,
+        search: Box<MultiLast>,
         from: u64,
         upto: Option<u64>,
         until: Option<Time>,
@@ -101,7 +95,8 @@ impl Home {
         if self.streams.contains_key(&batch.of) {
             match batch.search(context) {
                 None => return self.leader.tasks.push(Task::Batch(batch)),
-                Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1),
+                Some(Ok(Scanned::Paused)) => return self.leader.scans.resume(Task::Batch(batch)),
+                Some(Ok(_)) => batch.found.hold(&mut context.store, batch.of, 1),
                 Some(Err(line)) => batch.sought = Sought::Failed(line),
             }
             batch.found.seqs = Vec::new();
@@ -134,7 +129,12 @@ impl Batch {
         let sought = match start_time.0 {
             _ if !multi_last.is_empty() => {
                 let upto = Some(*up_to_seq).filter(|upto| *upto > 0);
-                Sought::Subjects { filters: multi_last.clone(), from: *seq, upto, until: up_to_time.0 }
+                MultiLast::new(multi_last).map_or_else(Sought::Failed, |search| Sought::Subjects {
+                    search: Box::new(search),
+                    from: *seq,
+                    upto,
+                    until: up_to_time.0,
+                })
             }
             Some(time) => Sought::Since(time, next_by_subj.clone().into_bytes()),
             None => Sought::From(*seq, next_by_subj.clone().into_bytes()),
@@ -157,6 +157,11 @@ impl Batch {
             error: None,
             is_cut_off: false,
         })
+    }
+
+    /// Even one without wildcards counts the messages that follow it.
+    pub(super) fn lane(&self) -> Lane {
+        Lane::Listings(self.asker.account)
     }
 
     /// The memory that it takes once its messages are held, about.
@@ -189,8 +194,8 @@ impl Batch {
 
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
     /// turn. An error is a status for the client.
-    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
-        let store = &mut context.store;
+    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<Scanned, String>> {
+        let (store, meter) = (&mut context.store, WorkMeter::start());
         let confirmation =
             *self.confirmation.get_or_insert_with(|| store.confirmation(context.now, self.of, Pending::NONE));
         if !store.is_current(self.of, &mut self.barrier) || !store.is_committed(self.of, confirmation) {
@@ -198,13 +203,13 @@ impl Batch {
         }
         loop {
             let next = match &mut self.sought {
-                Sought::Nothing | Sought::Failed(_) => return Some(Ok(())),
+                Sought::Nothing | Sought::Failed(_) => return Some(Ok(Scanned::All)),
                 Sought::Since(time, subject) => match store.search_since(self.of, *time)? {
                     Ok(first) => Sought::From(first, std::mem::take(subject)),
                     Err(error) => return Some(Err(status_of(error))),
                 },
                 Sought::From(from, subject) => {
-                    for _ in 0..SLICE {
+                    for _ in (0..SLICE).take_while(|_| !meter.is_step_done()) {
                         if self.found.seqs.len() == self.most {
                             // Finding and counting may take turns. If all that was found went meanwhile, the client
                             // would be told that the stream has no more.
@@ -231,7 +236,7 @@ impl Batch {
                             }
                             Search::Nothing => {
                                 self.sought = Sought::Nothing;
-                                return Some(Ok(()));
+                                return Some(Ok(Scanned::All));
                             }
                             Search::Found(seq) if self.found.seqs.len() < self.most => self.found.seqs.push(seq),
                             Search::Found(_) => self.more += 1,
@@ -243,10 +248,7 @@ impl Batch {
                     store.wake_stream(self.of);
                     return None;
                 }
-                Sought::Subjects { filters, from, upto, until } => {
-                    if count_shapes(filters) > SHAPES_MAX {
-                        return Some(Err(format!("413 More Than {SHAPES_MAX} Arrangements Of Wildcards")));
-                    }
+                Sought::Subjects { search, from, upto, until } => {
                     if let Some(until) = until {
                         match store.search_since(self.of, *until)? {
                             Ok(first) => *upto = Some(first - 1),
@@ -255,11 +257,15 @@ impl Batch {
                     }
                     let stream = store.stream(self.of)?;
                     let upto = upto.unwrap_or(stream.last_seq());
-                    let Some(subjects) = last_of_subjects(stream, filters) else {
+                    let scanned = search.step(stream);
+                    if scanned == Scanned::Paused {
+                        return Some(Ok(scanned));
+                    }
+                    let Some(subjects) = search.last_messages(stream) else {
                         store.wake_stream(self.of);
                         return None;
                     };
-                    if subjects.len() > SUBJECTS_MAX {
+                    if scanned == Scanned::Stopped {
                         return Some(Err("413 Too Many Results".into()));
                     }
                     self.upto = Some(upto);
@@ -269,6 +275,9 @@ impl Batch {
                     let upto = self.upto.unwrap_or(u64::MAX);
                     while let Some((subject, last)) = subjects.last_mut() {
                         if *last > upto {
+                            if meter.is_step_done() {
+                                return Some(Ok(Scanned::Paused));
+                            }
                             match store.last_match(self.of, subject, cursor) {
                                 Search::Later => return None,
                                 Search::Found(seq) => *last = seq,
@@ -350,35 +359,4 @@ impl Found {
             self.held = store.hold(of, Some(&self.seqs)).zip(Some(self.seqs.len() as u64));
         }
     }
-}
-
-/// In how many ways the filters place `*`.
-fn count_shapes(filters: &[String]) -> usize {
-    let shape = |filter: &String| -> Vec<usize> {
-        tokens(filter.as_bytes()).enumerate().filter(|(_, token)| *token == ONE).map(|(place, _)| place).collect()
-    };
-    filters.iter().map(shape).collect::<BTreeSet<_>>().len()
-}
-
-/// The subjects that any filter matches, each with its last message; it stops above [`SUBJECTS_MAX`]. `None` if the stream
-/// has to read first.
-fn last_of_subjects(stream: &Stream, filters: &[String]) -> Option<Vec<(Vec<u8>, u64)>> {
-    let mut found = BTreeMap::new();
-    let mut note = |subject: &[u8], last| {
-        found.insert(subject.to_vec(), last);
-        found.len() <= SUBJECTS_MAX
-    };
-    let distinct: BTreeSet<&[u8]> = filters.iter().map(String::as_bytes).collect();
-    let (wildcards, mut one_by_one): (Vec<_>, Vec<_>) = distinct.into_iter().partition(|filter| has_wildcard(filter));
-    if wildcards.len() <= SCANS_MAX {
-        one_by_one.extend(wildcards);
-    } else {
-        let mut patterns = PatternMap::default();
-        wildcards.iter().filter(|filter| is_valid_subscription(filter)).for_each(|filter| patterns.push(filter, ()));
-        stream.last_messages(b">", |subject, last| patterns.matching(subject).is_empty() || note(subject, last))?;
-    }
-    for filter in one_by_one {
-        stream.last_messages(filter, &mut note)?;
-    }
-    Some(found.into_iter().collect())
 }

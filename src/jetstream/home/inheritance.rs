@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 
 use super::assigned::Assigned;
-use super::consumers::origin;
+use super::consumers::start::StartSearch;
 use super::operations::{Denied, Operation};
 use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
@@ -18,7 +18,7 @@ use crate::jetstream::cluster::{self, Assignment, Inheritance, InheritedConsumer
 use crate::jetstream::records::{ConsumerRecord, KnownConsumer, StreamRecord};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::{Backwards, Barrier, Search};
+use crate::storage::store::Search;
 use crate::storage::stream::{self, Retention};
 
 /// What a chosen candidate has to read before it gets its consumers.
@@ -34,8 +34,7 @@ pub(super) struct Preparation {
 
 #[derive(Debug, Default)]
 struct Searching {
-    barrier: Barrier,
-    backwards: Vec<Backwards>,
+    start: StartSearch,
     /// For each filter.
     cursors: Vec<u64>,
 }
@@ -127,10 +126,7 @@ impl Home {
                     remove_done_jobs(context, of, config, state, search).map(|()| Origin::default())
                 }
                 Some(_) => Some(Origin::default()),
-                None => {
-                    search.backwards.resize_with(config.filters().count(), Backwards::default);
-                    origin(context, of, &start_of(consumer), &mut search.backwards, &mut search.barrier)
-                }
+                None => search.start.attempt(&mut context.store, of, &start_of(consumer)),
             };
             let Some(origin) = origin else { return false };
             ready.extend(waiting.pop().map(|consumer| (consumer, origin)));

@@ -106,7 +106,8 @@ impl Home {
     pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         (entry.intake.backlog, entry.intake.batches) = Default::default();
-        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)) {
+        let scans = self.leader.scans.queue.extract(|task| task.is_about(of, entry));
+        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans) {
             match task {
                 Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
                 Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
@@ -123,9 +124,12 @@ impl Home {
 
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
-        let Leader { yielding, undecided, tasks, held, .. } = &mut self.leader;
-        let has_tasks =
-            |of| self.streams.get(&of).is_some_and(|entry| tasks.iter().any(|task| task.is_about(of, entry)));
+        let Leader { yielding, undecided, tasks, scans, held, .. } = &mut self.leader;
+        let has_tasks = |of| {
+            self.streams
+                .get(&of)
+                .is_some_and(|entry| tasks.iter().chain(scans.queue.iter()).any(|task| task.is_about(of, entry)))
+        };
         let is_finished = |of: &mut Incarnation| !undecided.contains(of) && !held.has(*of) && !has_tasks(*of);
         yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));
     }

@@ -7,8 +7,10 @@ use foldhash::fast::RandomState;
 use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
+use super::scans::Lane;
 use super::{Asker, Context, Home, Leader, Task};
 use crate::auth::AccountNo;
+use crate::base::subject::has_wildcard;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::document;
@@ -62,7 +64,20 @@ enum Form {
     },
 }
 
+impl Get {
+    pub(super) fn lane(&self) -> Option<Lane> {
+        has_wildcard(self.which.filter()).then_some(Lane::Searches(self.asker.account))
+    }
+}
+
 impl Which {
+    fn filter(&self) -> &[u8] {
+        match self {
+            Self::Seq(_) => b"",
+            Self::Last(filter, _) | Self::Next(filter, _) | Self::Since(_, filter) => filter,
+        }
+    }
+
     /// What a request says; `None` if it contradicts itself or says nothing.
     fn of(request: &GetRequest) -> Option<Self> {
         let GetRequest { seq, last_by_subj, next_by_subj, start_time, .. } = request;
@@ -157,7 +172,7 @@ impl Home {
                     // It waits for a majority.
                     return say(context.out, "503 No Leader");
                 }
-                return self.batch(context, Box::new(batch));
+                return self.begin_task(context, source, body.len(), Task::Batch(Box::new(batch)));
             }
             Which::of(&request).filter(|_| request.batch <= 0 && request.multi_last.is_empty())
         } else {
@@ -179,8 +194,9 @@ impl Home {
         which: Which,
         form: Form,
     ) {
-        let waiting = self.leader.tasks.len();
-        self.get(context, Get { client: source.cid, barrier: Barrier::default(), asker, of, which, form });
+        let (waiting, bytes) = (self.leader.tasks.len(), which.filter().len());
+        let get = Get { client: source.cid, barrier: Barrier::default(), asker, of, which, form };
+        self.begin_task(context, source, bytes, Task::Get(get));
         if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
             && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
             && self.leader.tasks.len() > ALLOWANCE_GETS
@@ -268,7 +284,7 @@ impl Home {
         self.refuse_get(context, get, &errors::NO_MESSAGE, "404 Message Not Found");
     }
 
-    fn too_many_gets(&mut self, context: &mut Context<'_>, get: &Get) {
+    pub(super) fn too_many_gets(&mut self, context: &mut Context<'_>, get: &Get) {
         self.refuse_get(context, get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
     }
 

@@ -33,6 +33,7 @@
 //! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
 //! | [`SharedPulls`] | [`Leader`] | what other replicas know of the pull requests that wait |
 //! | [`PullTotals`] | [`Leader`] | what each inbox has asked for since an election |
+//! | [`Scans`] | [`Leader`] | requests that wait for their share of work |
 //! | [`Tenures`] | [`Leader`] | consumers that are being opened, announced or closed after an election |
 //! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
 //! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
@@ -48,6 +49,7 @@ mod definitions;
 mod inheritance;
 mod leadership;
 mod messages;
+mod multi_last;
 mod notes;
 mod operations;
 mod pacing;
@@ -58,6 +60,7 @@ mod recover;
 mod relocation;
 mod report;
 mod restore;
+mod scans;
 pub(super) mod sourcing;
 mod streams;
 mod summaries;
@@ -98,6 +101,7 @@ use self::publish::schedules::Schedules;
 use self::publish::throttle::Throttle;
 use self::quota::Charge;
 use self::restore::Restores;
+use self::scans::Scans;
 use self::sourcing::Sourcers;
 pub(super) use self::streams::shown as shown_config;
 use self::tenures::Tenures;
@@ -404,6 +408,7 @@ struct Leader {
     /// Why the last publish that was not stored was not, for traces.
     refusal: Option<std::borrow::Cow<'static, str>>,
     tasks: Vec<Task>,
+    scans: Scans,
     pacing: Pacing,
     timers: Timers,
     backups: Backups,
@@ -569,13 +574,7 @@ impl Home {
         for (of, marked) in std::mem::take(&mut self.leader.marked) {
             self.republish_marker(context, of, &marked);
         }
-        for task in std::mem::take(&mut self.leader.tasks) {
-            match task {
-                // A shard writes to no socket while its rings are full, so answers must let them drain.
-                Task::Get(_) if !around.may_deliver => self.leader.tasks.push(task),
-                task => self.attempt(context, task),
-            }
-        }
+        self.attempt_tasks(context, around.may_deliver);
         for of in std::mem::take(&mut self.leader.redefined) {
             self.write_definitions(context, of);
         }
@@ -623,6 +622,7 @@ impl Home {
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
             || self.leader.tenures.goes_on()
+            || !self.leader.scans.queue.is_empty()
             || !self.leader.marked.is_empty();
         let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
         has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()

@@ -290,6 +290,7 @@ forward! {
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
     fn wake_consumer(key: ConsumerKey);
+    fn set_account(of: Incarnation, account: u32);
     fn progress_of_consumers(now: &Clock, of: Incarnation) -> BTreeMap<u32, Progress>;
 }
 

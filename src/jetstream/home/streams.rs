@@ -1,6 +1,6 @@
 //! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::operations::{Applied, Denied, Operation, Outcome};
@@ -10,9 +10,11 @@ use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task, Widening};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
+use crate::base::subject::has_wildcard;
 use crate::base::version;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, StreamEvent};
+use crate::jetstream::api::answers::SubjectCounts;
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::document;
@@ -23,10 +25,10 @@ use crate::jetstream::catalog::{self, Command, is_channel};
 use crate::jetstream::cluster::{Fence, Mode};
 use crate::jetstream::listening::{self, OF_LEADER, Pattern};
 use crate::jetstream::records::{KnownStream, StreamRecord};
-use crate::shard::service::Subscription;
+use crate::shard::service::{Source, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Barrier, ConsumerKey};
-use crate::storage::stream::{Purge, RefusalReason, State};
+use crate::storage::stream::{Purge, RefusalReason, Scanned, State, Stream, SubjectScan};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
@@ -44,6 +46,37 @@ pub(super) struct InfoWish {
     barrier: Barrier,
     /// What the answer waits for beside the stream itself.
     after: Pending,
+    /// The state at the moment when the subjects began to be listed.
+    state: Option<State>,
+    scan: SubjectScan,
+    matching: usize,
+    subjects: SubjectCounts,
+}
+
+impl InfoWish {
+    pub(super) fn lists_subjects(&self) -> bool {
+        !self.request.subjects_filter.is_empty()
+    }
+
+    fn page(&self) -> Page {
+        Page {
+            total: self.matching,
+            offset: usize::try_from(self.request.offset).unwrap_or(0),
+            limit: SUBJECTS_PER_PAGE,
+        }
+    }
+
+    /// Takes a step.
+    fn list_subjects(&mut self, stream: &Stream) -> Scanned {
+        let Page { offset, limit, .. } = self.page();
+        stream.scan_subjects(&mut self.scan, &[&self.request.subjects_filter], |subject, count| {
+            if (offset..offset + limit).contains(&self.matching) {
+                self.subjects.push(subject, count);
+            }
+            self.matching += 1;
+            true
+        })
+    }
 }
 
 /// What is to be purged: messages that come later stay.
@@ -52,6 +85,12 @@ pub(super) struct PurgeWish {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
+}
+
+impl PurgeWish {
+    pub(super) fn has_wildcard(&self) -> bool {
+        has_wildcard(&self.filter)
+    }
 }
 
 impl StreamEntry {
@@ -261,7 +300,7 @@ impl Home {
         self.configure_sourcing(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
-        self.answer_info(context, &asker, of, &wish, state).expect("nothing has to be read");
+        self.answer_info(context, &asker, of, wish, state);
     }
 
     /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
@@ -453,40 +492,23 @@ impl Home {
         };
         wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
         wish.after = wish.after.max(self.leader.answers.consumers_pending(&asker));
-        if state.and_then(|state| self.answer_info(context, &asker, of, &wish, state)).is_none() {
-            self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
+        let stream = context.store.stream(of).expect("it has just told its state");
+        wish.state = wish.state.or(state.filter(|_| !wish.lists_subjects() || stream.has_exact_subjects()));
+        let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(asker, of, wish)) };
+        if wish.lists_subjects() && wish.list_subjects(stream) == Scanned::Paused {
+            return self.leader.scans.resume(Task::StreamInfo(asker, of, wish));
         }
+        self.answer_info(context, &asker, of, *wish, state);
     }
 
-    /// `None` if something has to be read first.
-    fn answer_info(
-        &mut self,
-        context: &mut Context<'_>,
-        asker: &Asker,
-        of: Incarnation,
-        wish: &InfoWish,
-        state: State,
-    ) -> Option<()> {
+    fn answer_info(&mut self, context: &mut Context<'_>, asker: &Asker, of: Incarnation, wish: InfoWish, state: State) {
         let (entry, answer_type) = (&self.streams[&of], &*asker.answer_type);
         let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
-        let mut page = Page::default();
-        let request = &wish.request;
-        if !request.subjects_filter.is_empty() {
-            let mut subjects = Vec::new();
-            context.store.stream(of)?.subjects(request.subjects_filter.as_bytes(), |subject, count, _| {
-                subjects.push((String::from_utf8_lossy(subject).into_owned(), count));
-                true
-            })?;
-            if !subjects.is_empty() {
-                let offset = usize::try_from(request.offset).unwrap_or(0);
-                page = Page { total: subjects.len(), offset, limit: SUBJECTS_PER_PAGE };
-            }
-            let of_page = subjects.into_iter().skip(page.offset).take(page.limit).collect::<BTreeMap<_, _>>();
-            state.subjects = Some(of_page).filter(|subjects| !subjects.is_empty());
-        }
-        if request.deleted_details {
-            let gaps = context.store.stream(of)?.gaps().take(DELETED_MAX);
+        let page = if wish.matching > 0 { wish.page() } else { Page::default() };
+        state.subjects = Some(wish.subjects).filter(|_| page.total > page.offset);
+        if wish.request.deleted_details {
+            let gaps = context.store.stream(of).into_iter().flat_map(Stream::gaps).take(DELETED_MAX);
             state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
         }
         let server = context.server;
@@ -511,7 +533,6 @@ impl Home {
             did_create: wish.did_create,
         };
         self.leader.answers.answer(context, of, wish.after, asker, &info);
-        Some(())
     }
 
     /// Tells the catalog of a stream, as a part of a list.
@@ -552,6 +573,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_info(
         &mut self,
         context: &mut Context<'_>,
+        source: Source,
         asker: Asker,
         name: &str,
         body: &[u8],
@@ -562,7 +584,10 @@ impl Home {
             Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
         };
         match self.find(asker.account, name.as_bytes()) {
-            Some(of) => self.stream_info(context, asker, of, Box::new(InfoWish { request, ..InfoWish::default() })),
+            Some(of) => {
+                let wish = Box::new(InfoWish { request, ..InfoWish::default() });
+                self.begin_task(context, source, body.len(), Task::StreamInfo(asker, of, wish));
+            }
             None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
         }
     }
@@ -571,6 +596,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_purge(
         &mut self,
         context: &mut Context<'_>,
+        source: Source,
         asker: Asker,
         name: &str,
         body: &[u8],
@@ -595,7 +621,7 @@ impl Home {
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
-        self.purge(context, asker, of, Box::new(wish));
+        self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
     fn check_purge(&self, of: Incarnation) -> Result<(), ApiError> {

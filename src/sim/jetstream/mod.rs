@@ -26,5 +26,6 @@ mod notes;
 mod promises;
 mod records;
 mod run;
+mod scans;
 mod waiting_gets;
 mod world;

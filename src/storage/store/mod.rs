@@ -83,6 +83,7 @@ pub use scrub::Scrubbing;
 pub use turn::Next;
 
 use crate::base::clock::{Clock, Tick, Time};
+use crate::base::work::WorkQueue;
 use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
 use crate::storage::log::format::varint;
 use crate::storage::log::{
@@ -248,6 +249,8 @@ struct StreamSlot {
     compresses: bool,
     /// The last message that was got by its number: who asks for one near it reads in order.
     got: u64,
+    /// See [`Store::set_account`].
+    account: u32,
     /// `None` for a stream without a group.
     replica: Option<Box<Replica>>,
 }
@@ -292,6 +295,8 @@ pub struct Store {
     /// What the messages of all streams in memory take.
     memory_bytes: usize,
     dirty: VecDeque<Wake>,
+    /// Consumers that were woken, and wait for their account's share of work.
+    scanning: WorkQueue<u32, ConsumerKey>,
     timers: BTreeSet<(Tick, Wake)>,
     reads: HashMap<RequestId, reads::Reading>,
     /// In these segments messages of these streams are missing, and that has been told.
@@ -371,6 +376,7 @@ impl Store {
             scrub: scrub::Scrub::new(options.scrubbing),
             memory_bytes: 0,
             dirty: VecDeque::new(),
+            scanning: WorkQueue::default(),
             timers: BTreeSet::new(),
             reads: HashMap::new(),
             missed: HashSet::new(),
@@ -615,6 +621,7 @@ impl StreamSlot {
             doubtful: Candidates::default(),
             compresses: false,
             got: u64::MAX,
+            account: 0,
             replica: None,
         })
     }

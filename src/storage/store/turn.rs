@@ -50,8 +50,20 @@ impl Store {
         if !self.paused.is_empty() && self.log.admit_removals() {
             std::mem::take(&mut self.paused).into_iter().for_each(|of| self.wake(Wake::Stream(of)));
         }
-        // Woken during this loop: handled next turn.
-        for _ in 0..self.dirty.len().min(8 * CONSUMERS_PER_TURN) {
+        // Woken during these loops: handled next turn.
+        let woken = self.dirty.len();
+        self.scanning.begin_turn();
+        while let Some(key) = self.scanning.pop() {
+            if self.is_held_back(key) {
+                self.dirty.push_back(Wake::Consumer(key))
+            } else {
+                self.serve(now, key, outlet)
+            }
+            if outlet.is_full() {
+                break;
+            }
+        }
+        for _ in 0..woken.min(8 * CONSUMERS_PER_TURN) {
             let Some(wake) = self.dirty.pop_front() else { break };
             match wake {
                 Wake::Stream(of) => {
@@ -61,7 +73,7 @@ impl Store {
                     self.note_size(of, before);
                 }
                 Wake::Consumer(key) if self.is_held_back(key) => self.dirty.push_back(wake),
-                Wake::Consumer(key) => self.serve(now, key, outlet),
+                Wake::Consumer(key) => self.serve_within_budget(now, key, outlet),
                 Wake::Cleaner => self.cleaner.awake = true,
             }
             if outlet.is_full() {
@@ -106,7 +118,8 @@ impl Store {
         let of_log = [self.log.deadline(), cleaning.filter(|_| tidies)].map(|due| due.filter(|_| may_write));
         let deadlines = [timer, of_log[0], of_log[1], indexing, scrubbing, self.next_retry(), self.replicas.deadline()];
         let is_held = |wake: &Wake| matches!(wake, Wake::Consumer(key) if self.is_held_back(*key));
-        let again = may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held);
+        let again =
+            may_write && self.checkpoint_goes_on() || !self.dirty.iter().all(is_held) || !self.scanning.is_empty();
         // Groups take no turns during a stop.
         let again = again || self.stopping == Stopping::No && self.has_proposals();
         let again = std::mem::take(&mut self.repairs.needs_turn) || again;

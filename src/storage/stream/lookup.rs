@@ -1,10 +1,13 @@
 //! Which message: by number, by time, by subject.
 
-use super::index::subjects::SubjectView;
+use super::index::subjects::{Subject, SubjectView};
 use super::*;
+use crate::base::work::STEP;
 
-/// Subjects that a look-up with a pattern looks at before it says "read".
+/// Matching subjects after which a look-up with a pattern says "read".
 const SUBJECTS_MAX: usize = 1024;
+/// The work of one step of a count. In tests even small counts race with changes.
+const COUNT_STEP: u64 = if cfg!(test) { 4 } else { STEP };
 
 impl Stream {
     /// The message with that number.
@@ -63,9 +66,12 @@ impl Stream {
             return self.next(from);
         }
         let (from, last) = (from.max(self.first), self.last);
+        if from > last {
+            return Lookup::None;
+        }
         // `sure` is the first that is known; something unknown may lie in `low..=high`.
         let (mut sure, mut low, mut high, mut seen) = (u64::MAX, u64::MAX, 0, 0);
-        self.subjects.visit(filter, |id, subject| {
+        let is_complete = self.subjects.probe(filter, |id, subject| {
             seen += 1;
             if subject.last < from || subject.first > last {
                 return seen < SUBJECTS_MAX;
@@ -82,15 +88,25 @@ impl Stream {
             }
             seen < SUBJECTS_MAX
         });
-        if seen == SUBJECTS_MAX {
+        if !is_complete {
             (low, high) = (from, last);
         }
         // A read need not go beyond what is known.
         let high = high.min(sure.saturating_sub(1)).min(last);
         if low <= high {
-            return self.read_masked(low, high, self.mask_of(filter), sure);
+            return self.read_masked(
+                low,
+                high,
+                if is_complete { self.mask_of(filter) } else { index::places::ANY },
+                sure,
+            );
         }
         if sure <= last { self.found(sure) } else { Lookup::None }
+    }
+
+    /// The first block from `from` on, for a reader that has no time to ask the subjects.
+    pub(crate) fn next_block(&self, from: u64) -> Lookup {
+        self.read(from.max(self.first), self.last)
     }
 
     /// The last message at or before `upto` whose subject `filter` matches.
@@ -101,7 +117,7 @@ impl Stream {
         }
         let upto = upto.min(self.last);
         let (mut sure, mut low, mut high, mut seen) = (0, u64::MAX, 0, 0);
-        self.subjects.visit(filter, |id, subject| {
+        let is_complete = self.subjects.probe(filter, |id, subject| {
             seen += 1;
             if subject.first > upto || subject.last < self.first {
                 return seen < SUBJECTS_MAX;
@@ -117,12 +133,12 @@ impl Stream {
             }
             seen < SUBJECTS_MAX
         });
-        if seen == SUBJECTS_MAX {
+        if !is_complete {
             (low, high) = (self.first, upto);
         }
         let low = low.max(sure + 1).max(self.first);
         if low <= high {
-            let mask = self.mask_of(filter);
+            let mask = if is_complete { self.mask_of(filter) } else { index::places::ANY };
             for stretch in self.index.stretches_back(high) {
                 if stretch.mask & mask != 0 {
                     let (from, upto) = (stretch.entry.first_seq.max(low), stretch.upto.min(high));
@@ -140,11 +156,18 @@ impl Stream {
         self.found_or_none(sure)
     }
 
-    /// Messages from a number on whose subject `filter` matches, if the subjects say that.
-    #[must_use]
-    pub(crate) fn count_matching(&self, filter: &[u8], from: u64) -> Option<u64> {
-        let mut count = self.owed.is_empty().then_some(0);
-        self.subjects.visit(filter, |id, subject| {
+    /// One step of adding the messages from a number on to `count`. It stops if the subjects do not say that.
+    pub(crate) fn scan_counts(
+        &self,
+        scan: &mut SubjectScan,
+        filters: &[String],
+        from: u64,
+        count: &mut u64,
+    ) -> Scanned {
+        if !self.owed.is_empty() {
+            return Scanned::Stopped;
+        }
+        self.subjects.scan(scan, filters, COUNT_STEP, |id, subject| {
             let later = match () {
                 () if from <= subject.first.max(self.first) => Some(subject.count),
                 () if from > subject.last => Some(0),
@@ -152,47 +175,61 @@ impl Stream {
                     .filter(SubjectView::is_listed)
                     .map(|view| view.known().filter(|kept| kept.seq >= from).count() as u64),
             };
-            count = count.zip(later).map(|(count, later)| count + later);
-            count.is_some()
-        });
-        count
+            later.map(|later| *count += later).is_some()
+        })
     }
 
     /// Whether `filter` may match one of the messages that have just been removed from a range.
     #[must_use]
     pub(crate) fn may_have_matched(&self, filter: &[u8], seqs: &RangeInclusive<u64>) -> bool {
         // Only messages that are owed still count for the bounds of their subjects.
-        let (mut may, mut seen) = (self.owed.count(seqs.clone()) <= seqs.end() - seqs.start(), 0);
-        self.subjects.visit(filter, |_, subject| {
-            seen += 1;
-            may |= seen == SUBJECTS_MAX || subject.first <= *seqs.end() && subject.last >= *seqs.start();
+        let mut may = self.owed.count(seqs.clone()) <= seqs.end() - seqs.start();
+        let is_complete = self.subjects.visit(filter, SUBJECTS_MAX as u64, |_, subject| {
+            may |= subject.first <= *seqs.end() && subject.last >= *seqs.start();
             !may
         });
-        may
+        may || !is_complete
     }
 
-    /// Visits the subjects that `filter` matches, in order, with their number of messages and the number of their last
-    /// one, until `each` says `false`. `None`, and nothing is visited, if that is not [settled](Draft::settle).
-    pub fn subjects(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64, u64) -> bool) -> Option<()> {
-        if !self.owed.is_empty() || self.subjects.first_vague().is_some() {
-            return None;
-        }
-        self.subjects.visit(filter, |id, subject| each(self.subjects.text(id), subject.count, subject.last));
-        Some(())
+    /// Whether the subjects count only living messages, and each knows its last one: see [`Draft::settle`].
+    pub(crate) fn has_exact_subjects(&self) -> bool {
+        self.owed.is_empty() && self.subjects.first_vague().is_none()
     }
 
-    /// The same without the numbers of messages, so it need not wait for the accounts of the oldest ones. After `None`
-    /// some subjects may have been visited.
-    pub(crate) fn last_messages(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64) -> bool) -> Option<()> {
-        let mut is_known = true;
-        self.subjects.visit(filter, |id, subject| {
-            if subject.last < self.first {
-                return true;
-            }
-            is_known = subject.is_exact && !self.owed.contains(subject.last);
-            is_known && each(self.subjects.text(id), subject.last)
-        });
-        is_known.then_some(())
+    /// One step through the subjects that filters match, each with its number of messages.
+    pub(crate) fn scan_subjects(
+        &self,
+        scan: &mut SubjectScan,
+        filters: &[impl AsRef<[u8]>],
+        mut each: impl FnMut(&[u8], u64) -> bool,
+    ) -> Scanned {
+        self.subjects.scan(scan, filters, STEP, |id, it| it.last < self.first || each(self.subjects.text(id), it.count))
+    }
+
+    /// The same with their last messages. It stops at a subject for which that has to be read.
+    pub(crate) fn scan_last_messages(
+        &self,
+        scan: &mut SubjectScan,
+        filters: &[impl AsRef<[u8]>],
+        mut each: impl FnMut(u64),
+    ) -> Scanned {
+        self.subjects
+            .scan(scan, filters, STEP, |_, it| it.last < self.first || self.known_last(it).map(&mut each).is_some())
+    }
+
+    /// The last message of exactly this subject, or 0; `None` if that has to be read.
+    pub(crate) fn last_of_subject(&self, subject: &[u8]) -> Option<u64> {
+        let subject = self.subjects.find(subject).map(|id| self.subjects.get(id));
+        subject.filter(|it| it.last >= self.first).map_or(Some(0), |it| self.known_last(it))
+    }
+
+    fn known_last(&self, subject: Subject) -> Option<u64> {
+        (subject.is_exact && !self.owed.contains(subject.last)).then_some(subject.last)
+    }
+
+    /// See [`Subjects::take_new`].
+    pub(crate) fn take_new_subjects(&self, scan: &mut SubjectScan) -> Vec<Box<[u8]>> {
+        self.subjects.take_new(scan)
     }
 
     /// The first part of a range that can be read at once; `None` if nothing of it is committed.
@@ -301,6 +338,23 @@ impl Stream {
         let place = self.place_of(seq).map(Position::segment);
         let pieces = self.pieces.get(&seq).filter(|_| place.is_some()).into_iter().flatten();
         place.into_iter().chain(pieces.map(|piece| piece.segment))
+    }
+}
+
+/// Whole answers at once, to be compared with models.
+#[cfg(test)]
+impl Stream {
+    pub(crate) fn count_matching(&self, filter: &[u8], from: u64) -> Option<u64> {
+        let (mut scan, filters, mut count) = (SubjectScan::default(), [String::from_utf8_lossy(filter).into()], 0);
+        let mut steps = std::iter::repeat_with(|| self.scan_counts(&mut scan, &filters, from, &mut count));
+        (steps.find(|scanned| *scanned != Scanned::Paused) == Some(Scanned::All)).then_some(count)
+    }
+
+    /// Each with its number of messages and its last one; `None` if those are not exact.
+    pub(crate) fn subjects(&self, filter: &[u8], mut each: impl FnMut(&[u8], u64, u64) -> bool) -> Option<()> {
+        self.has_exact_subjects().then(|| {
+            self.subjects.visit(filter, u64::MAX, |id, it| each(self.subjects.text(id), it.count, it.last));
+        })
     }
 }
 

@@ -54,6 +54,7 @@ pub use config::{Accounting, AllIds, Config, ConfigError, Counted, Discard, Dura
 pub(crate) use draft::SubjectSearch;
 pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};
+pub(crate) use index::subjects::{Scanned, SubjectScan};
 pub(crate) use lookup::Extent;
 pub(crate) use replay::Sizes;
 pub(crate) use snapshot::Remainder;

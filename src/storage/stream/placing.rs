@@ -201,11 +201,11 @@ impl Stream {
             return places::ANY;
         }
         let (mut mask, mut count) = (0, 0);
-        self.subjects.visit(filter, |id, _| {
+        let is_complete = self.subjects.visit(filter, crate::base::work::STEP, |id, _| {
             mask |= 1 << Subjects::mask_bit(self.subjects.text(id));
             count += 1;
             count <= FEW
         });
-        if count > FEW { places::ANY } else { mask }
+        if count > FEW || !is_complete { places::ANY } else { mask }
     }
 }

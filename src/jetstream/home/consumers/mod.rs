@@ -12,6 +12,7 @@ pub(super) mod pull_totals;
 pub(super) mod push;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
+pub(super) mod start;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
 use self::push::Push;
+use self::start::StartSearch;
 use super::definitions::Answer;
+use super::scans::Lane;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -42,10 +45,10 @@ use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
-use crate::shard::service::Letter;
+use crate::shard::service::{Letter, Source};
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
-use crate::storage::store::{Backwards, Barrier, ConsumerKey, ReadError, Search};
+use crate::storage::store::{Barrier, ConsumerKey};
 use crate::storage::stream::Durability;
 
 const NAMES_PER_PAGE: usize = 1024;
@@ -90,14 +93,22 @@ pub(in crate::jetstream) struct ConsumerEntry {
 /// A request to create or update a consumer, which may have to wait.
 #[derive(Debug)]
 pub(super) struct Creation {
-    asker: Asker,
+    pub(super) asker: Asker,
     pub(super) of: Incarnation,
     name: String,
     config: ConsumerConfig,
     action: Action,
-    /// How far back the last message of each filter has been looked for.
-    searched: Vec<Backwards>,
-    barrier: Barrier,
+    start: StartSearch,
+}
+
+impl Creation {
+    pub(super) fn lane(&self) -> Option<Lane> {
+        match self.config.deliver_policy {
+            DeliverPolicy::Last => Some(Lane::Searches(self.asker.account)),
+            DeliverPolicy::LastPerSubject => Some(Lane::Listings(self.asker.account)),
+            _ => None,
+        }
+    }
 }
 
 impl ConsumerEntry {
@@ -225,24 +236,26 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_consumer(
         &mut self,
         context: &mut Context<'_>,
+        source: Source,
         asker: Asker,
         call: &Call<'_>,
         headers: &[u8],
         body: &[u8],
     ) {
-        if let Err(error) = self.try_create(context, &asker, call, headers, body) {
-            self.leader.answers.refuse(context, &asker, &error);
+        match self.read_creation(context, &asker, call, headers, body) {
+            Ok(creation) => self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation))),
+            Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
 
-    fn try_create(
-        &mut self,
+    fn read_creation(
+        &self,
         context: &mut Context<'_>,
         asker: &Asker,
         call: &Call<'_>,
         headers: &[u8],
         body: &[u8],
-    ) -> Result<(), ApiError> {
+    ) -> Result<Creation, ApiError> {
         let stream = call.at_home_of().unwrap_or_default();
         let is_strict = !context.server.options.is_lenient;
         let request: CreateConsumerRequest =
@@ -269,18 +282,7 @@ impl Home {
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
-        let searched = vec![Backwards::default(); config.filters().count()];
-        let creation = Creation {
-            asker: asker.clone(),
-            of,
-            name,
-            config,
-            action: request.action,
-            searched,
-            barrier: Barrier::default(),
-        };
-        self.go_on_creating(context, Box::new(creation));
-        Ok(())
+        Ok(Creation { asker: asker.clone(), of, name, config, action: request.action, start: StartSearch::default() })
     }
 
     /// Checks a request against the stream's other consumers, and returns the one that it updates.
@@ -332,8 +334,10 @@ impl Home {
         if !context.server.budget.has_room_for_consumers() {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
-        let Creation { of, config, searched, barrier, .. } = &mut *creation;
-        let Some(origin) = origin(context, *of, config, searched, barrier) else {
+        let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
+            if creation.start.is_paused {
+                return self.leader.scans.resume(Task::CreateConsumer(creation));
+            }
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;
@@ -417,6 +421,7 @@ impl Home {
         let of = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
         let account =
             of.account.or(self.leader.tenures.opening_in(key.stream)).expect("its stream is served, or about to be");
+        context.store.set_account(key.stream, account.0);
         of.consumers.insert(name.as_bytes().into(), key.number);
         of.copiers += usize::from(config.copies());
         of.listed += usize::from(config.is_listed());
@@ -771,59 +776,6 @@ pub(super) fn info_of<'a, 'c: 'a>(
         pause_remaining,
         ts: WireTime(Some(now)),
         priority_groups: entry.group_state(),
-    })
-}
-
-/// Where a new consumer begins; `None` if something has to be read first.
-pub(super) fn origin(
-    context: &mut Context<'_>,
-    of: Incarnation,
-    config: &ConsumerConfig,
-    searched: &mut [Backwards],
-    barrier: &mut Barrier,
-) -> Option<Origin> {
-    let store = &mut context.store;
-    if !store.is_current(of, barrier) {
-        return None;
-    }
-    let stream = store.stream(of)?;
-    // What is not committed yet comes as what is new.
-    let (first, next) = (stream.first_seq(), stream.last_seq() + 1);
-    Some(match config.deliver_policy {
-        DeliverPolicy::All => Origin::at(first),
-        DeliverPolicy::New => Origin::at(store.draft(of)?.last_seq() + 1),
-        DeliverPolicy::ByStartSequence => Origin::at(config.opt_start_seq.max(first)),
-        DeliverPolicy::ByStartTime => Origin::at(store.first_since(of, config.opt_start_time.0.unwrap_or(0))?),
-        // What is new comes, too, if the last message has been removed.
-        DeliverPolicy::Last if searched.is_empty() => Origin::at(stream.last_seq().max(first)),
-        DeliverPolicy::Last => {
-            let mut last = None;
-            for (filter, search) in config.filters().zip(searched) {
-                match store.newest_match(of, filter.as_bytes(), search) {
-                    // An older message must not pass for the last one.
-                    Search::Found(seq) | Search::Failed(ReadError::Damaged(seq)) => last = last.max(Some(seq)),
-                    Search::Nothing => {}
-                    Search::Later | Search::Failed(_) => return None,
-                }
-            }
-            Origin::at(last.unwrap_or(next))
-        }
-        DeliverPolicy::LastPerSubject => {
-            let mut each = Vec::new();
-            for filter in config.filters() {
-                let visited = stream.last_messages(filter.as_bytes(), |_, last| {
-                    each.push(last);
-                    true
-                });
-                if visited.is_none() {
-                    store.wake_stream(of);
-                    return None;
-                }
-            }
-            each.sort_unstable();
-            each.dedup();
-            Origin { each, from: next }
-        }
     })
 }
 

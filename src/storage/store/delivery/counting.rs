@@ -4,17 +4,18 @@ use std::ops::RangeInclusive;
 
 use super::audience::Numbers;
 use crate::base::subject::literal_prefix;
+use crate::base::work::{self, WorkMeter};
 use crate::storage::log::PlacedRun;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::reads::indexed::Indexed;
 use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
-use crate::storage::stream::{Draft, Lookup, Retention, Stream};
+use crate::storage::stream::{Draft, Lookup, Retention, Scanned, Stream, SubjectScan};
 
 /// Runs that one look counts.
 const COUNT_SLICE: u32 = 64;
 
 /// Counting the messages that a consumer with filters will get.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(in crate::storage::store) struct Count {
     /// The result so far.
     matching: u64,
@@ -23,6 +24,21 @@ pub(in crate::storage::store) struct Count {
     /// Looked at up to here; what can be read later is counted as it comes.
     upto: u64,
     side: Side,
+    /// While the subjects are asked, before any message is looked at.
+    tally: Option<Box<Tally>>,
+}
+
+/// Adds up what the subjects have from a number on. Those that the scan has passed are followed as messages come and go.
+#[derive(Debug)]
+struct Tally {
+    scan: SubjectScan,
+    from: u64,
+}
+
+impl Tally {
+    fn has_counted(&self, filters: &[String], subject: &[u8], seq: u64) -> bool {
+        seq >= self.from && self.scan.has_passed(filters, subject)
+    }
 }
 
 /// On which side of a consumer the messages are looked at.
@@ -38,28 +54,34 @@ enum Side {
 }
 
 impl Count {
-    /// For a consumer that goes on at `from`.
-    fn begin(self, stream: &Stream, draft: &Draft, filters: &[String], from: u64) -> Self {
+    /// Takes a step in asking the subjects, for a consumer that goes on at `from`. The last one sets `next`.
+    fn ask_subjects(&mut self, stream: &Stream, draft: &Draft, filters: &[String], from: u64) {
         let last = stream.last_seq();
-        let ahead = Self { matching: 0, next: from, upto: last, side: Side::Ahead };
-        if from > last || !lie_apart(filters) {
-            return ahead;
+        let ahead = Self { matching: 0, next: from, upto: last, side: Side::Ahead, tally: None };
+        if from > last || self.tally.is_none() && !lie_apart(filters) {
+            *self = ahead;
+            return;
         }
-        let by_subjects = |from| filters.iter().map(|filter| stream.count_matching(filter.as_bytes(), from)).sum();
-        if let Some(matching) = by_subjects(from) {
-            return Self { matching, next: last + 1, ..ahead };
-        }
+        let start = if self.side == Side::Behind { 0 } else { from };
+        let tally = self.tally.get_or_insert_with(|| Box::new(Tally { scan: SubjectScan::default(), from: start }));
+        let scanned = stream.scan_counts(&mut tally.scan, filters, tally.from, &mut self.matching);
         // Consumers do not hear of messages that go because they are consumed, and lost ones still count on their subjects.
-        let hears_all = draft.config().retention == Retention::Limits && draft.consumed().is_none();
-        if self.side == Side::Shorter
-            && hears_all
-            && stream.lost() == 0
-            && stream.readable_from(from) > stream.readable_from(0) / 2
-            && let Some(matching) = by_subjects(0)
-        {
-            return Self { matching, next: stream.first_seq(), upto: from - 1, side: Side::Behind };
-        }
-        ahead
+        let is_behind_shorter = || {
+            draft.config().retention == Retention::Limits
+                && draft.consumed().is_none()
+                && stream.lost() == 0
+                && stream.readable_from(from) > stream.readable_from(0) / 2
+        };
+        let matching = self.matching;
+        *self = match (scanned, self.side) {
+            (Scanned::Paused, _) => return,
+            (Scanned::All, side @ Side::Behind) => {
+                Self { matching, next: stream.first_seq(), upto: from - 1, side, tally: None }
+            }
+            (Scanned::All, _) => Self { matching, next: last + 1, ..ahead },
+            (Scanned::Stopped, Side::Shorter) if is_behind_shorter() => Self { side: Side::Behind, ..Self::default() },
+            (Scanned::Stopped, _) => ahead,
+        };
     }
 
     /// What takes the place of a count that has been spoilt. Limits remove the oldest messages all the time, so one behind
@@ -79,14 +101,22 @@ fn lie_apart(filters: &[String]) -> bool {
 impl Store {
     /// Counts on. Returns whether the number is known.
     pub(super) fn counted(&mut self, key: ConsumerKey) -> bool {
-        let mut budget = COUNT_SLICE;
+        let (mut budget, meter) = (COUNT_SLICE, WorkMeter::start());
         loop {
             let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
             let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
             let Some(count) = &mut entry.count else { return true };
             if count.next == 0 {
-                *count =
-                    count.begin(&slot.stream, &slot.draft, &entry.consumer.config().filters, entry.consumer.next_seq());
+                count.ask_subjects(
+                    &slot.stream,
+                    &slot.draft,
+                    &entry.consumer.config().filters,
+                    entry.consumer.next_seq(),
+                );
+                if count.next == 0 {
+                    self.wake(Wake::Consumer(key));
+                    return false;
+                }
             }
             let (next, upto) = (count.next, count.upto);
             let lookup = if next > upto { Lookup::None } else { slot.stream.next(next) };
@@ -100,7 +130,7 @@ impl Store {
                     return true;
                 }
             };
-            if budget == 0 {
+            if budget == 0 || meter.is_step_done() {
                 self.wake(Wake::Consumer(key));
                 return false;
             }
@@ -128,6 +158,7 @@ impl Store {
             let mut matching = 0;
             for index in run.index_of(block.from).. {
                 let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
+                work::count_subject(message.subject);
                 matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
             }
             self.count_on(key, Some(matching), run.last_seq.max(block.from) + 1);
@@ -143,7 +174,7 @@ impl Store {
             Side::Behind => matching.and_then(|passed| count.matching.checked_sub(passed)),
             Side::Ahead | Side::Shorter => Some(count.matching + matching.unwrap_or(0)),
         };
-        *count = matching.map_or_else(Count::again, |matching| Count { matching, next, ..*count });
+        *count = matching.map_or_else(Count::again, |matching| Count { matching, next, tally: None, ..*count });
     }
 
     /// Messages can be read now: consumers that want them hear of it.
@@ -185,6 +216,9 @@ impl StreamSlot {
                 continue;
             }
             match &mut entry.count {
+                Some(Count { tally: Some(tally), matching, .. }) => {
+                    *matching += u64::from(tally.has_counted(&entry.consumer.config().filters, subject, seq));
+                }
                 // Behind what is being counted.
                 Some(counting) if counting.next > 0 && seq > counting.upto => counting.matching += 1,
                 Some(_) => {}
@@ -199,9 +233,13 @@ impl StreamSlot {
 
 impl ConsumerSlot {
     /// A message that matches has gone: it was counted if it is new and had been committed.
-    pub(super) fn uncount(&mut self, seq: u64, counted_upto: u64) {
+    pub(super) fn uncount(&mut self, subject: &[u8], seq: u64, counted_upto: u64) {
         let is_ahead = seq >= self.consumer.next_seq();
         match &mut self.count {
+            Some(Count { tally: Some(tally), matching, .. }) => {
+                *matching -=
+                    u64::from(seq <= counted_upto && tally.has_counted(&self.consumer.config().filters, subject, seq));
+            }
             Some(count) if count.next == 0 => {}
             Some(count) if count.side == Side::Behind => {
                 count.matching -= u64::from((count.next..=counted_upto).contains(&seq));
@@ -216,7 +254,7 @@ impl ConsumerSlot {
 
     /// The retention of the stream may be another one from now on.
     pub(super) fn stop_counting_behind(&mut self) {
-        if self.count.is_some_and(|count| count.side == Side::Behind) {
+        if self.count.as_ref().is_some_and(|count| count.side == Side::Behind) {
             self.count = Some(Count::again());
         }
     }
@@ -224,6 +262,7 @@ impl ConsumerSlot {
     /// Messages have gone whose subjects are not known.
     pub(super) fn uncount_range(&mut self, stream: &Stream, range: &RangeInclusive<u64>) {
         let counted_from = match self.count {
+            Some(Count { tally: Some(ref tally), .. }) => tally.from,
             Some(Count { next: 0, .. }) => return,
             Some(Count { side: Side::Behind, next, .. }) => next,
             _ => self.consumer.next_seq(),

@@ -12,6 +12,7 @@ use super::reads::{Fetched, Pattern, UPCOMING};
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
+use crate::base::work::{self, WorkMeter};
 use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::stream::{Block, Inbound, Lookup, Retention};
@@ -73,6 +74,25 @@ impl Store {
         self.wake(Wake::Consumer(key));
     }
 
+    /// The consumers of a stream share the [budget of work](work) with all others of this account.
+    pub(crate) fn set_account(&mut self, of: Incarnation, account: u32) {
+        self.streams.get_mut(&of).into_iter().for_each(|slot| slot.account = account);
+    }
+
+    /// Serves a consumer, unless it has filters and no work is left for those.
+    pub(super) fn serve_within_budget(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
+        let account = || {
+            self.consumer(key).filter(|consumer| !consumer.config().filters.is_empty())?;
+            Some(self.slot(key.stream)?.account)
+        };
+        if let Some(account) = self.scanning.lane_to_wait_in(account) {
+            return self.scanning.push(account, key);
+        }
+        let meter = WorkMeter::start();
+        self.serve(now, key, outlet);
+        self.scanning.charge(meter);
+    }
+
     /// A consumer's part of a turn.
     pub(super) fn serve(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
         let before = self.consumer(key).and_then(Consumer::next_to_commit);
@@ -103,11 +123,11 @@ impl Store {
             }
             return self.tell(now, key, Consumer::next_expiry, outlet);
         }
-        let mut budget = SLICE;
+        let (mut budget, meter) = (SLICE, WorkMeter::start());
         let is_short = self.awaiting_memory.is_some();
         let mut has_lease = false;
         loop {
-            if budget == 0 {
+            if budget == 0 || meter.is_step_done() {
                 self.wake(Wake::Consumer(key));
                 break;
             }
@@ -228,6 +248,7 @@ impl Store {
         {
             index += 1;
             if !entry.wants(message.subject) {
+                work::count_subject(message.subject);
                 entry.consumer.passed(from);
                 continue;
             }
@@ -303,7 +324,7 @@ impl Store {
                     let Some(entry) = slot.consumers.get_mut(number) else { continue };
                     entry.consumer.removed(seq, seq);
                     if place < selecting.len() {
-                        entry.uncount(seq, counted_upto);
+                        entry.uncount(subject, seq, counted_upto);
                     }
                 }
                 concerned.extend(numbers);
@@ -439,11 +460,11 @@ impl Store {
     /// The stream knows subjects only in part. It names a message that matches, or a block of messages in which one may.
     /// From there on the index of the segment says which do. Without one, the block is read run by run.
     fn search(&mut self, key: ConsumerKey, from: u64, budget: &mut u32) -> NextMessage {
-        let mut seq = from;
+        let (mut seq, meter) = (from, WorkMeter::start());
         loop {
             match self.next_selected(key, &mut seq, budget) {
                 Some(next) => return next,
-                None if *budget == 0 => return NextMessage::Later(seq - 1),
+                None if *budget == 0 || meter.is_step_done() && seq > from => return NextMessage::Later(seq - 1),
                 None => {}
             }
             let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
@@ -452,7 +473,10 @@ impl Store {
             let lookup = if filters.is_empty() {
                 slot.stream.next(seq)
             } else {
-                let lookups = filters.iter().map(|filter| slot.stream.next_match(filter.as_bytes(), seq));
+                let lookups = filters.iter().map(|filter| match meter.is_step_done() {
+                    true => slot.stream.next_block(seq),
+                    false => slot.stream.next_match(filter.as_bytes(), seq),
+                });
                 lookups.min_by_key(first_of).unwrap_or(Lookup::None)
             };
             let (block, any) = match lookup {
@@ -512,6 +536,7 @@ impl Store {
                     let seq = message.seq;
                     return NextMessage::Found(run, seq);
                 }
+                work::count_subject(message.subject);
             }
             // A run without any match costs as much as a delivery.
             seq = upto.max(block.from) + 1;

@@ -7,6 +7,7 @@ use super::Fetched;
 use super::indexed::{Indexed, known};
 use crate::base::clock::Time;
 use crate::base::subject::matches;
+use crate::base::work::{self, WorkMeter};
 use crate::storage::log::Incarnation;
 use crate::storage::store::{Got, ReadError, Store, StreamSlot, Wake};
 use crate::storage::stream::{Block, Lookup};
@@ -116,7 +117,8 @@ impl Store {
     }
 
     fn find_match(&mut self, of: Incarnation, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
-        for _ in 0..BLOCKS {
+        let meter = WorkMeter::start();
+        for _ in (0..BLOCKS).take_while(|_| !meter.is_step_done()) {
             let Some(stream) = self.stream(of) else { return Search::Nothing };
             let lookup = match direction {
                 Direction::Forward => stream.next_match(filter, *cursor),
@@ -193,7 +195,9 @@ impl Store {
                 Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
             };
             let stream = self.stream(of)?;
-            let messages = (run.index_of(from)..run.index_of(upto + 1)).filter_map(|index| run.get(index));
+            let messages = (run.index_of(from)..run.index_of(upto + 1))
+                .filter_map(|index| run.get(index))
+                .inspect(|(message, _)| work::count_subject(message.subject));
             let mut found =
                 messages.filter(|(message, _)| stream.is_live(message.seq) && matches(filter, message.subject));
             if let Some((message, _)) = if is_forward { found.next() } else { found.next_back() } {

@@ -127,30 +127,30 @@ impl Overlay {
     }
 
     /// Visits the subjects that `filter` matches, in no order, until `each` says `false`. Those that the stream has come
-    /// with their id there.
+    /// with their id there. Returns `false` if that takes more than `work_max`.
     pub(super) fn visit(
         &self,
         subjects: &Subjects,
         filter: &[u8],
+        work_max: u64,
         mut each: impl FnMut(&[u8], Option<SubjectId>, SubjectView<'_>) -> bool,
-    ) {
+    ) -> bool {
         if !has_wildcard(filter) {
             if let Some(view) = self.get(subjects, filter) {
                 each(filter, subjects.find(filter), view);
             }
-            return;
+            return true;
         }
         for touched in self.touched.iter().filter(|touched| matches(filter, &touched.text)) {
             if touched.view().is_some_and(|view| !each(&touched.text, subjects.find(&touched.text), view)) {
-                return;
+                return true;
             }
         }
-        if !self.hides_stream {
-            subjects.visit(filter, |id, _| {
+        self.hides_stream
+            || subjects.visit(filter, work_max, |id, _| {
                 let text = subjects.text(id);
                 self.touched(text).is_some() || each(text, Some(id), subjects.view(id))
-            });
-        }
+            })
     }
 }
 

@@ -10,6 +10,7 @@
 use super::removing::Details;
 use super::*;
 use crate::base::subject::selects;
+use crate::base::work::{self, STEP};
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::learning::Reading;
 
@@ -26,8 +27,6 @@ const PURGE_SLICE: usize = 8192;
 const SLICE_BYTES: usize = 512 << 10;
 /// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
 const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;
-/// Subjects that are looked at to find out where a search need begin and end.
-const BOUNDING_SUBJECTS_MAX: usize = 4096;
 /// Messages that a rollup looks through in the queue. If there are more, it waits for their commit and reads in slices.
 const QUEUED_MAX: u64 = if cfg!(test) { 8 } else { 1024 };
 /// Usual bytes of a recorded change, without its subject.
@@ -115,6 +114,7 @@ impl Decider<'_> {
             Some(filter) => {
                 let Some((victims, removed)) = self.choose(filter, upto, purge.keep, recorder) else { return Ok(None) };
                 in_slices = removed;
+                work::count(victims.len() as u64);
                 self.reserve_for(&victims, recorder)?;
                 self.evict_all(victims);
             }
@@ -173,6 +173,7 @@ impl Decider<'_> {
         }
         self.draft.owed_filters.note(&gather.filter, &victims);
         let count = victims.len() as u64;
+        work::count(count);
         self.evict_all(victims);
         self.record_request(recorder);
         let gather = &mut self.draft.gathers[place];
@@ -353,12 +354,12 @@ impl Decider<'_> {
     /// No message that `filter` matches lies outside these numbers.
     fn bounds_of(&mut self, filter: &[u8]) -> (u64, u64) {
         self.follow_subjects();
-        let (mut first, mut last, mut seen) = (u64::MAX, 0, 0);
-        self.draft.overlay.visit(&self.stream.subjects, filter, |_, _, view| {
-            (first, last, seen) = (first.min(view.subject.first), last.max(view.subject.last), seen + 1);
-            seen < BOUNDING_SUBJECTS_MAX
+        let (mut first, mut last) = (u64::MAX, 0);
+        let is_complete = self.draft.overlay.visit(&self.stream.subjects, filter, STEP, |_, _, view| {
+            (first, last) = (first.min(view.subject.first), last.max(view.subject.last));
+            true
         });
-        if (1..BOUNDING_SUBJECTS_MAX).contains(&seen) { (first, last) } else { (0, u64::MAX) }
+        if is_complete && first < u64::MAX { (first, last) } else { (0, u64::MAX) }
     }
 
     /// Ends the searches that were given up: each costs every publish a look.
@@ -370,11 +371,12 @@ impl Decider<'_> {
         }
     }
 
-    /// Messages whose subject `filter` matches, ascending, if each of them is known and they are `most` or fewer.
+    /// Messages whose subject `filter` matches, ascending, if each of them is known, and there are at most `most` of them
+    /// and of the subjects to look at.
     fn listed(&mut self, filter: &[u8], upto: u64, most: usize) -> Option<Vec<Victim>> {
         self.follow_subjects();
         let (mut victims, mut is_known) = (Vec::new(), true);
-        self.draft.overlay.visit(&self.stream.subjects, filter, |_, id, view| {
+        let is_complete = self.draft.overlay.visit(&self.stream.subjects, filter, most as u64, |_, id, view| {
             victims.extend(view.known().filter(|kept| kept.seq <= upto).map(|Kept { seq, size, record }| {
                 (seq, id.map(|subject| Known { seq, time: 0, subject, size, record }))
             }));
@@ -382,6 +384,6 @@ impl Decider<'_> {
             is_known
         });
         victims.sort_unstable_by_key(|(seq, _)| *seq);
-        is_known.then_some(victims)
+        (is_known && is_complete).then_some(victims)
     }
 }

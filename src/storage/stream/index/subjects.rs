@@ -13,8 +13,9 @@
 mod capture;
 mod older;
 mod restoring;
+mod scan;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
 
 use foldhash::fast::RandomState;
@@ -22,11 +23,12 @@ use foldhash::fast::RandomState;
 use self::capture::{Capture, fixed_bytes};
 use self::older::Older;
 pub(crate) use self::restoring::Restoring;
+pub(crate) use self::scan::{Scanned, SubjectScan};
 use super::order::Order;
 use super::texts::{Address, Texts};
 use crate::base::subject::arena::Arena;
+use crate::base::subject::is_same;
 use crate::base::subject::table::{Hashed, Table, hash_of};
-use crate::base::subject::{has_wildcard, is_same, literal_prefix, matches};
 
 /// A bit of `Slot::last`: the last message is not known, it is at most this one.
 const VAGUE: u64 = 1 << 63;
@@ -134,6 +136,10 @@ pub(crate) struct Subjects {
     encoded_bytes: usize,
     /// The snapshot that is being encoded.
     capture: Option<Box<Capture>>,
+    /// The hash of the last filter that was too broad for a probe, and how many more probes believe that.
+    broad: Cell<(u32, u32)>,
+    /// Of the scans that follow new subjects.
+    journals: RefCell<Vec<std::sync::Weak<scan::Journal>>>,
 }
 
 impl Subjects {
@@ -151,6 +157,8 @@ impl Subjects {
             vague: BTreeSet::new(),
             encoded_bytes: 0,
             capture: None,
+            broad: Cell::default(),
+            journals: RefCell::default(),
         }
     }
 
@@ -296,27 +304,6 @@ impl Subjects {
         SubjectView { subject, older: older.map_or((&[], &[]), VecDeque::as_slices) }
     }
 
-    /// Visits the subjects that `filter` matches until `each` says `false`.
-    pub(crate) fn visit(&self, filter: &[u8], mut each: impl FnMut(SubjectId, Subject) -> bool) {
-        if !has_wildcard(filter) {
-            if let Some(id) = self.find(filter) {
-                each(id, self.get(id));
-            }
-            return;
-        }
-        let prefix = literal_prefix(filter);
-        let is_all_below = filter.len() == prefix.len() + 1 && filter.ends_with(b">");
-        self.order.visit(
-            prefix,
-            |id| self.text(id),
-            |id| {
-                let text = self.text(id);
-                let is_match = if is_all_below { text.len() > prefix.len() } else { matches(filter, text) };
-                !is_match || each(id, self.get(id))
-            },
-        );
-    }
-
     /// The subjects with more than so many messages, in the order in which they lie in memory, which is the quickest.
     pub(crate) fn with_more_than(&self, count: u64) -> impl Iterator<Item = &[u8]> {
         self.slots.iter().filter(move |slot| slot.count > count).map(|slot| self.texts.get(slot.text))
@@ -382,6 +369,7 @@ impl Subjects {
         self.len += 1;
         self.encoded_bytes += fixed_bytes(text) + slot.encoded_bytes();
         self.exclude(id);
+        self.journal(text);
         id
     }
 
@@ -439,6 +427,7 @@ fn spread(hash: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::subject::literal_prefix;
 
     fn kept(seq: u64) -> Kept {
         Kept { seq, size: seq as u32, record: seq as u32 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{Index, Indexed, PartKind, known};
 use crate::base::clock::Clock;
 use crate::base::subject::has_wildcard;
+use crate::base::work;
 use crate::storage::log::index::{Directory, Posting, Section, Sizes, SubjectHash};
 use crate::storage::log::{Detail, Incarnation, Position};
 use crate::storage::store::reads::cache::IndexItem;
@@ -275,6 +276,7 @@ impl Store {
         }
         for bytes in cached {
             self.indexes.scanned_bytes += bytes.len();
+            work::count(bytes.len() as u64 * work::STEP / TURN_BYTES as u64);
             if section.visit(&bytes, filters, &mut each).is_err() {
                 self.distrust(span.index);
                 return Indexed::Unknown;

@@ -164,6 +164,7 @@ impl Subjects {
     /// Removes all subjects.
     pub(crate) fn clear(&mut self) {
         let before = std::mem::replace(self, Self::new());
+        self.journals.swap(&before.journals);
         self.capture = match before.capture.as_deref() {
             Some(Capture::Running(_)) => Some(Box::new(Capture::Cleared(before))),
             _ => before.capture,

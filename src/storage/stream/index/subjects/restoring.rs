@@ -95,7 +95,7 @@ mod tests {
             for (text, seq) in given.iter().zip(1..) {
                 assert_eq!(subjects.find(text).map(|id| subjects.get(id)), Some(subject(seq)));
             }
-            subjects.visit(b"k.>", |id, _| {
+            subjects.visit(b"k.>", u64::MAX, |id, _| {
                 seen.push(subjects.text(id).to_vec());
                 true
             });

@@ -1,0 +1,65 @@
+//! Requests over more subjects than a turn may look at, which the world checks, while the subjects change.
+
+use serde_json::{Value, json};
+
+use super::world::{API, Served, World, consumer_request};
+use crate::base::work::TURN_MAX;
+use crate::wire::headers::header_value;
+
+const KEYS: u64 = TURN_MAX + 5000;
+const ALARMS: u64 = KEYS.div_ceil(1000);
+
+fn bucket() -> World {
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    let config = json!({"name": "S", "subjects": ["S.>"], "allow_direct": true, "max_msgs_per_subject": 1});
+    world.done(0, "STREAM.CREATE.S", &config);
+    for key in 0..KEYS {
+        let is_alarm = key.is_multiple_of(1000);
+        world.publish(0, &format!("S.{key}.{}", if is_alarm { "alarm" } else { "state" }), "", b"");
+        if is_alarm {
+            world.settle();
+        }
+    }
+    world.settle();
+    world
+}
+
+/// Sends a request, and keys once it has begun: one behind the scan, one ahead of it, and a new value for each side.
+fn race(world: &mut World, round: u8, call: &str, body: &Value) -> String {
+    let reply = world.reply();
+    world.publish(0, &format!("{API}{call}"), &reply, body.to_string().as_bytes());
+    world.turn();
+    for key in [&format!("!{round}"), &format!("z{round}"), "0", "9000"] {
+        world.publish(0, &format!("S.{key}.alarm"), "", b"");
+    }
+    world.settle();
+    reply
+}
+
+#[test]
+fn scans_are_exact_and_keep_to_the_budget() {
+    let mut world = bucket();
+    let (filter, mut alarms) = ("S.*.alarm", ALARMS);
+    let state = world.done(0, "STREAM.INFO.S", &json!({"subjects_filter": filter, "offset": ALARMS - 1}));
+    assert_eq!((&state["total"], &state["state"]["subjects"]), (&json!(ALARMS), &json!({"S.9000.alarm": 1})));
+    for request in [json!({"last_by_subj": "*.7.*"}), json!({"next_by_subj": "*.7.*"})] {
+        assert_eq!(world.done(0, "STREAM.MSG.GET.S", &request)["message"]["seq"], 8);
+    }
+
+    for (round, policy) in (0..).zip(["last_per_subject", "all"]) {
+        let config = json!({"durable_name": policy, "deliver_policy": policy, "filter_subject": filter});
+        race(&mut world, round, &format!("CONSUMER.CREATE.S.{policy}"), &consumer_request("S", config));
+        alarms += 2;
+        assert_eq!(
+            world.done(0, &format!("CONSUMER.INFO.S.{policy}"), &Value::Null)["num_pending"],
+            alarms,
+            "{policy}"
+        );
+    }
+
+    let reply = race(&mut world, 2, "DIRECT.GET.S", &json!({"multi_last": [filter]}));
+    alarms += 2;
+    let values = world.take(&reply).into_iter().filter(|got| header_value(&got.headers, "Nats-Sequence").is_some());
+    assert_eq!(values.count() as u64, alarms);
+    assert_eq!(world.done(0, "STREAM.PURGE.S", &json!({"filter": filter}))["purged"], alarms);
+}
