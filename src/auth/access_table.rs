@@ -13,6 +13,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::accounts::crossings::{Crossings, ServiceCrossing};
+use super::accounts::load::AccountLoad;
 use super::accounts::mapping::Mappings;
 use super::accounts::trust::{AccountTokens, Resolved, Trust};
 use super::accounts::wanted::WantedAccounts;
@@ -115,6 +116,7 @@ pub(crate) struct AccountFacts {
     connections: Arc<AtomicUsize>,
     /// Its clients and its leafnodes on other servers, as those have told.
     elsewhere: Arc<[AtomicUsize; 2]>,
+    pub(crate) load: Arc<AccountLoad>,
     /// What it shares and maps, for monitoring; `None` if nothing in force describes it.
     pub(crate) written: Option<Written>,
 }
@@ -560,6 +562,7 @@ impl AccountFacts {
             serves_others: false,
             connections: Arc::default(),
             elsewhere: Arc::default(),
+            load: Arc::default(),
             written: None,
         }
     }
@@ -590,7 +593,13 @@ impl AccountFacts {
     /// The account before the configuration says anything of it.
     fn without_settings(&self) -> Self {
         let (connections, elsewhere) = (self.connections.clone(), self.elsewhere.clone());
-        Self { connections, elsewhere, serves_others: self.serves_others, ..Self::new(&self.name) }
+        Self {
+            connections,
+            elsewhere,
+            load: self.load.clone(),
+            serves_others: self.serves_others,
+            ..Self::new(&self.name)
+        }
     }
 
     /// Takes the place of a client that had entered, if there are more than may be. `true` if it has to go.

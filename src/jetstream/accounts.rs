@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use crate::auth::access_table::AccountFacts;
+use crate::auth::accounts::load::AccountLoad;
 use crate::auth::{AccessTable, AccountNo};
 use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
 
@@ -260,6 +261,10 @@ impl Accounts {
         let facts = self.access.as_ref().filter(|_| has_none).and_then(|access| access.accounts().get(number.index()));
         let crossings = facts.and_then(|facts| facts.crossings.as_ref());
         crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty())
+    }
+
+    pub(crate) fn load(&self, number: AccountNo) -> Option<&Arc<AccountLoad>> {
+        Some(&self.access.as_ref()?.accounts().get(number.index())?.load)
     }
 
     /// Counts bytes of replicas that follow: against the limits of the server, and of no account.

@@ -10,7 +10,7 @@
 //! | [`Use::Batches`] | 1/4 | further messages of atomic batches are refused, and batch gets that would wait behind others |
 //! | [`Use::Streams`] | 3/4; down to 1/8 beside much that no figure covers; 7/8 for rings | publishes that add to memory streams are refused |
 //! | [`Use::Caches`] | what all others leave of 7/8, at least 1/16 | they shrink (`server/persistence/cache_size.rs`) |
-//! | what no figure covers | 3/4; down to 1/4 beside memory streams | new subjects, message ids and streams are refused, and consumers hold fewer messages; 1/8 later new consumers are refused |
+//! | what no figure covers | 3/4; down to 1/4 beside memory streams | consumers hold fewer messages, and [the largest accounts](Budget::has_room_for_account) get no new subjects, message ids and streams; 1/8 later no consumers and subscriptions |
 //!
 //! The resident size, which working shards sample, corrects these figures in both directions. A body that many
 //! connections share counts for each of them, so nobody is cut off or refused while the process is in fact smaller. And
@@ -196,7 +196,9 @@ impl Budget {
 
     /// Bytes that all caches may have together.
     pub(crate) fn room_for_caches(&self) -> usize {
-        self.target().saturating_sub(self.committed() + self.unaccounted.load(Relaxed)).max(self.limit / 16)
+        self.target()
+            .saturating_sub(self.committed().saturating_add(self.unaccounted.load(Relaxed)))
+            .max(self.limit / 16)
     }
 
     /// Whether connections can take `bytes` more without getting short of memory.
@@ -220,9 +222,23 @@ impl Budget {
         !self.is_outgrown.load(Relaxed)
     }
 
+    /// The same for one account. Beyond the share there is a reserve, of which each may have half as much as is left. So the
+    /// largest are refused first, and any number of them leave room for a smaller one.
+    #[inline]
+    pub(crate) fn has_room_for_account(&self, charged_bytes: impl FnOnce() -> usize) -> bool {
+        self.has_room_to_grow()
+            || self.unaccounted.load(Relaxed).saturating_add(2 * charged_bytes())
+                < self.room_for_unaccounted() + self.limit / 4
+    }
+
     /// Whether consumers may be made. They get more than indexes, because reading takes one.
     pub(crate) fn has_room_for_consumers(&self) -> bool {
         self.unaccounted.load(Relaxed) < self.room_for_unaccounted() + self.limit / 8
+    }
+
+    /// Few clients expect a subscription to fail, so only those of large accounts do.
+    pub(crate) fn has_room_for_subscriptions(&self, charged_bytes: impl Fn() -> usize) -> bool {
+        self.has_room_for_account(&charged_bytes) || self.has_room_for_consumers() || charged_bytes() < self.limit / 16
     }
 
     fn is_nearly_outgrown(&self) -> bool {
@@ -268,7 +284,7 @@ impl Budget {
         if is_outgrown && !self.has_warned.swap(true, Relaxed) {
             tracing::warn!(
                 "Indexes, consumers and subscriptions take {unaccounted} bytes of the memory_limit of {}: \
-                 new subjects, message ids and streams are refused",
+                 new subjects, message ids and streams are refused for the accounts that have most",
                 self.limit
             );
         } else if !is_outgrown && now >= self.next_all_clear.load(Relaxed) && self.has_warned.swap(false, Relaxed) {
@@ -413,6 +429,7 @@ impl Shard {
 impl Budget {
     /// For simulators, which have no resident size.
     pub(crate) fn set_outgrown(&self, is_outgrown: bool) {
+        self.unaccounted.store(usize::from(is_outgrown) * (self.limit - (1 << 20)), Relaxed);
         self.is_outgrown.store(is_outgrown, Relaxed);
     }
 }

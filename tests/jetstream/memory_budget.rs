@@ -374,3 +374,26 @@ fn a_client_with_very_many_waiting_gets_is_suspended_and_gets_all_answers() {
     });
     api.0.fence();
 }
+
+#[test]
+fn the_tenant_that_has_filled_the_memory_is_refused_and_another_goes_on() {
+    let accounts = ["A", "B"].map(|name| format!("{name} {{ jetstream: on, users: [{{user: {name}, password: x}}] }}"));
+    let config = Config::new(&format!("{CONFIG}, accounts {{ {} }}", accounts.join(", ")));
+    let server = config.server().shards(2).monitor().start();
+    let [mut large, mut small] = ["A", "B"].map(|name| JsApi::new(server.user(name)));
+    large.create_stream("S", &json!({"subjects": ["s.*"]}));
+    let padding = "x".repeat(3000);
+    let mut answers = (0..1000).map(|round| {
+        (0..100).for_each(|key| large.0.publish(&format!("s.{round}-{key}{padding}"), ""));
+        large.ask(&format!("s.{round}"), "")
+    });
+    let refusal = answers.find(|answer| answer["error"] != Value::Null).expect("a publish is refused");
+    assert_eq!(error_of(&refusal), INSUFFICIENT_RESOURCES);
+
+    small.create_stream("S", &json!({"subjects": ["s.*"]}));
+    (1..=40).for_each(|key| assert_eq!(small.ask(&format!("s.{key}"), "")["seq"], key));
+    let is_charged = || server.get("/metrics").body.contains("leat_account_memory_bytes{account=\"A\"}");
+    assert!(is_charged());
+    large.expect("STREAM.DELETE.S", &Value::Null);
+    wait_until("the charge ends", PATIENCE, || !is_charged());
+}

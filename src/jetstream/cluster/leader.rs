@@ -385,6 +385,10 @@ impl Session<'_, '_> {
     }
 
     fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
+        // Servers do not tell what they charge each account, so this one stands for all.
+        if !self.desk.server.has_room_to_grow(asker.account) {
+            return Err(errors::INSUFFICIENT_RESOURCES);
+        }
         let site = Site::Preferred(self.client_cluster.unwrap_or(&self.desk.server.membership.cluster_name));
         let (account, created) = (self.account_name(&asker), self.desk.now.time());
         // A single replica has nobody to hand over to. But the news that a server has the account may be on its way.

@@ -1076,10 +1076,10 @@ impl Cluster {
     }
 }
 
-/// Whether a disk or the memory has no room for another stream.
+/// Whether a disk or the memory has no room for another stream of any account.
 fn is_full(desk: &Desk<'_>) -> bool {
     let store = &desk.log.store;
-    !store.has_room_to_grow() || store.log().is_another_disk_full() || !desk.server.budget.has_room_to_grow()
+    !store.has_room_to_grow() || store.log().is_another_disk_full() || !desk.server.budget.has_room_for_account(|| 0)
 }
 
 /// See [`Hello::room_to_grow`].

@@ -10,6 +10,7 @@ use super::operations::{Denied, Operation};
 use super::scans::Lane;
 use super::{Asker, Context, Home, Leader, Task};
 use crate::auth::AccountNo;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::base::subject::has_wildcard;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
@@ -38,6 +39,8 @@ pub(super) struct Get {
     which: Which,
     form: Form,
     barrier: Barrier,
+    /// If it waits behind many.
+    _memory: MemoryCharge,
 }
 
 /// Which message is wanted, and how far it has been looked for.
@@ -195,12 +198,16 @@ impl Home {
         form: Form,
     ) {
         let (waiting, bytes) = (self.leader.tasks.len(), which.filter().len());
-        let get = Get { client: source.cid, barrier: Barrier::default(), asker, of, which, form };
+        let (account, mut memory) = (asker.account, MemoryCharge::default());
+        if waiting >= WAITING_GETS_MAX {
+            memory.set(2 * size_of::<Task>() + asker.reply.len() + bytes, || context.server.accounts.load(account));
+        }
+        let get = Get { client: source.cid, _memory: memory, barrier: Barrier::default(), asker, of, which, form };
         self.begin_task(context, source, bytes, Task::Get(get));
         if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
             && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
             && self.leader.tasks.len() > ALLOWANCE_GETS
-            && !context.server.budget.has_room_to_grow()
+            && !context.server.has_room_to_grow(account)
             && let Some(Task::Get(get)) = self.leader.tasks.pop()
         {
             self.too_many_gets(context, &get);

@@ -1,15 +1,32 @@
-//! What streams take of the storage of their accounts and of the server.
+//! What streams take of the storage of their accounts and of the server, and of its memory.
 //!
 //! All shards share those counters, so a stream is charged once per turn and not for each message.
 
 use super::{Context, Home};
 use crate::auth::AccountNo;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::jetstream::Server;
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::Incarnation;
 use crate::storage::stream::Inbound;
+
+/// What a stream takes in memory beside its indexes, and a consumer beside its configuration, about.
+const STREAM_BYTES: usize = 8 << 10;
+pub(super) const CONSUMER_BYTES: usize = 2 << 10;
+
+impl Server {
+    /// Whether memory lets an account have more subjects, message ids or streams.
+    #[inline]
+    pub(in crate::jetstream) fn has_room_to_grow(&self, account: AccountNo) -> bool {
+        self.budget.has_room_for_account(|| self.accounts.load(account).map_or(0, |load| load.memory_bytes()))
+    }
+
+    pub(super) fn has_room_for_consumers(&self, account: AccountNo) -> bool {
+        self.budget.has_room_for_consumers() || self.has_room_to_grow(account)
+    }
+}
 
 /// What an account has been charged for one stream.
 #[derive(Debug)]
@@ -19,6 +36,7 @@ pub(super) struct Charge {
     is_memory: bool,
     replicas: usize,
     bytes: i64,
+    memory: MemoryCharge,
     /// The stream may have another size by now.
     is_stale: bool,
 }
@@ -42,12 +60,18 @@ impl Charge {
             is_memory: config.storage == StorageType::Memory,
             replicas: config.replicas(),
             bytes: 0,
+            memory: MemoryCharge::default(),
             is_stale: false,
         }
     }
 
     pub(super) fn is_memory(&self) -> bool {
         self.is_memory
+    }
+
+    #[inline]
+    pub(super) fn has_room_to_grow(&self, server: &Server) -> bool {
+        server.budget.has_room_to_grow() || self.account.is_some_and(|account| server.has_room_to_grow(account))
     }
 
     pub(super) fn assign_to(&mut self, account: AccountNo) {
@@ -95,11 +119,12 @@ impl Charge {
     }
 }
 
-/// What the server has been charged for a replica that follows. Accounts are charged where their streams are led.
+/// What the server has been charged for a replica that follows. Storage of accounts counts where their streams are led.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     is_memory: bool,
     bytes: i64,
+    memory: MemoryCharge,
     is_stale: bool,
 }
 
@@ -111,12 +136,13 @@ impl Held {
     fn set(&mut self, server: &Server, is_memory: bool, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         server.accounts.add_held(is_memory, bytes - self.bytes);
-        *self = Self { is_memory, bytes, is_stale: false };
+        (self.is_memory, self.bytes, self.is_stale) = (is_memory, bytes, false);
     }
 
     /// The replica leads now, or is gone.
     pub(super) fn release(&mut self, server: &Server) {
         self.set(server, self.is_memory, 0);
+        self.memory = MemoryCharge::default();
     }
 }
 
@@ -171,10 +197,15 @@ impl Home {
     pub(super) fn charge(&mut self, context: &Context<'_>) {
         for of in self.grown.drain(..) {
             // It may have been deleted since.
+            let Some(stream) = context.store.stream(of) else { continue };
+            let (accounts, memory_bytes) = (&context.server.accounts, STREAM_BYTES + stream.index_bytes());
             if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
                 entry.charge.set(context.server, draft.bytes());
-            } else if let Some((assigned, stream)) = self.assigned.get_mut(&of).zip(context.store.stream(of)) {
+                entry.charge.memory.set(memory_bytes, || accounts.load(entry.charge.account?));
+            } else if let Some(assigned) = self.assigned.get_mut(&of) {
                 assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
+                let account = || accounts.load(accounts.number_of(&assigned.assignment.as_ref()?.account)?);
+                assigned.held.memory.set(memory_bytes, account);
             }
         }
     }

@@ -237,7 +237,7 @@ impl Home {
         match command {
             Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
                 if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
-                    || !context.server.budget.has_room_to_grow() =>
+                    || !context.server.has_room_to_grow(asker.account) =>
             {
                 self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
                 catalog::abandon(context.out, &asker, &name, creation);
@@ -297,6 +297,7 @@ impl Home {
         self.resubscribe(context, asker.account, of, None, Some(&entry.config));
         let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
+        self.note_growth(of);
         self.configure_sourcing(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };

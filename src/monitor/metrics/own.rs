@@ -1,10 +1,12 @@
 //! Leat's own metrics. The manual's page `monitoring` lists them, and a test holds it against them.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::time::SystemTime;
 
 use super::Scrape;
 use super::families::{Column, Families};
+use crate::auth::accounts::load::AccountLoad;
 use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::report::ConsumerSummary;
@@ -81,6 +83,7 @@ pub(super) fn encode(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     server(scrape, out)?;
     cores(&scrape.vitals, out)?;
     connections(scrape, out)?;
+    accounts(scrape, out)?;
     logs(&scrape.vitals, out)?;
     jetstream(&scrape.vitals, out)?;
     streams(scrape, out)
@@ -132,6 +135,17 @@ fn connections(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     out.counters("leat_slow_consumers", "Connections that were cut off for reading too slowly.", slow)?;
     let stale = by_kind(shards.iter().map(|shard| shard.closed.stale).sum());
     out.counters("leat_stale_connections", "Connections that were cut off for not answering pings.", stale)
+}
+
+fn accounts(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
+    let largest = |value: fn(&AccountLoad) -> u64| {
+        let all = scrape.vitals.facts.access.present().map(|(_, it)| ([("account", &*it.name)], value(&it.load)));
+        let mut series = Vec::from_iter(all.filter(|(_, value)| *value > 0));
+        series.sort_by_key(|(_, value)| Reverse(*value));
+        series.into_iter().take(scrape.params.limit)
+    };
+    let memory = largest(|it| it.memory_bytes() as u64);
+    out.gauges("leat_account_memory_bytes", "Estimate for indexes, consumers and subscriptions.", memory)
 }
 
 fn logs(Vitals { shards, .. }: &Vitals, out: &mut Families<'_>) -> fmt::Result {

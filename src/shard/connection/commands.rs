@@ -23,6 +23,14 @@ use crate::wire::parser::{Command, Publish};
 const QUEUE_NAME_MAX: usize = u16::MAX as usize;
 /// Queue group name that the reference reserves.
 const RESERVED_QUEUE: &[u8] = b"_sys_";
+/// A client gets so many subscriptions however short memory is: it takes some to free any.
+const ASSURED_SUBSCRIPTIONS: usize = 16;
+
+/// What a subscription takes on all shards, about.
+fn memory_bytes(sub: &Sub, shards: u16) -> isize {
+    let pattern = 64 + sub.subject.len() + sub.queue.as_ref().map_or(0, |queue| queue.len());
+    (128 + sub.sid.len() + pattern * (1 + usize::from(shards))) as isize
+}
 
 impl Shard {
     /// Executes one command. `block` is the block that it borrows from, if that can be shared. `true` if the
@@ -201,7 +209,10 @@ impl Shard {
         if self.config.max_sub_tokens.is_some_and(|max| subject::tokens(subject).count() > max) {
             return self.violation(slot, &Violation::SubscribeTokens(subject, sid));
         }
-        if self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
+        let facts = self.config.access.account(conn.account);
+        let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS
+            || self.config.budget.has_room_for_subscriptions(|| facts.load.memory_bytes());
+        if !has_room || self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
             return self.violation(slot, &Violation::MaximumSubscriptions);
         }
         let account = conn.account.index();
@@ -219,6 +230,7 @@ impl Shard {
                 delivered: 0,
                 max: u64::MAX,
             };
+            self.accounts[account].charge_subscription(facts, memory_bytes(&sub, self.config.shards));
             let sub_slot = self.local.insert_sub(sub);
             self.accounts[account].subscribe(subject, queue, sub_slot);
             self.accounts[account].usage.inserts += 1;
@@ -295,6 +307,7 @@ impl Shard {
         let account = &mut self.accounts[conn.account.index()];
         account.unsubscribe(&sub.subject, sub.queue.as_deref(), sub_slot);
         account.usage.removes += 1;
+        account.charge_subscription(self.config.access.account(conn.account), -memory_bytes(&sub, self.config.shards));
     }
 
     pub(crate) fn remove_all_subs(&mut self, slot: ConnSlot) {

@@ -14,6 +14,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use crate::auth::access_table::AccountFacts;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::{self, Index, Matches};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
@@ -136,6 +137,9 @@ pub(crate) struct Account {
     /// It has a destination for the traces of messages with `traceparent`.
     pub(crate) samples: bool,
     pub(crate) usage: Usage,
+    /// What the subscriptions of its clients here take, and what it is charged for that.
+    subscription_bytes: usize,
+    memory: MemoryCharge,
     number: AccountNo,
     changed: Rc<ChangedAccounts>,
     index: Index<Target>,
@@ -216,6 +220,8 @@ impl Account {
             maps: false,
             samples: false,
             usage: Usage::default(),
+            subscription_bytes: 0,
+            memory: MemoryCharge::default(),
             number: AccountNo::at(accounts.len()),
             changed: accounts.first().map(|first| Rc::clone(&first.changed)).unwrap_or_default(),
             index: Index::new(),
@@ -241,6 +247,13 @@ impl Account {
     pub(crate) fn configure(&mut self, facts: &AccountFacts) {
         (self.name, self.crosses, self.maps) = ((&*facts.name).into(), facts.crosses(), facts.mappings().is_some());
         self.samples = facts.crossings.as_ref().is_some_and(|crossings| crossings.trace.is_some());
+    }
+
+    /// A subscription has come or gone. The charge changes in steps, because all shards write to its counter.
+    pub(crate) fn charge_subscription(&mut self, facts: &AccountFacts, bytes: isize) {
+        const STEP_BYTES: usize = 64 << 10;
+        self.subscription_bytes = self.subscription_bytes.checked_add_signed(bytes).expect("it was charged before");
+        self.memory.set(self.subscription_bytes / STEP_BYTES * STEP_BYTES, || Some(&facts.load));
     }
 
     /// What it shares with all accounts of its shard.

@@ -135,8 +135,9 @@ impl Store {
         self.withholds || !self.has_room_for_records(key)
     }
 
+    /// Of messages and indexes.
     pub(super) fn bytes_of(&self, of: Incarnation) -> u64 {
-        self.slot(of).map_or(0, |slot| slot.draft.bytes())
+        self.slot(of).map_or(0, |slot| slot.draft.bytes() + slot.stream.index_bytes() as u64)
     }
 
     /// A stream has had so many bytes before something happened that nobody has asked for.

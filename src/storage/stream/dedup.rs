@@ -102,6 +102,11 @@ impl Dedup {
         Self { parts: Vec::new(), buckets: VecDeque::new(), base: 0, len: 0, peak: 0, newest: 0, keys }
     }
 
+    /// What it takes, about.
+    pub(super) fn memory_bytes(&self) -> usize {
+        28 * self.peak.max(self.len) as usize
+    }
+
     /// Whether nothing is remembered.
     pub(super) fn is_empty(&self) -> bool {
         self.buckets.is_empty()

@@ -334,6 +334,11 @@ impl Stream {
         self.live_in(range.clone()) + self.owed.count(range)
     }
 
+    /// What its subjects and message ids take in memory, about.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.subjects.memory_bytes() + self.dedup.as_ref().map_or(0, |dedup| dedup.memory_bytes())
+    }
+
     fn head_max(&self) -> usize {
         if self.config.evicts_oldest() { self.grain.head } else { self.grain.head_small }
     }

@@ -24,9 +24,11 @@ use self::pull::PullInbox;
 use self::push::Push;
 use self::start::StartSearch;
 use super::definitions::Answer;
+use super::quota::CONSUMER_BYTES;
 use super::scans::Lane;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::{Tick, Time};
 use crate::base::version;
 use crate::jetstream::advisories;
@@ -88,6 +90,7 @@ pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) pin: Option<Pin>,
     /// When the timer for the end of its pause is due, and that end.
     end_of_pause: Option<(Tick, Time)>,
+    memory: MemoryCharge,
 }
 
 /// A request to create or update a consumer, which may have to wait.
@@ -139,11 +142,18 @@ impl ConsumerEntry {
             requests: BTreeMap::new(),
             pin: None,
             end_of_pause: None,
+            memory: MemoryCharge::default(),
         })
     }
 }
 
 impl ConsumerEntry {
+    /// Charges its account. The configuration is kept as a record and as a value.
+    fn charge(&mut self, context: &Context<'_>, key: ConsumerKey) {
+        let bytes = CONSUMER_BYTES + 2 * context.store.consumer_meta(key).map_or(0, <[u8]>::len);
+        self.memory.set(bytes, || context.server.accounts.load(self.account));
+    }
+
     /// Whether `config` delivers to other subscribers.
     fn is_moved_by(&self, config: &ConsumerConfig) -> bool {
         self.config.deliver_subject != config.deliver_subject || self.config.deliver_group != config.deliver_group
@@ -331,7 +341,7 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        if !context.server.budget.has_room_for_consumers() {
+        if !context.server.has_room_for_consumers(creation.asker.account) {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
@@ -437,6 +447,7 @@ impl Home {
             entry.commits_deliveries =
                 context.store.with_consumer(key, consumer::Consumer::commit_deliveries) == Some(true);
         }
+        entry.charge(context, key);
         self.leader.flows.insert(flow, key);
         self.consumers.insert(key, entry);
         self.bind(context, key);
@@ -496,6 +507,7 @@ impl Home {
                 entry.push = Some(Box::new(Push::new(&config)));
             }
             entry.config = Arc::new(config);
+            entry.charge(context, key);
         }
         self.plan_pull_check(context.now.tick(), key);
         if moves {

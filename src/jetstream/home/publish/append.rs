@@ -69,7 +69,7 @@ impl Home {
         if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !has_memory_for(context, of, all) {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
-        if !context.server.budget.has_room_to_grow() && grows_indexes(context, of, all) {
+        if !entry.charge.has_room_to_grow(context.server) && grows_indexes(context, of, all) {
             return Err(Rejection::Quota(errors::NO_MEMORY_FOR_INDEXES));
         }
         if !matches!(origin, Origin::Gap)

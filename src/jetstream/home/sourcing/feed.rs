@@ -355,7 +355,7 @@ impl Home {
             return Ok(Pending::NONE);
         }
         let stream = self.streams[&of].config.name.clone();
-        if !context.server.budget.has_room_for_consumers() {
+        if !context.server.has_room_for_consumers(account) {
             return Err(errors::INSUFFICIENT_RESOURCES.description.into_owned());
         }
         // Some may have been made even if this fails.

@@ -167,6 +167,11 @@ impl Subjects {
         self.len
     }
 
+    /// What they take, about.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        64 * self.slots.len() + self.encoded_bytes + 4 * self.older.encoded_bytes()
+    }
+
     /// Whether one more subject can be taken.
     pub(crate) fn has_room(&self) -> bool {
         self.texts.has_room() && self.len < u64::from(u32::MAX >> 1)

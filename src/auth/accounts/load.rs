@@ -1,0 +1,45 @@
+//! What an account takes of this server, counted by all shards.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The same one in each access table.
+#[derive(Debug, Default)]
+pub(crate) struct AccountLoad {
+    /// The sum of its [`MemoryCharge`]s.
+    memory_bytes: AtomicU64,
+}
+
+impl AccountLoad {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Relaxed) as usize
+    }
+}
+
+/// An estimate of memory that counts for an account until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryCharge {
+    load: Option<Arc<AccountLoad>>,
+    bytes: usize,
+}
+
+impl MemoryCharge {
+    /// Charges so many bytes in all. The account is asked for until there is one.
+    pub(crate) fn set<'a>(&mut self, bytes: usize, account: impl FnOnce() -> Option<&'a Arc<AccountLoad>>) {
+        if bytes == self.bytes {
+            return;
+        }
+        self.load = self.load.take().or_else(|| account().cloned());
+        if let Some(load) = &self.load {
+            load.memory_bytes.fetch_add((bytes as u64).wrapping_sub(self.bytes as u64), Relaxed);
+            self.bytes = bytes;
+        }
+    }
+}
+
+impl Drop for MemoryCharge {
+    fn drop(&mut self) {
+        self.set(0, || None);
+    }
+}
