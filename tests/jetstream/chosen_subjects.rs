@@ -16,6 +16,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
     copies_in_a_circle_of_streams_come_to_an_end,
+    the_parts_of_a_republished_message_are_all_republished,
     gateway_prefixes_do_not_hide_a_denied_subject,
     a_gateway_prefix_in_a_reply_subject_diverts_nothing,
 });
@@ -220,9 +221,20 @@ fn copies_in_a_circle_of_streams_come_to_an_end(shards: usize) {
     let republish = json!({"src": "in.a", "dest": "out.a"});
     api.create_stream("S", &json!({"subjects": ["in.a"], "storage": "memory", "max_msgs": 1, "republish": republish}));
     assert_eq!(api.ask("in.a", "x")["seq"], 1);
-    // The message itself and 16 copies are republished, and each comes back twice.
-    wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == 35);
+    // The message itself, the six copies of two laps and 16 later ones are republished, and each comes back twice.
+    wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == 47);
     let warning = "Stream 'A > S' does not republish some messages";
     wait_until("the log tells of it", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
-    assert_eq!(api.stream_state("S")["last_seq"], 35);
+    assert_eq!(api.stream_state("S")["last_seq"], 47);
+}
+
+fn the_parts_of_a_republished_message_are_all_republished(shards: usize) {
+    let server = Server::builder().shards(shards).args(&["-js", "-sd", "data"]).start();
+    let mut api = JsApi::new(server.requester());
+    for (name, next) in [("A", "B"), ("B", "C"), ("C", "D")] {
+        api.create_stream(name, &json!({"subjects": [name], "republish": {"src": name, "dest": next}}));
+    }
+    let kept = ["Nats-Stream: IN", "Nats-Sequence: 1", "Nats-Last-Sequence: 0"];
+    (0..40).for_each(|_| api.send_with("A", "nowhere", &kept, "part"));
+    wait_until("all have arrived", PATIENCE, || api.messages("C") == 40);
 }

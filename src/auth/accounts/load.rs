@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) struct AccountLoad {
     /// The sum of its [`MemoryCharge`]s.
     memory_bytes: AtomicU64,
+    pub(crate) dropped_republishes: AtomicU64,
 }
 
 impl AccountLoad {

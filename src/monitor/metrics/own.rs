@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::fmt;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use super::Scrape;
@@ -144,6 +145,12 @@ fn accounts(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
         series.sort_by_key(|(_, value)| Reverse(*value));
         series.into_iter().take(scrape.params.limit)
     };
+    let dropped = largest(|it| it.dropped_republishes.load(Relaxed));
+    out.counters(
+        "leat_account_dropped_republishes",
+        "Stored messages that a bound kept from being republished.",
+        dropped,
+    )?;
     let memory = largest(|it| it.memory_bytes() as u64);
     out.gauges("leat_account_memory_bytes", "Estimate for indexes, consumers and subscriptions.", memory)
 }

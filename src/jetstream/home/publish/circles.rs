@@ -1,8 +1,9 @@
 //! Ends circles of streams that republish to each other.
 //!
 //! Where imports open several ways round such a circle, the copies of a message multiply with each lap, and there is no
-//! publisher who could be made to wait. All copies name the same original in their first headers. So each stream
-//! republishes only so many copies of one original; a straight chain brings it just one.
+//! publisher who could be made to wait. Each hop adds its headers, so they can be counted. A limit of hops
+//! alone would still allow the number of ways to that power. So of a message with too many hops, each stream republishes only
+//! so many copies, which all name the same original in their first headers.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;
@@ -14,16 +15,18 @@ use super::republish::Stored;
 use crate::base::clock::Tick;
 use crate::storage::log::Incarnation;
 
+/// A message that has been republished so often may still be split into any number.
+const HOPS_MAX: usize = 2;
 /// Copies with the same subject and payload. Once a stream has had more, it is in a circle, and one is enough.
 const EQUAL_MAX: usize = 16;
-/// Copies of any kind, and their bytes. Subjects can change on the way, but so does a client that splits a message.
+/// Copies of any kind, and their bytes. Subjects can change on the way.
 const COPIES_MAX: usize = 4096;
 const BYTES_MAX: usize = 16 << 20;
 /// Counts are remembered for one or two periods, which end after so long or so many entries.
 const PERIOD_NS: i64 = 10_000_000_000;
 const ENTRIES_MAX: usize = 200_000;
 
-/// What the streams of one log have republished lately of messages that had been republished before.
+/// What the streams of one log have republished lately of messages with [too many hops](has_too_many_hops).
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct CircleGuard {
     /// Shares of [`BYTES_MAX`] by hash, of this period and of the last; and the hashes of streams in a circle.
@@ -37,9 +40,6 @@ impl CircleGuard {
     /// Whether stream `of` may republish a message. If so, it counts.
     pub(super) fn admits(&mut self, now: Tick, of: Incarnation, message: &Stored<'_>) -> bool {
         let Stored { subject, headers, payload, .. } = *message;
-        if first_line(headers, b"Nats-Last-Sequence: ").is_none() {
-            return true;
-        }
         if self.period_end <= now || self.spent[0].len() >= ENTRIES_MAX {
             let ended = std::mem::take(&mut self.spent[0]);
             self.spent[1] = if now < self.period_end + PERIOD_NS { ended } else { HashMap::default() };
@@ -77,6 +77,11 @@ impl CircleGuard {
     }
 }
 
+/// Whether a message is subject to the [`CircleGuard`].
+pub(super) fn has_too_many_hops(headers: &[u8]) -> bool {
+    !headers.is_empty() && memmem::find_iter(headers, "Nats-Last-Sequence: ").count() > HOPS_MAX
+}
+
 /// Not by the parser of headers: republishing appends its lines also to a block that cannot be parsed.
 fn first_line<'a>(headers: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     headers[memmem::find(headers, name)?..].split(|byte| *byte == b'\r').next()
@@ -103,7 +108,6 @@ mod tests {
             (0..if bytes == 0 { 5000 } else { 20 }).filter(admits).count()
         };
         let [first, second] = [1, 2].map(|seq| format!("Nats-Sequence: {seq}\r\nNats-Last-Sequence: 0\r\n"));
-        assert_eq!(admitted(0, 1, "Nats-Sequence: 1\r\n", 1, 0), 5000, "it has not been republished");
         assert_eq!(admitted(0, 1, &first, 1, 0), EQUAL_MAX);
         assert_eq!(admitted(0, 1, &second, 1, 0), 1);
         assert_eq!(admitted(0, 1, &format!("{second}Nats-Schedule-Next: 1\r\n"), 1, 0), 1);

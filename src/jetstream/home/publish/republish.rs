@@ -1,5 +1,8 @@
 //! Stored messages that are published again under another subject, when they are flushed.
 
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::circles::has_too_many_hops;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_subscription;
@@ -64,15 +67,20 @@ impl Home {
         let Some(entry) = self.streams.get(&of) else { return };
         let Some((republisher, account)) = entry.republisher.as_ref().zip(entry.account) else { return };
         let Stored { subject, headers, payload, seq, time, before } = *stored;
-        let to = republisher.mappings.map(subject, &mut |below| context.random.u32(..below));
-        // What has become no subject is not published; it is stored all the same.
-        let Some(to) = to.filter(|to| to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(to)) else { return };
-        if !self.leader.circles.admits(context.now.tick(), of, stored) {
-            if self.leader.circles.may_warn(context.now.tick()) {
-                let (account, name) = (&entry.account_name, &entry.config.name);
-                tracing::warn!(
-                    "Stream '{account} > {name}' does not republish some messages: they seem to go in a circle"
-                );
+        let Some(to) = republisher.mappings.map(subject, &mut |below| context.random.u32(..below)) else { return };
+        let (now, name, circles) = (context.now.tick(), &entry.config.name, &mut self.leader.circles);
+        let is_valid = to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(&to);
+        if !is_valid || has_too_many_hops(headers) && !circles.admits(now, of, stored) {
+            context
+                .server
+                .accounts
+                .load(account)
+                .iter()
+                .for_each(|it| _ = it.dropped_republishes.fetch_add(1, Relaxed));
+            if circles.may_warn(now) {
+                let why =
+                    if is_valid { "they seem to go in a circle" } else { "their subjects are invalid or too long" };
+                tracing::warn!("Stream '{} > {name}' does not republish some messages: {why}", entry.account_name);
             }
             return;
         }
