@@ -7,6 +7,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::rates::Rates;
 use crate::base::sys;
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
@@ -207,6 +208,8 @@ pub struct Options {
     pub commit_delay_us: u64,
     /// The start deletes the copies of streams that were set aside.
     pub drops_set_aside: bool,
+    /// How fast accounts and users may publish.
+    pub rates: Rates,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -356,6 +359,7 @@ impl Default for Options {
             machine: Machine::default(),
             commit_delay_us: 0,
             drops_set_aside: false,
+            rates: Rates::default(),
         }
     }
 }
@@ -622,6 +626,7 @@ impl Options {
             lines.push("data_dirs has no effect: neither JetStream nor NATS Streaming stores files".to_owned());
         }
         lines.extend(self.advise_on_streaming_elsewhere());
+        lines.extend(self.rates.advice(&self.access, self.user.as_deref()));
         lines.extend(self.access.operators.advice(&self.access));
         lines.extend(super::access::overridden::warnings(self));
         let plain = |secret: &Option<Secret>| secret.as_ref().is_some_and(|secret| !secret.is_bcrypt());

@@ -90,6 +90,7 @@ use self::connection::blocks::BlockPool;
 use self::connection::buffers::Buffers;
 use self::connection::client_pauses::ClientPauses;
 use self::connection::conn::{Conn, Sub};
+use self::connection::rates::Buckets;
 use self::connection::timers::Timers;
 use self::links::batch::Origin;
 use self::links::siblings::{Links, Siblings};
@@ -115,6 +116,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
+use crate::config::rates::Rates;
 use crate::wire::errors::CloseReason;
 use crate::wire::info::ServerInfo;
 
@@ -173,6 +175,8 @@ pub struct Config {
     pub max_memory_store: Option<i64>,
     /// See [`Config::max_memory_store`].
     pub max_file_store: Option<i64>,
+    /// How fast clients may publish.
+    pub rates: Arc<Rates>,
 }
 
 impl Config {
@@ -199,6 +203,7 @@ impl Config {
             server_tags: options.server_tags.clone(),
             access,
             info,
+            rates: Arc::new(options.rates.clone()),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),
@@ -256,6 +261,7 @@ pub struct ServerState {
     connections_by_shard: Box<[AtomicUsize]>,
     directory: Directory,
     arrivals: Arrivals,
+    buckets: Buckets,
     /// The id of JetStream's meta group and its version, which other servers are told.
     pub(crate) meta_group: tokio::sync::watch::Sender<Option<(u32, ClusterVersion)>>,
 }
@@ -273,6 +279,7 @@ impl ServerState {
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
             directory: Directory::default(),
             arrivals: Arrivals::default(),
+            buckets: Buckets::default(),
             meta_group: Default::default(),
         }
     }

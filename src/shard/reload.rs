@@ -115,6 +115,7 @@ impl Shard {
     }
 
     fn renew(&mut self, slot: ConnSlot, grant: Grant) {
+        self.assign_rates(slot, grant.account, grant.proven_user());
         let conn = &mut self.local.conns[slot];
         if let (Some(identity), Some(user)) = (&mut conn.identity, grant.proven_user()) {
             identity.user = Some(user.to_owned());

@@ -371,7 +371,7 @@ impl Shard {
                 }
                 Sent::Failed => {
                     conn.out.clear(&mut self.local.buffers);
-                    conn.has_left |= conn.has_paused_input();
+                    conn.has_left |= conn.has_paused_input() || conn.rate_limit.is_some();
                     if conn.closing.is_none() && !conn.has_left {
                         self.local.cut_off.push((slot, CloseReason::WriteError));
                     }

@@ -55,4 +55,6 @@ mod streaming;
 mod tests;
 mod world;
 
+pub(crate) use scenarios::access::options;
+
 pub(crate) use world::Audit;

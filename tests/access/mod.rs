@@ -5,6 +5,7 @@ mod mappings;
 mod operators;
 mod overridden;
 mod permissions;
+mod rates;
 mod sharing;
 mod storage;
 mod store_files;

@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) struct AccountLoad {
     /// The sum of its [`MemoryCharge`]s.
     memory_bytes: AtomicU64,
+    /// How long its clients have waited for rate limits.
+    pub(crate) rate_wait_ns: AtomicU64,
     pub(crate) dropped_republishes: AtomicU64,
 }
 

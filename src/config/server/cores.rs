@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use crate::config::grammar::Value;
 use crate::config::keys::{Comparison, Key, compare, read};
+use crate::config::rates::Rates;
 use crate::config::reload::LogValue as _;
 use crate::config::{IoMethod, Options, values};
 
@@ -104,6 +105,16 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         u64_value
     )
     .flag(&[], "number"),
+    Key::<Options>::other(
+        &["rates"],
+        "array of maps",
+        "[ { account: \"*\", messages: 10000, bytes: 10MB } ]",
+        "What accounts and users may publish in a second; see `leat manual tenants`",
+        |options, item, reader| Rates::read(item, reader).map(|rates| options.rates = rates),
+    )
+    .compared(Comparison { differ: |old: &Options, new| old.rates != new.rates, show: |_| String::new() })
+    .live()
+    .example(),
     Key::boolean(
         &["drop_set_aside"],
         "false",

@@ -48,6 +48,7 @@ impl Shard {
         }
         match command {
             Command::Publish(publish) => {
+                self.local.conns[slot].rate_limit.iter_mut().for_each(|limit| limit.advance());
                 self.publish_command(io, slot, &publish, block);
                 false
             }

@@ -8,7 +8,7 @@
 //! | `held` | stops | stops | when the spill lists that hold its messages are empty (`settle`) |
 //! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`), its pause is over (`client_pauses.rs`), and its large message is admitted (`admission.rs`) |
 //! | `stall` | stops for this turn | | with the turn, which makes a pause of it (`pause_stalled`) |
-//! | `stalled_until` | stops | | at that time (`Timer::StallEnd`) |
+//! | `stalled_until` | stops | | at that time (`Timer::StallEnd`), which a stall gate or a rate limit has set |
 //! | `gated_until` | 16 KiB a millisecond | | at that time |
 //! | `blocked` | | the socket is full | when the poller reports room (`serve`), or with the next output |
 //! | `closing` | stops | only what is queued | when that is written, or `lingers` ends (`Timer::Linger`) |
@@ -29,6 +29,7 @@ use smallvec::SmallVec;
 use super::admission::Reservation;
 use super::outbound::Outbound;
 use super::pacing::Lag;
+use super::rates::RateLimit;
 use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
@@ -203,6 +204,7 @@ pub(crate) struct Conn {
     pub(crate) stalled_until: u64,
     /// Until this time a stall gate may still be up: read little, and wait for word from other shards.
     pub(crate) gated_until: u64,
+    pub(crate) rate_limit: Option<Box<RateLimit>>,
     /// Bytes to read at once; smaller while each byte read causes many to be written.
     pub(crate) read_bytes: u32,
     /// The next read is likely to begin a large message.
@@ -271,6 +273,7 @@ impl Conn {
             stall: 0,
             stalled_until: 0,
             gated_until: 0,
+            rate_limit: None,
             read_bytes: u32::MAX,
             expects_block: false,
             input: Input::Empty,

@@ -75,6 +75,14 @@ impl Shard {
         {
             undecided.presence.set_leaving();
         }
+        // Its messages may take minutes yet, and it must not get those of a queue group meanwhile.
+        if conn.rate_limit.is_some()
+            && conn.input.is_paused()
+            && !conn.subs.is_empty()
+            && (conn.has_left || io.has_ended(slot))
+        {
+            self.remove_all_subs(slot);
+        }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
             if conn.suspensions != 0 && conn.neighbour.is_some() && conn.closing.is_none() {
@@ -259,9 +267,9 @@ impl Shard {
             }
             match parse(&bytes[at..], &limits) {
                 // Also before its payload, so that a large message reserves no room that others wait for.
-                Ok(Step::Done(Command::Publish(_), _) | Step::More(More::Payload { .. }))
-                    if self.pause_before(slot, &bytes[at..]) =>
-                {
+                Ok(
+                    Step::Done(Command::Publish(_), command_bytes) | Step::More(More::Payload { command_bytes, .. }),
+                ) if self.awaits_tokens(slot, command_bytes) || self.pause_before(slot, &bytes[at..]) => {
                     self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
                     return bytes.len();
                 }
@@ -301,6 +309,7 @@ impl Shard {
         while let Ok(Step::Done(command, used)) = parse(bytes, limits) {
             bytes = &bytes[used..];
             match command {
+                Command::Publish(_) if self.awaits_tokens(slot, used) => return,
                 Command::Publish(_) => {
                     self.execute(io, slot, command, None);
                 }
@@ -311,12 +320,13 @@ impl Shard {
     }
 
     /// Whether publishes of this connection need nothing but delivery (no `+OK`, no strict look at subjects, no
-    /// mapping, no trace, no pause), and the permissions that are to be asked first, if there are any.
+    /// mapping, no trace, no pause, no rate), and the permissions that are to be asked first, if there are any.
     fn publishes_plainly(&self, slot: ConnSlot) -> (bool, Option<PermissionsId>) {
         let conn = &self.local.conns[slot];
         let options = &conn.options;
         let is_mapped = self.accounts[conn.account.index()].maps;
-        let is_exact = options.verbose || options.pedantic || is_mapped || self.local.traces;
+        let is_exact =
+            options.verbose || options.pedantic || is_mapped || self.local.traces || conn.rate_limit.is_some();
         (conn.stage == Stage::Open && !is_exact && !self.may_be_paused(conn.account), conn.rules())
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use super::conn::{Conn, Stage};
 use super::secure::{Arrival, Greeting};
 use super::timers::Timer;
+use crate::auth::AccountNo;
 use crate::base::clock::Moment;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::Shard;
@@ -48,6 +49,7 @@ pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arr
         conn.stage = Stage::Unauthenticated;
     }
     let slot = shard.local.conns.insert(conn);
+    shard.assign_rates(slot, AccountNo::DEFAULT, None);
     shard.local.counters.connections += 1;
     tracing::debug!("{} - Client connection created", shard.local.conns[slot].label());
     if greeting != Greeting::AfterHandshake {
@@ -195,8 +197,8 @@ impl Shard {
         tracing::debug!("{} - Client Ping Timer", conn.label());
         conn.pings.due = self.now + interval;
         let knows_rtt = conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.now - conn.pings.sent_at < RTT_MAX_AGE;
-        // The answers of a suspended client are not read.
-        let has_spoken = self.now - conn.last_input < interval || conn.suspensions != 0;
+        // The answers of a suspended or paused client are not read.
+        let has_spoken = self.now - conn.last_input < interval || conn.suspensions != 0 || conn.input.is_paused();
         // A client that speaks is alive; it is asked once, for the round trip. Before CONNECT nobody needs to know
         // that.
         let wants_rtt = conn.pings.started && !knows_rtt && conn.pings.outstanding == 0;
@@ -389,6 +391,7 @@ impl Shard {
         self.announce_shutdown_to_service();
         let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
+            self.lift_rates(slot);
             self.make_ready(slot);
         }
     }

@@ -235,6 +235,7 @@ impl Shard {
     fn admit<I: Io>(&mut self, io: &mut I, slot: ConnSlot, grant: Grant) -> bool {
         let access = Arc::clone(&self.config.access);
         let grant = access.confined(grant);
+        self.assign_rates(slot, grant.account, grant.proven_user());
         let conn = &mut self.local.conns[slot];
         if std::mem::take(&mut conn.has_entered) {
             access.account(conn.account).leave();

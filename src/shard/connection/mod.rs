@@ -28,6 +28,7 @@ pub(crate) mod new_accounts;
 pub(crate) mod outbound;
 pub(crate) mod pacing;
 pub(crate) mod permission;
+pub(crate) mod rates;
 pub(crate) mod read_ahead;
 pub(crate) mod secure;
 pub(crate) mod timers;
