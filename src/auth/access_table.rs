@@ -215,7 +215,7 @@ impl AccessTable {
     fn after(before: &Self, version: u64, options: &Options, tokens: Arc<AccountTokens>) -> Self {
         let access = &options.access;
         let resolved = Resolved { tokens, wanted: before.resolved.wanted.clone() };
-        let (callouts, before) = (before.callouts.successor(), &before.accounts);
+        let (callouts, trust, before) = (before.callouts.successor(), before.trust.as_deref(), &before.accounts);
         let accounts = before.iter().map(AccountFacts::without_settings).collect();
         let numbers = before.iter().enumerate().map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)));
         let mut table = Self { accounts, numbers: numbers.collect(), resolved, callouts, ..Self::empty(version) };
@@ -224,7 +224,7 @@ impl AccessTable {
         table.add_users(default, &access.users, access.default_permissions.as_ref());
         table.accounts[default.index()].written =
             Some(Written { exports: Vec::new(), imports: Vec::new(), mappings: access.mappings.clone() });
-        let trusted = table.add_trust(options);
+        let trusted = table.add_trust(options, trust);
         let accounts = trusted.as_ref().unwrap_or(&access.accounts);
         for account in accounts {
             table.add_account(account);
@@ -327,10 +327,10 @@ impl AccessTable {
     }
 
     /// The accounts that operators vouch for now, if there are operators.
-    fn add_trust(&mut self, options: &Options) -> Option<Vec<Account>> {
+    fn add_trust(&mut self, options: &Options, before: Option<&Trust>) -> Option<Vec<Account>> {
         let access = Some(&options.access).filter(|access| access.operators.are_asked())?;
         let now = unix_seconds(SystemTime::now());
-        let (trust, accounts) = Trust::new(access, &self.resolved.clone(), now, |name| self.number(name));
+        let (trust, accounts) = Trust::new(access, &self.resolved.clone(), before, now, |name| self.number(name));
         for account in trust.accounts().filter(|account| !account.token.name.is_empty()) {
             self.accounts[account.number.index()].name_tag = account.token.name.as_str().into();
         }

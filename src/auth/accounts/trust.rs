@@ -61,6 +61,8 @@ pub(crate) struct TrustedAccount {
     pub(crate) number: AccountNo,
     /// Its JWT.
     pub(crate) token: AccountToken,
+    /// Kept for the next table: decoding checks the signature of each activation.
+    decoded: Arc<DecodedAccount>,
     /// Keys that may sign users, with what they give to them. The account's own is one, unless its operator is strict.
     signers: HashMap<String, Option<Arc<Scope>>>,
     /// Permissions of users that have none of their own.
@@ -77,6 +79,7 @@ impl Trust {
     pub(crate) fn new(
         access: &Access,
         resolved: &Resolved,
+        before: Option<&Self>,
         now: i64,
         mut number: impl FnMut(&str) -> AccountNo,
     ) -> (Self, Vec<Account>) {
@@ -87,7 +90,7 @@ impl Trust {
         }
         let mut trust = Self { pinned, sentinel: operators.default_sentinel.clone(), ..Self::default() };
         let issuers: HashSet<&str> = operators.keys().collect();
-        let mut usable: Vec<(&Token<AccountClaims>, DecodedAccount)> = Vec::new();
+        let mut usable: Vec<(&Token<AccountClaims>, Arc<DecodedAccount>)> = Vec::new();
         let tokens: Vec<_> = if operators.resolves_later() {
             trust.wanted = Some(resolved.wanted.clone());
             resolved.tokens.iter().collect()
@@ -101,7 +104,8 @@ impl Trust {
             } else if !issuers.contains(token.issuer.as_str()) {
                 Err("no trusted operator has signed it".to_owned())
             } else {
-                claims::account(token)
+                let known = before.and_then(|before| before.known(key)).filter(|it| it.token.text() == token.text());
+                known.map_or_else(|| claims::account(token).map(Arc::new), |known| Ok(known.decoded.clone()))
             };
             match claimed {
                 Err(what) => _ = trust.warnings.insert(format!("Account [{key}] cannot be used: {what}")),
@@ -114,9 +118,7 @@ impl Trust {
                     let ignored = claims::without_effect(&token.claims);
                     trust.warnings.extend(ignored.map(|field| format!("Account [{key}]: {field} has no effect")));
                     let is_strict = operators.requires_signing_keys(&token.issuer);
-                    trust
-                        .accounts
-                        .insert(key.clone(), TrustedAccount::new(token, &claimed.account, number(key), is_strict));
+                    trust.accounts.insert(key.clone(), TrustedAccount::new(token, &claimed, number(key), is_strict));
                     // Once it has expired, others cannot import from it either.
                     if token.is_in_force(now) {
                         usable.push((token, claimed));
@@ -129,12 +131,12 @@ impl Trust {
     }
 
     /// The accounts with the imports that they may have.
-    fn with_imports(&mut self, usable: &[(&Token<AccountClaims>, DecodedAccount)], now: i64) -> Vec<Account> {
+    fn with_imports(&mut self, usable: &[(&Token<AccountClaims>, Arc<DecodedAccount>)], now: i64) -> Vec<Account> {
         let by_name = exporters::by_name(usable.iter().map(|(_, claimed)| &claimed.account));
         let tokens: HashMap<&str, &Token<AccountClaims>> =
             usable.iter().map(|(token, _)| (token.subject.as_str(), *token)).collect();
         let mut accounts = Vec::with_capacity(usable.len());
-        for (_, DecodedAccount { account, activations }) in usable {
+        for DecodedAccount { account, activations } in usable.iter().map(|(_, decoded)| &**decoded) {
             let mut places = AcceptedImports::default();
             let (mut imports, mut covers) = (Vec::new(), 0);
             for (import, activation) in account.imports.iter().zip(activations) {
@@ -235,7 +237,7 @@ impl Scope {
 }
 
 impl TrustedAccount {
-    fn new(token: &AccountToken, account: &Account, number: AccountNo, is_strict: bool) -> Self {
+    fn new(token: &AccountToken, decoded: &Arc<DecodedAccount>, number: AccountNo, is_strict: bool) -> Self {
         let mut signers: HashMap<String, Option<Arc<Scope>>> = HashMap::new();
         let texts = std::iter::once(&token.name).chain(&token.tags);
         let digest =
@@ -265,7 +267,12 @@ impl TrustedAccount {
             token: token.clone(),
             signers,
             callout,
-            default_permissions: account.default_permissions.as_ref().map(|rules| Arc::new(Permissions::new(rules))),
+            decoded: decoded.clone(),
+            default_permissions: decoded
+                .account
+                .default_permissions
+                .as_ref()
+                .map(|rules| Arc::new(Permissions::new(rules))),
             refuses_bearers: token.claims.limits.disallow_bearer,
         }
     }
