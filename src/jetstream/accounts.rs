@@ -263,6 +263,11 @@ impl Accounts {
         crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty())
     }
 
+    /// Whether an account has been removed, or is not in force.
+    pub(crate) fn is_gone(&self, number: AccountNo) -> bool {
+        self.access.as_ref().is_some_and(|access| !access.account(number).is_configured())
+    }
+
     pub(crate) fn load(&self, number: AccountNo) -> Option<&Arc<AccountLoad>> {
         Some(&self.access.as_ref()?.accounts().get(number.index())?.load)
     }

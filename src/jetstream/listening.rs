@@ -58,6 +58,7 @@ pub(super) enum Scope {
 impl Scope {
     pub(super) fn of(server: &Server, account: AccountNo) -> Self {
         match server.membership.mode {
+            _ if server.accounts.is_gone(account) => Self::Nothing,
             Mode::Standalone => Self::Everything,
             // No server can tell that no other answers what the account does not import.
             _ if server.accounts.is_answered_elsewhere(account, ACCOUNT_INFO) => Self::Nothing,

@@ -247,6 +247,9 @@ impl Account {
     pub(crate) fn configure(&mut self, facts: &AccountFacts) {
         (self.name, self.crosses, self.maps) = ((&*facts.name).into(), facts.crosses(), facts.mappings().is_some());
         self.samples = facts.crossings.as_ref().is_some_and(|crossings| crossings.trace.is_some());
+        if !facts.is_configured() {
+            (self.memo, self.last, self.matches) = Default::default();
+        }
     }
 
     /// A subscription has come or gone. The charge changes in steps, because all shards write to its counter.
