@@ -10,7 +10,7 @@
 //! account imports from it. Those who notice that leave the key in [`crate::auth::accounts::wanted`].
 //!
 //! A [`Resolver`] lives on the thread of the system account, which brings it requests and answers and publishes its
-//! questions ([`crate::monitor::system`]). What it has takes effect as a new access table, as after a reload; so the
+//! questions ([`crate::monitor::system`]). What is in use takes effect as a new access table, as after a reload; so the
 //! streams of an account that is missing rest, and are served again when it is found.
 
 mod lookups;
@@ -122,9 +122,10 @@ impl Resolver {
             rejected: HashSet::new(),
             quarantined: HashMap::new(),
         };
+        resolver.store.serves_jetstream_to_others = options.jetstream.is_some() && options.has_links();
         resolver.reload(options)?;
         let system =
-            system.filter(|key| resolver.is_full() && resolver.get(key).is_none() && !resolver.store.has_file(key));
+            system.filter(|key| resolver.is_full() && !resolver.store.has(key) && !resolver.store.has_file(key));
         if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
             tracing::info!("Using bootstrapping system account");
             if options.access.operators.requires_signing_keys(operator) {
@@ -152,7 +153,7 @@ impl Resolver {
         self.store.read_directory().map_err(|error| format!("the directory of the JWTs cannot be used: {error}"))?;
         // A JWT says itself whose it is, and some tools list it under a placeholder.
         for (_, token) in &operators.preload {
-            if self.get(&token.subject).is_some_and(|own| own.issued_at == token.issued_at) {
+            if self.store.get(&token.subject).is_some_and(|own| own.issued_at == token.issued_at) {
                 // It is this one, or one that a push has replaced it with.
                 continue;
             }
@@ -167,7 +168,8 @@ impl Resolver {
         for key in of_remotes.chain(of_users).chain(self.store.system_account()) {
             self.wanted.add(key, None);
         }
-        for token in Vec::from_iter(self.store.all().cloned()) {
+        self.take_wants(now);
+        for token in Vec::from_iter(self.store.all_in_use()) {
             self.keep(&token, now);
         }
         self.catch_up(now);
@@ -184,14 +186,15 @@ impl Resolver {
     }
 
     /// The JWT of an account.
-    pub(crate) fn get(&self, key: &str) -> Option<&AccountToken> {
-        self.store.get(key)
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.store.text(key)
     }
 
-    /// The JWTs of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
-    pub(crate) fn all(&self, with_expired: bool) -> impl Iterator<Item = &AccountToken> {
+    /// Keys and JWTs of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
+    pub(crate) fn all(&self, with_expired: bool) -> impl Iterator<Item = (&str, &str)> {
         let now = unix_seconds(SystemTime::now());
-        self.store.all().filter(move |token| with_expired || token.expires.is_none_or(|expires| now < expires))
+        let listed = self.store.all().filter(move |(.., expires)| with_expired || expires.is_none_or(|end| now < end));
+        listed.map(|(key, jwt, _)| (key, jwt))
     }
 
     /// Of all JWTs.
@@ -211,7 +214,7 @@ impl Resolver {
 
     /// Has all accounts looked up again that are here.
     fn refresh(&mut self, now: Instant) {
-        self.store.all().for_each(|token| self.lookups.refresh(&token.subject, now));
+        self.store.all().for_each(|(key, ..)| self.lookups.refresh(key, now));
     }
 
     /// Takes a JWT that somebody has sent in order to change an account. Gives `false` if it is not in use here.
@@ -220,7 +223,7 @@ impl Resolver {
     /// See [`Rejection`].
     pub(crate) fn push(&mut self, token: AccountToken) -> Result<bool, Rejection> {
         let key = token.subject.clone();
-        let is_in_use = self.is_full() || self.get(&key).is_some() || self.lookups.has(&key);
+        let is_in_use = self.is_full() || self.store.has(&key) || self.lookups.has(&key);
         if is_in_use {
             self.put(token, Origin::Push)?;
         }
@@ -263,7 +266,7 @@ impl Resolver {
         let logins = self.lookups.end(key);
         self.settle(logins, Instant::now());
         // It stays in use, or a push that brings it back would be passed over.
-        if self.store.all().flat_map(|token| &token.claims.imports).any(|import| import.account == key) {
+        if self.store.all_in_use().any(|token| token.claims.imports.iter().any(|import| import.account == key)) {
             self.lookups.need(key, Reason::Import, Instant::now());
         }
         outcome
@@ -272,7 +275,7 @@ impl Resolver {
     /// Another server has answered a lookup; with nothing if it does not have the account. There are `servers` others.
     pub(crate) fn hear_lookup(&mut self, key: &str, answer: &[u8], servers: usize) {
         // A later answer may be newer than the first.
-        if !self.lookups.has(key) && self.get(key).is_none() {
+        if !self.lookups.has(key) && !self.store.has(key) {
             return;
         }
         let is_quarantined = self.quarantined.get(key).is_some_and(|since| since.elapsed() < QUARANTINE);
@@ -296,7 +299,10 @@ impl Resolver {
     /// Gives whether the account has changed; `None` if the JWT is of no use.
     fn take_copy(&mut self, key: &str, jwt: &[u8]) -> Option<bool> {
         let text = String::from_utf8_lossy(jwt);
-        let token = self.store.same(key, &text).map_or_else(|| store::decode(key, &text), Ok);
+        if self.is_full() && self.store.has_saved(key, &text) {
+            return Some(false);
+        }
+        let token = self.store.get(key).filter(|own| own.text() == text).map_or_else(|| store::decode(key, &text), Ok);
         let reason = match token.map(|token| self.put(token, Origin::Copy)) {
             Ok(Ok(is_changed)) => return Some(is_changed),
             Ok(Err(Rejection::Outdated)) => return Some(false),
@@ -315,7 +321,8 @@ impl Resolver {
     fn put(&mut self, token: AccountToken, origin: Origin) -> Result<bool, Rejection> {
         let outcome = self.store.put(token.clone(), origin);
         if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Ahead | Rejection::Unsaved(_))) {
-            let in_force = self.get(&token.subject).cloned().expect("it was taken, or a later one is there");
+            let in_force = if outcome.is_ok() { Some(token.clone()) } else { self.store.get(&token.subject) };
+            let in_force = in_force.expect("it was taken, or a later one is there");
             self.keep(&in_force, Instant::now());
         }
         if outcome == Err(Rejection::Ahead) && self.fetcher.is_some() {
@@ -335,7 +342,7 @@ impl Resolver {
         if let Some(pause) = self.pause_until_renewal(token) {
             self.lookups.need(&token.subject, Reason::Needed, now + pause);
         }
-        for import in token.claims.imports.iter().filter(|import| self.store.get(&import.account).is_none()) {
+        for import in token.claims.imports.iter().filter(|import| !self.store.has(&import.account)) {
             self.lookups.need(&import.account, Reason::Import, now);
         }
         self.settle(logins, now);
@@ -362,8 +369,8 @@ impl Resolver {
                 .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] is left: {error}"));
         }
         // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
-        let lasts = |token| self.store.ttl().is_none() && self.pause_until_renewal(token).is_none();
-        let is_settled = self.is_full() || (is_denied && self.get(key).is_some_and(lasts));
+        let lasts = |token| self.store.ttl().is_none() && self.pause_until_renewal(&token).is_none();
+        let is_settled = self.is_full() || (is_denied && self.store.get(key).is_some_and(lasts));
         let logins = self.lookups.fail(key, now, !is_settled);
         self.settle(logins, now);
     }
@@ -372,9 +379,12 @@ impl Resolver {
     /// from, lest their first requests find no service, and then until all is in force.
     fn settle(&mut self, logins: Vec<Login>, now: Instant) {
         for login in logins {
-            if self.get(&login.account).is_none() {
+            if !self.store.has(&login.account) {
                 (login.waiter)(false);
-            } else if let Some(exporter) = self.awaited_exporter(&login.account).filter(|_| now < login.deadline) {
+                continue;
+            }
+            self.store.want(&login.account);
+            if let Some(exporter) = self.awaited_exporter(&login.account).filter(|_| now < login.deadline) {
                 self.rests_until = self.rests_until.max(now + self.timeout);
                 self.found.extend(self.lookups.join(&exporter, login, now).err());
             } else {
@@ -384,14 +394,14 @@ impl Resolver {
     }
 
     fn awaited_exporter(&self, account: &str) -> Option<String> {
-        let (mut seen, mut open) = (HashSet::from([account]), vec![account]);
+        let (mut seen, mut open) = (HashSet::from([account.to_owned()]), vec![account.to_owned()]);
         while let Some(key) = open.pop() {
-            match self.get(key) {
+            match self.store.get(&key) {
                 Some(token) => {
-                    let exporters = token.claims.imports.iter().map(|import| import.account.as_str());
-                    open.extend(exporters.filter(|exporter| seen.insert(exporter)));
+                    let exporters = token.claims.imports.iter().map(|import| import.account.clone());
+                    open.extend(exporters.filter(|exporter| seen.insert(exporter.clone())));
                 }
-                None if self.lookups.is_first_attempt(key) => return Some(key.to_owned()),
+                None if self.lookups.is_first_attempt(&key) => return Some(key),
                 None => {}
             }
         }
@@ -446,9 +456,12 @@ impl Resolver {
 
     fn take_wants(&mut self, now: Instant) {
         for (key, want) in self.wanted.take() {
+            if want.is_needed {
+                self.store.want(&key);
+            }
             let deadline = now + self.timeout;
             let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter, deadline });
-            if self.get(&key).is_some() {
+            if self.store.has(&key) {
                 self.settle(logins.collect(), now);
                 continue;
             }
@@ -493,7 +506,7 @@ impl Resolver {
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
         }
         for Login { account, waiter, .. } in std::mem::take(&mut self.found) {
-            waiter(is_in_force && self.get(&account).is_some());
+            waiter(is_in_force && self.store.has(&account));
         }
     }
 }

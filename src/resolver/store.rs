@@ -1,6 +1,8 @@
 //! The JWTs that a resolver has, in memory and, unless it has a URL, in its directory.
 //!
 //! The directory is nats-server's: `<public key>.jwt` holds a JWT, and `<public key>.jwt.deleted` one that was deleted.
+//!
+//! A full resolver may have very many accounts. It keeps only the text of those that are not in use, and no access table has them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -24,6 +26,8 @@ const SUFFIX: &str = ".jwt";
 const DELETED: &str = ".jwt.deleted";
 /// JWTs of an account that are remembered as superseded, and as overruled.
 const SUPERSEDED_MAX: usize = 64;
+/// So many accounts that are missing can be wanted.
+const MISSING_MAX: usize = 1 << 16;
 /// Seconds by which clocks may differ. An `iat` that is further in the future says nothing of the order of two JWTs.
 const CLOCK_SKEW: i64 = 60;
 
@@ -74,8 +78,32 @@ impl std::fmt::Display for Rejection {
     }
 }
 
+/// A JWT whose signature has been checked.
+enum Jwt {
+    Loaded(AccountToken),
+    Idle(Box<str>),
+}
+
+impl Jwt {
+    fn text(&self) -> &str {
+        match self {
+            Self::Loaded(token) => token.text(),
+            Self::Idle(text) => text,
+        }
+    }
+
+    fn token(&self) -> AccountToken {
+        match self {
+            Self::Loaded(token) => token.clone(),
+            Self::Idle(text) => Arc::new(Token::decode(text).expect("it was decoded before")),
+        }
+    }
+}
+
 struct Entry {
-    token: AccountToken,
+    jwt: Jwt,
+    issued_at: i64,
+    expires: Option<i64>,
     hash: Hash,
     /// Earlier JWTs with the same `iat`, which counts seconds.
     superseded: Vec<Hash>,
@@ -95,7 +123,8 @@ impl Entry {
     /// race may come in different orders: so more revocations always win, and if the other server sticks to its JWT for
     /// longer than it needs to fetch this one, the hashes decide.
     fn yields_to(&mut self, other: &AccountToken, hash: &Hash, kind: Option<Kind>) -> bool {
-        match revokes_all_of(other, &self.token).cmp(&revokes_all_of(&self.token, other)) {
+        let own = self.jwt.token();
+        match revokes_all_of(other, &own).cmp(&revokes_all_of(&own, other)) {
             Ordering::Equal if self.superseded.contains(hash) => {
                 let disputed_for = self.disputed_since.get_or_insert_with(Instant::now).elapsed();
                 match kind {
@@ -127,14 +156,32 @@ pub(super) struct Store {
     deleted: HashMap<String, i64>,
     /// The other files of a cache, in the order in which they were made.
     files: VecDeque<String>,
+    /// The accounts in use, also those that are missing: for a reason of their own, and with all that those import from.
+    wanted: HashSet<String>,
+    in_use: HashSet<String>,
+    /// Accounts with JetStream are always in use: a client of another server may send its first request here.
+    pub(super) serves_jetstream_to_others: bool,
+    /// An account in use has changed.
     is_changed: bool,
 }
 
 impl Store {
     /// One without accounts; see [`Store::read_directory`].
     pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>, system_account: Option<String>) -> Self {
-        let (entries, deleted, files) = Default::default();
-        Self { directory, issuers, system_account, entries, hash: Hash::default(), deleted, files, is_changed: true }
+        let (entries, deleted, files, wanted, in_use) = Default::default();
+        Self {
+            directory,
+            issuers,
+            system_account,
+            entries,
+            hash: Hash::default(),
+            deleted,
+            files,
+            wanted,
+            in_use,
+            serves_jetstream_to_others: false,
+            is_changed: true,
+        }
     }
 
     pub(super) fn kind(&self) -> Option<Kind> {
@@ -154,13 +201,34 @@ impl Store {
         self.issuers.contains(issuer)
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&AccountToken> {
-        Some(&self.entries.get(key)?.token)
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.entries.contains_key(key)
     }
 
-    /// In the order of their keys.
-    pub(super) fn all(&self) -> impl Iterator<Item = &AccountToken> {
-        self.entries.values().map(|entry| &entry.token)
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        Some(self.entries.get(key)?.jwt.text())
+    }
+
+    /// Decodes one that is not in use.
+    pub(super) fn get(&self, key: &str) -> Option<AccountToken> {
+        Some(self.entries.get(key)?.jwt.token())
+    }
+
+    /// Key, JWT and expiry of each account, in the order of the keys.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str, Option<i64>)> {
+        self.entries.iter().map(|(key, entry)| (&**key, entry.jwt.text(), entry.expires))
+    }
+
+    pub(super) fn all_in_use(&self) -> impl Iterator<Item = AccountToken> {
+        self.in_use.iter().filter_map(|key| self.get(key))
+    }
+
+    /// An account is in use from now on.
+    pub(super) fn want(&mut self, key: &str) {
+        if self.has(key) || self.wanted.len() < self.entries.len() + MISSING_MAX {
+            self.wanted.insert(key.to_owned());
+            self.is_changed |= self.in_use.insert(key.to_owned()) && self.has(key);
+        }
     }
 
     pub(super) fn hash(&self) -> Hash {
@@ -171,10 +239,22 @@ impl Store {
         self.is_changed
     }
 
-    /// What it has now, which counts as unchanged from here on.
+    /// The accounts in use, which count as unchanged from here on.
     pub(super) fn take_tokens(&mut self) -> AccountTokens {
         self.is_changed = false;
-        self.entries.iter().map(|(key, entry)| (key.clone(), entry.token.clone())).collect()
+        self.in_use.clone_from(&self.wanted);
+        let (mut tokens, mut open) = (AccountTokens::new(), Vec::from_iter(self.wanted.iter().cloned()));
+        while let Some(key) = open.pop() {
+            let Some(entry) = self.entries.get_mut(&key) else { continue };
+            let token = entry.jwt.token();
+            let exporters = token.claims.imports.iter().map(|import| &import.account);
+            open.extend(exporters.filter(|exporter| self.in_use.insert((*exporter).clone())).cloned());
+            entry.jwt = Jwt::Loaded(token.clone());
+            // Its clients log in without asking from now on, so it has to stay when nobody imports from it any more.
+            self.wanted.insert(key.clone());
+            tokens.insert(key, token);
+        }
+        tokens
     }
 
     /// Whether the directory has a file for an account, or may have one.
@@ -184,7 +264,7 @@ impl Store {
 
     /// Whether an account is gone, with this JWT or a later one.
     pub(super) fn has_deleted(&self, token: &AccountToken) -> bool {
-        self.get(&token.subject).is_none() && self.deleted.get(&token.subject) >= Some(&token.issued_at)
+        !self.has(&token.subject) && self.deleted.get(&token.subject) >= Some(&token.issued_at)
     }
 
     /// When the JWT of an account reaches its `ttl`.
@@ -210,9 +290,9 @@ impl Store {
         for (_, name) in names {
             let outcome = match (name.strip_suffix(SUFFIX), name.strip_suffix(DELETED)) {
                 (Some(key), _) => self.read_file(&path.join(&name), key),
-                (_, Some(key)) if matches!(kind, Kind::Full { .. }) => {
-                    read_token(&path.join(&name), key).map(|token| self.bury(&token))
-                }
+                (_, Some(key)) if matches!(kind, Kind::Full { .. }) => read_text(&path.join(&name))
+                    .and_then(|text| decode(key, &text))
+                    .map(|it| self.bury(key, it.issued_at)),
                 _ => Ok(()),
             };
             if let Err(what) = outcome {
@@ -223,14 +303,17 @@ impl Store {
     }
 
     fn read_file(&mut self, path: &Path, key: &str) -> Result<(), String> {
-        self.put(read_token(path, key)?, Origin::File).map_err(|rejection| rejection.to_string())?;
+        let text = read_text(path)?;
+        if !self.has_saved(key, &text) {
+            self.put(decode(key, &text)?, Origin::File).map_err(|rejection| rejection.to_string())?;
+        }
         self.note_file(key);
         Ok(())
     }
 
-    /// The JWT of this key, if it is this very text. That spares checking the signatures of a whole pack.
-    pub(super) fn same(&self, key: &str, text: &str) -> Option<AccountToken> {
-        self.get(key).filter(|token| token.text() == text).cloned()
+    /// Whether the file of an account has this very text. That spares checking the signatures of a whole pack or directory.
+    pub(super) fn has_saved(&self, key: &str, text: &str) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.is_saved && entry.jwt.text() == text)
     }
 
     /// Takes a JWT unless a later one is here, and gives whether the account has changed. The file is flushed on return.
@@ -244,16 +327,23 @@ impl Store {
             self.admit(&token, &hash, origin)?;
             let (mut superseded, mut overruled) = (Vec::new(), Vec::new());
             if let Some(old) = self.remove_entry(&key) {
-                let order = old.token.issued_at.cmp(&token.issued_at);
+                let order = old.issued_at.cmp(&token.issued_at);
                 if order.is_eq() {
                     superseded.extend([old.hash].into_iter().chain(old.superseded).take(SUPERSEDED_MAX));
                 }
                 overruled
                     .extend(order.is_gt().then_some(old.hash).into_iter().chain(old.overruled).take(SUPERSEDED_MAX));
             }
-            self.toggle(&hash);
+            if !matches!(self.kind(), Some(Kind::Full { .. }))
+                || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some()
+            {
+                self.want(&key);
+            }
+            self.toggle(&key, &hash);
             let entry = Entry {
-                token,
+                issued_at: token.issued_at,
+                expires: token.expires,
+                jwt: if self.in_use.contains(&key) { Jwt::Loaded(token) } else { Jwt::Idle(token.text().into()) },
                 hash,
                 superseded,
                 overruled,
@@ -291,10 +381,10 @@ impl Store {
             (Some(known), _) if origin == Origin::Copy && known.overruled.contains(hash) => {
                 return Err(Rejection::Outdated);
             }
-            (Some(known), _) if is_ahead && !revokes_all_of(token, &known.token) => return Err(Rejection::Ahead),
+            (Some(known), _) if is_ahead && !revokes_all_of(token, &known.jwt.token()) => return Err(Rejection::Ahead),
             (Some(known), _) => {
-                let is_tie = known.token.issued_at == token.issued_at && origin == Origin::Copy;
-                if precedes(known.token.issued_at) || (is_tie && !known.yields_to(token, hash, kind)) {
+                let is_tie = known.issued_at == token.issued_at && origin == Origin::Copy;
+                if precedes(known.issued_at) || (is_tie && !known.yields_to(token, hash, kind)) {
                     return Err(Rejection::Outdated);
                 }
             }
@@ -313,7 +403,7 @@ impl Store {
     fn save(&mut self, key: &str) -> io::Result<()> {
         let entry = self.entries.get_mut(key).filter(|entry| !entry.is_saved);
         let Some((entry, directory)) = entry.zip(self.directory.as_ref()) else { return Ok(()) };
-        regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), entry.token.text().as_bytes())?;
+        regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), entry.jwt.text().as_bytes())?;
         entry.is_saved = true;
         self.files.retain(|known| known != key);
         self.note_file(key);
@@ -343,7 +433,7 @@ impl Store {
         self.files.retain(|known| known != key);
         let Some(Directory { path, kind, .. }) = self.directory.clone() else { return Ok(()) };
         if let Some(entry) = entry {
-            self.bury(&entry.token);
+            self.bury(key, entry.issued_at);
         }
         let file = path.join(format!("{key}{SUFFIX}"));
         let outcome = match kind {
@@ -357,21 +447,21 @@ impl Store {
         }
     }
 
-    fn bury(&mut self, token: &AccountToken) {
-        let issued_at = self.deleted.entry(token.subject.clone()).or_insert(token.issued_at);
-        *issued_at = token.issued_at.max(*issued_at);
+    fn bury(&mut self, key: &str, issued_at: i64) {
+        let latest = self.deleted.entry(key.to_owned()).or_insert(issued_at);
+        *latest = issued_at.max(*latest);
     }
 
     fn remove_entry(&mut self, key: &str) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        self.toggle(&entry.hash);
+        self.toggle(key, &entry.hash);
         Some(entry)
     }
 
     /// A JWT has come or gone.
-    fn toggle(&mut self, hash: &Hash) {
+    fn toggle(&mut self, key: &str, hash: &Hash) {
         self.hash.iter_mut().zip(hash).for_each(|(sum, byte)| *sum ^= byte);
-        self.is_changed = true;
+        self.is_changed |= self.in_use.contains(key);
     }
 }
 
@@ -387,7 +477,7 @@ pub(super) fn decode(key: &str, text: &str) -> Result<AccountToken, String> {
     }
 }
 
-fn read_token(path: &Path, key: &str) -> Result<AccountToken, String> {
+fn read_text(path: &Path) -> Result<String, String> {
     let content = regular_file::read(path, 2 * TOKEN_BYTES_MAX).map_err(|error| error.to_string())?.unwrap_or_default();
-    decode(key, jwt::in_file(&content)?.ok_or("there is no JWT in it")?)
+    Ok(jwt::in_file(&content)?.ok_or("there is no JWT in it")?.to_owned())
 }

@@ -100,7 +100,7 @@ fn percentage(number: i64) -> Option<u8> {
 
 /// What an account may store here; `None` if it may have no streams. Limits for each number of replicas take the place
 /// of those that are for all.
-fn storage(limits: &claims::AccountLimits) -> Option<StorageLimits> {
+pub(crate) fn storage(limits: &claims::AccountLimits) -> Option<StorageLimits> {
     let general = &limits.storage;
     if !limits.tiered_limits.is_empty() {
         return Some(limits.tiered_limits.get(TIER).map_or(StorageLimits::NOTHING, storage_limits));

@@ -104,17 +104,18 @@ impl System {
             Claims::PackAnswer => resolver.hear_pack(&mail.payload),
             _ if mail.reply.is_empty() => {}
             Claims::List => {
-                let keys = json!({"data": Vec::from_iter(resolver.all(false).map(|token| &token.subject))});
+                let keys = json!({"data": Vec::from_iter(resolver.all(false).map(|(key, _)| key))});
                 self.answer_change(&mail.reply, keys, false);
             }
             Claims::Lookup => {
-                let found = resolver.get(&token(&mail.subject, 3)).cloned();
-                self.send(&mail.reply, b"", b"", found.as_ref().map_or("", |token| token.text()).as_bytes());
+                let found = resolver.get(&token(&mail.subject, 3)).unwrap_or_default().to_owned();
+                self.send(&mail.reply, b"", b"", found.as_bytes());
             }
             Claims::Pack | Claims::PackOfServer => {
                 let differs = mail.payload != resolver.hash();
-                for token in Vec::from_iter(resolver.all(!mail.payload.is_empty()).filter(|_| differs).cloned()) {
-                    self.send(&mail.reply, b"", b"", format!("{}|{}", token.subject, token.text()).as_bytes());
+                let all = resolver.all(!mail.payload.is_empty()).filter(|_| differs);
+                for line in Vec::from_iter(all.map(|(key, jwt)| format!("{key}|{jwt}"))) {
+                    self.send(&mail.reply, b"", b"", line.as_bytes());
                 }
                 self.send(&mail.reply, b"", b"", b"");
             }

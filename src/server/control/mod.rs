@@ -152,6 +152,10 @@ fn start(
     options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path, &options.data_dirs));
     let server = if role.is_standby() { Server::start_as_standby(&options) } else { Server::start(&options) };
     let mut server = server.map_err(|error| error.to_string())?;
+    if options.access.operators.resolves_later() {
+        // Once the shards answer, they have asked for the accounts of their streams.
+        drop(server.monitor().snapshots(Want::default()));
+    }
     let resolver = Resolver::open(&options, server.access.wanted().clone());
     let mut resolver = resolver.map_err(|error| format!("Could not start resolver: {error}"))?;
     if let Some(resolver) = &mut resolver {

@@ -9,6 +9,7 @@ use super::{Realm, UPDATE, stored};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::Caller;
+use crate::support::config::Config;
 use crate::support::jwt::{self, World};
 use crate::support::{PATIENCE, side_by_side, wait_until};
 
@@ -350,4 +351,29 @@ fn a_hard_deletion_leaves_no_file() {
     client.read_to_end();
     realm.expect_refused(&site.server, &account);
     assert_eq!([".jwt", ".jwt.deleted"].map(|suffix| stored(&site.server, &account, suffix)), [None, None]);
+}
+
+#[test]
+fn an_account_is_loaded_when_it_or_an_importer_is_used() {
+    let (realm, keys) = (Realm::new(), [(); 3].map(|()| KeyPair::new_account()));
+    let [exporter, importer, idle] = &keys;
+    let config = Config::new(&realm.text(FULL, ""));
+    let server = config.server().monitor().start();
+    let (mut admin, shared) =
+        (realm.admin(&server), json!([{"subject": "news", "type": "stream", "account": exporter.public_key()}]));
+    for (key, claims) in
+        [(exporter, json!({"exports": shared})), (importer, json!({"imports": shared})), (idle, json!({}))]
+    {
+        realm.push(&mut admin, &realm.account(key, &claims));
+    }
+    let loaded = || keys.each_ref().map(|key| server.get("/accountz").body.contains(&key.public_key()));
+    assert_eq!(loaded(), [false; 3]);
+    realm.log_in(&server, importer);
+    assert_eq!(loaded(), [true, true, false]);
+
+    let mut client = realm.log_in(&server, exporter);
+    realm.push(&mut admin, &realm.account(importer, &json!({})));
+    client.expect_nothing();
+    realm.push(&mut admin, &realm.revoking(idle));
+    realm.expect_refused(&server, idle);
 }
