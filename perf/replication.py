@@ -109,7 +109,9 @@ class Server:
 
 
 @contextmanager
-def running(command: list[str], count: int = 3, jetstream: str = "", apart: bool = False) -> Iterator[list[Server]]:
+def running(
+    command: list[str], count: int = 3, jetstream: str = "", apart: bool = False, more: str = ""
+) -> Iterator[list[Server]]:
     """Healthy servers with empty stores; a cluster if there are several. `apart` gives Leats a CPU each, in turn."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="leat-replication-")))
@@ -121,7 +123,7 @@ def running(command: list[str], count: int = 3, jetstream: str = "", apart: bool
             cluster = f"cluster {{name: C, listen: {HOST}:{route}, routes: {routes}}}" if count > 1 else ""
             file.write_text(
                 f"server_name: {name}\nlisten: {HOST}:{port}\nhttp: {HOST}:{monitor}\n{cluster}\n"
-                f'jetstream {{store_dir: "{folder / name}"\n{jetstream}\n}}\n'
+                f'jetstream {{store_dir: "{folder / name}"\n{jetstream}\n}}\n{more}\n'
             )
             cores = ["--cores", str(CPUS[number % len(CPUS)])] if apart else []
             servers.append(Server(name, [*command, *cores, "-c", str(file)], port, monitor))
@@ -157,11 +159,11 @@ def streaming_nodes(options: Options, has_routes: bool) -> Iterator[tuple[list[S
 class Client:
     """Sends requests without waiting, and tells their answers apart by numbers."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, credentials: Json | None = None) -> None:
         self.socket = socket.create_connection((HOST, server.port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.inbox, self.sent, self.received = f"_INBOX.{os.urandom(8).hex()}", 0, b""
-        login = '{"verbose":false,"headers":true,"no_responders":true}'
+        login = json.dumps({"verbose": False, "headers": True, "no_responders": True} | (credentials or {}))
         self.socket.sendall(f"CONNECT {login}\r\nSUB {self.inbox}.* 1\r\n".encode())
 
     def send(self, subject: str, body: str) -> int:
