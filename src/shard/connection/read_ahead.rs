@@ -22,6 +22,11 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
+    /// Has the connection end behind what is kept.
+    pub(crate) fn finish(&mut self) {
+        self.end.get_or_insert(Recv::End);
+    }
+
     /// `None` if the socket is next.
     fn take(&mut self, buffer: &mut [u8]) -> Option<Recv> {
         let Some(chunk) = self.chunks.front_mut() else { return self.end.take() };
@@ -84,10 +89,12 @@ mod tests {
     use crate::auth::AccountNo;
     use crate::config::Options;
     use crate::shard::fake::{Rig, leaf_role};
+    use crate::shard::neighbours::handover::Instruction;
     use crate::shard::service::PausedSubjects;
+    use crate::wire::errors::CloseReason;
 
     /// Returns how many bytes of 6 MB a paused leafnode cannot get rid of.
-    fn unread_in_pause(options: &Options) -> usize {
+    fn unread_in_pause(options: &Options, is_replaced: bool) -> usize {
         let mut rig = Rig::new(options, 1, 2);
         let subscriber = rig.connect(0, "CONNECT {\"verbose\":false}\r\nSUB * 1\r\n");
         let (leaf, _events) = rig.adopt(0, "edge", leaf_role(AccountNo(0), "E", false));
@@ -97,8 +104,13 @@ mod tests {
             String::from_iter((0..100).map(|subject| format!("{verb} {subject} {sid}60000\r\n{payload}\r\n")))
         };
         rig.send(leaf, &messages("LMSG", ""));
-        rig.shards[0].1.socket(leaf.1).has_ended = true;
+        rig.shards[0].1.socket(leaf.1).has_ended = !is_replaced;
         rig.send(leaf, "");
+        let (shard, world) = &mut rig.shards[0];
+        (0..5).for_each(|_| shard.ping_neighbour(world, leaf.1));
+        if is_replaced {
+            shard.instruct(world, shard.local.conns[leaf.1].cid, Instruction::Close(CloseReason::DuplicateLeafnode));
+        }
         assert_eq!(rig.heard(subscriber), "");
         let unread = rig.shards[0].1.socket(leaf.1).input.len();
 
@@ -115,8 +127,8 @@ mod tests {
 
     #[test]
     fn a_paused_leafnode_is_read_up_to_max_pending() {
-        assert_eq!(unread_in_pause(&Options::default()), 0);
-        let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() });
+        assert_eq!([false, true].map(|is_replaced| unread_in_pause(&Options::default(), is_replaced)), [0, 0]);
+        let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() }, false);
         assert!((3_800_000..4_000_000).contains(&unread), "{unread}");
     }
 }

@@ -68,6 +68,10 @@ impl Shard {
         match instruction {
             Instruction::Say(text) => self.say(slot, &text),
             Instruction::Renew(settings) => self.renew_settings(slot, *settings),
+            // Its next connection waits for this one, so the order holds.
+            Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].has_paused_input() => {
+                self.local.neighbour(slot).read_ahead.finish()
+            }
             Instruction::Close(reason) => self.close(io, slot, reason),
         }
     }
@@ -112,12 +116,16 @@ impl Shard {
     pub(crate) fn ping_neighbour<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         let settings = self.local.neighbour(slot).card.settings.clone();
         let conn = &self.local.conns[slot];
-        if conn.pings.outstanding >= settings.ping_max.max(1) {
+        // The answers of a paused leafnode wait behind its messages.
+        let is_read = !conn.has_paused_input();
+        if is_read && conn.pings.outstanding >= settings.ping_max.max(1) {
             self.local.counters.stale_connections += 1;
             return self.close(io, slot, CloseReason::StaleConnection);
         }
         self.timers.set_coarse(self.now, self.now + nanos(settings.ping_interval), (slot, conn.cid, Timer::Ping));
-        self.send_own_ping(slot);
+        if is_read {
+            self.send_own_ping(slot);
+        }
     }
 
     pub(super) fn take_own_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
