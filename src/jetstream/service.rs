@@ -668,6 +668,9 @@ impl JetStream {
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
+        if self.homes.get_mut(place).is_some_and(|home| home.keep_behind_creation(shard, source, &call, passed)) {
+            return;
+        }
         fingerprint.into_iter().for_each(|request| request.claim(out));
         let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };

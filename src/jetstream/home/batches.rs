@@ -95,8 +95,7 @@ impl Home {
         if self.streams.contains_key(&batch.of) {
             match batch.search(context) {
                 None => return self.leader.tasks.push(Task::Batch(batch)),
-                Some(Ok(Scanned::Paused)) => return self.leader.scans.resume(Task::Batch(batch)),
-                Some(Ok(_)) => batch.found.hold(&mut context.store, batch.of, 1),
+                Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1),
                 Some(Err(line)) => batch.sought = Sought::Failed(line),
             }
             batch.found.seqs = Vec::new();
@@ -161,7 +160,7 @@ impl Batch {
 
     /// Even one without wildcards counts the messages that follow it.
     pub(super) fn lane(&self) -> Lane {
-        Lane::Listings(self.asker.account)
+        Lane::Batches(self.asker.account)
     }
 
     /// The memory that it takes once its messages are held, about.
@@ -194,7 +193,7 @@ impl Batch {
 
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
     /// turn. An error is a status for the client.
-    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<Scanned, String>> {
+    fn search(&mut self, context: &mut Context<'_>) -> Option<Result<(), String>> {
         let (store, meter) = (&mut context.store, WorkMeter::start());
         let confirmation =
             *self.confirmation.get_or_insert_with(|| store.confirmation(context.now, self.of, Pending::NONE));
@@ -203,7 +202,7 @@ impl Batch {
         }
         loop {
             let next = match &mut self.sought {
-                Sought::Nothing | Sought::Failed(_) => return Some(Ok(Scanned::All)),
+                Sought::Nothing | Sought::Failed(_) => return Some(Ok(())),
                 Sought::Since(time, subject) => match store.search_since(self.of, *time)? {
                     Ok(first) => Sought::From(first, std::mem::take(subject)),
                     Err(error) => return Some(Err(status_of(error))),
@@ -236,7 +235,7 @@ impl Batch {
                             }
                             Search::Nothing => {
                                 self.sought = Sought::Nothing;
-                                return Some(Ok(Scanned::All));
+                                return Some(Ok(()));
                             }
                             Search::Found(seq) if self.found.seqs.len() < self.most => self.found.seqs.push(seq),
                             Search::Found(_) => self.more += 1,
@@ -259,7 +258,7 @@ impl Batch {
                     let upto = upto.unwrap_or(stream.last_seq());
                     let scanned = search.step(stream);
                     if scanned == Scanned::Paused {
-                        return Some(Ok(scanned));
+                        return None;
                     }
                     let Some(subjects) = search.last_messages(stream) else {
                         store.wake_stream(self.of);
@@ -276,7 +275,7 @@ impl Batch {
                     while let Some((subject, last)) = subjects.last_mut() {
                         if *last > upto {
                             if meter.is_step_done() {
-                                return Some(Ok(Scanned::Paused));
+                                return None;
                             }
                             match store.last_match(self.of, subject, cursor) {
                                 Search::Later => return None,

@@ -1,27 +1,35 @@
 //! Requests that may look at many subjects or messages. They advance in steps, within their account's share of the
 //! [budget of work](crate::base::work).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Weak};
 
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::base::work::{WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
+use crate::jetstream::api::subjects::Call;
+use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::shard::service::{Backpressure, Source};
+use crate::storage::log::Incarnation;
 
 /// A client is not read while so many bytes of requests like its own wait, until few are left.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 const FEW: usize = 16;
 /// Another server cannot be suspended. Its requests for that account are refused after so many bytes more.
 const ALLOWANCE_BYTES: usize = 32 << 20;
+/// Requests wait behind the creations of their consumers up to so many bytes. Further ones find no consumer.
+const BEHIND_BYTES_MAX: usize = 8 << 20;
 /// What a request takes beside its body, about.
 const REQUEST_BYTES: usize = 512;
 
-/// An account's gets and purges do not wait behind its listings, which run a few at a time.
+/// A few of each lane run at a time, so a kind that may take long has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
     Searches(AccountNo),
     Listings(AccountNo),
+    Batches(AccountNo),
+    Purges(AccountNo),
 }
 
 /// Those of one home that wait for nothing but the budget.
@@ -29,12 +37,51 @@ pub(super) enum Lane {
 pub(super) struct Scans {
     pub(super) queue: WorkQueue<Lane, Task>,
     pressure: BTreeMap<Lane, Backpressure>,
+    /// Changes that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
+    purges: VecDeque<(Incarnation, Weak<()>)>,
+    creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<Behind>)>,
+    behind_bytes: usize,
 }
 
+/// A request as it is relayed, with the shard of its home.
+type Behind = (u16, Source, Vec<u8>);
+
 impl Scans {
-    /// A task has taken a step, and has more to look at.
-    pub(super) fn resume(&mut self, task: Task) {
-        self.queue.resume(task.lane().expect("only scans take steps"), task);
+    pub(super) fn begin_purge(&mut self, of: Incarnation) -> Arc<()> {
+        let token = Arc::default();
+        self.purges.push_back((of, Arc::downgrade(&token)));
+        token
+    }
+
+    /// The last purge of a stream that is being scanned for.
+    pub(super) fn last_purge(&self, of: Incarnation) -> Weak<()> {
+        let last = self.purges.iter().rfind(|(stream, token)| *stream == of && token.strong_count() > 0);
+        last.map(|(_, token)| token.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn begin_creation(&mut self, of: Incarnation, name: &str) -> Arc<()> {
+        let token = Arc::default();
+        self.creations.entry((of, name.to_owned())).or_default().0 = Arc::downgrade(&token);
+        token
+    }
+
+    /// Lets the clients and requests go on that have no reason to wait any longer.
+    fn release(&mut self, context: &mut Context<'_>) {
+        self.pressure.retain(|lane, suspended| {
+            suspended.resume_if(context.out, |_| self.queue.len_of(*lane) <= FEW);
+            !suspended.is_empty()
+        });
+        self.purges.retain(|(_, token)| token.strong_count() > 0);
+        self.creations.retain(|_, (token, behind)| {
+            if token.strong_count() > 0 {
+                return true;
+            }
+            for (shard, source, request) in behind.drain(..) {
+                self.behind_bytes -= request.len();
+                context.out.relay(Some(shard), source, |bytes| bytes.extend_from_slice(&request));
+            }
+            false
+        });
     }
 }
 
@@ -43,7 +90,7 @@ impl Task {
     fn lane(&self) -> Option<Lane> {
         match self {
             Self::StreamInfo(asker, _, wish) => wish.lists_subjects().then_some(Lane::Listings(asker.account)),
-            Self::Purge(asker, _, wish) => wish.has_wildcard().then_some(Lane::Searches(asker.account)),
+            Self::Purge(asker, _, wish) => wish.is_scanning().then_some(Lane::Purges(asker.account)),
             Self::Get(get) => get.lane(),
             Self::Batch(batch) => Some(batch.lane()),
             Self::CreateConsumer(creation) => creation.lane(),
@@ -53,9 +100,38 @@ impl Task {
 }
 
 impl Home {
+    /// Keeps a request about a consumer that is being created, to be relayed to `shard` afterwards. Returns whether it does.
+    pub(in crate::jetstream) fn keep_behind_creation(
+        &mut self,
+        shard: u16,
+        source: Source,
+        call: &Call<'_>,
+        passed: Passed<'_>,
+    ) -> bool {
+        let (Call::ConsumerInfo { stream, name }
+        | Call::DeleteConsumer { stream, name }
+        | Call::ResetConsumer { stream, name }
+        | Call::PauseConsumer { stream, name }
+        | Call::Next { stream, name }) = *call
+        else {
+            return false;
+        };
+        if self.leader.scans.creations.is_empty() || self.leader.scans.behind_bytes > BEHIND_BYTES_MAX {
+            return false;
+        }
+        let (of, scans) = (self.find(passed.account, stream.as_bytes()), &mut self.leader.scans);
+        let creation = of.and_then(|of| scans.creations.get_mut(&(of, name.to_owned())));
+        let Some((_, behind)) = creation.filter(|(token, _)| token.strong_count() > 0) else { return false };
+        let mut request = Vec::new();
+        RelayMessage::Request(passed).encode(&mut request);
+        scans.behind_bytes += request.len();
+        behind.push((shard, source, request));
+        true
+    }
+
     /// Takes a new request, whose body has so many bytes.
     pub(super) fn begin_task(&mut self, context: &mut Context<'_>, source: Source, body_bytes: usize, task: Task) {
-        let (Scans { queue, pressure }, bytes) = (&mut self.leader.scans, REQUEST_BYTES + body_bytes);
+        let (Scans { queue, pressure, .. }, bytes) = (&mut self.leader.scans, REQUEST_BYTES + body_bytes);
         let crowded =
             queue.lane_to_wait_in(|| task.lane()).filter(|lane| queue.len_of(*lane) * bytes > WAITING_BYTES_MAX);
         if crowded
@@ -73,31 +149,37 @@ impl Home {
         self.leader.answers.refuse(context, &asker, &errors::TOO_MANY_REQUESTS);
     }
 
-    pub(super) fn attempt_within_budget(&mut self, context: &mut Context<'_>, task: Task) {
+    fn attempt_within_budget(&mut self, context: &mut Context<'_>, task: Task) {
         if let Some(lane) = self.leader.scans.queue.lane_to_wait_in(|| task.lane()) {
             return self.leader.scans.queue.push(lane, task);
         }
-        let meter = WorkMeter::start();
-        self.attempt(context, task);
+        let meter = self.take_step(context, task);
         self.leader.scans.queue.charge(meter);
     }
 
-    /// Tries the requests that wait for the budget, and then those that have waited for something else.
+    /// A scan that is not done after a whole step waits for nothing but its next one.
+    fn take_step(&mut self, context: &mut Context<'_>, task: Task) -> WorkMeter {
+        let (meter, waiting) = (WorkMeter::start(), self.leader.tasks.len());
+        self.attempt(context, task);
+        if meter.is_step_done()
+            && let Some(lane) = self.leader.tasks.get(waiting).and_then(Task::lane)
+        {
+            self.leader.scans.queue.resume(lane, self.leader.tasks.remove(waiting));
+        }
+        meter
+    }
+
+    /// Tries the requests that have waited, as far as the budget goes.
     pub(super) fn attempt_tasks(&mut self, context: &mut Context<'_>, may_deliver: bool) {
-        let others = std::mem::take(&mut self.leader.tasks);
         // A shard writes to no socket while its rings are full, so answers must let them drain.
         let is_held = |task: &Task| !may_deliver && matches!(task, Task::Get(_));
-        self.leader.scans.queue.begin_turn();
-        while let Some(task) = self.leader.scans.queue.pop() {
-            if is_held(&task) { self.leader.tasks.push(task) } else { self.attempt(context, task) }
-        }
-        for task in others {
+        for task in std::mem::take(&mut self.leader.tasks) {
             if is_held(&task) { self.leader.tasks.push(task) } else { self.attempt_within_budget(context, task) }
         }
-        let Scans { queue, pressure } = &mut self.leader.scans;
-        pressure.retain(|lane, suspended| {
-            suspended.resume_if(context.out, |_| queue.len_of(*lane) <= FEW);
-            !suspended.is_empty()
-        });
+        self.leader.scans.queue.begin_turn();
+        while let Some(task) = self.leader.scans.queue.pop() {
+            if is_held(&task) { self.leader.tasks.push(task) } else { _ = self.take_step(context, task) }
+        }
+        self.leader.scans.release(context);
     }
 }

@@ -1,7 +1,7 @@
 //! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
@@ -46,6 +46,8 @@ pub(super) struct InfoWish {
     barrier: Barrier,
     /// What the answer waits for beside the stream itself.
     after: Pending,
+    /// It waits while this purge scans.
+    purge: Weak<()>,
     /// The state at the moment when the subjects began to be listed.
     state: Option<State>,
     scan: SubjectScan,
@@ -85,11 +87,13 @@ pub(super) struct PurgeWish {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
+    /// While it asks the subjects for a wildcard.
+    scanning: Option<Arc<()>>,
 }
 
 impl PurgeWish {
-    pub(super) fn has_wildcard(&self) -> bool {
-        has_wildcard(&self.filter)
+    pub(super) fn is_scanning(&self) -> bool {
+        self.scanning.is_some()
     }
 }
 
@@ -488,6 +492,11 @@ impl Home {
         of: Incarnation,
         mut wish: Box<InfoWish>,
     ) {
+        if wish.purge.strong_count() > 0 {
+            // That brings the turn after the purge.
+            context.store.wake_stream(of);
+            return self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
+        }
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
@@ -497,7 +506,7 @@ impl Home {
         wish.state = wish.state.or(state.filter(|_| !wish.lists_subjects() || stream.has_exact_subjects()));
         let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(asker, of, wish)) };
         if wish.lists_subjects() && wish.list_subjects(stream) == Scanned::Paused {
-            return self.leader.scans.resume(Task::StreamInfo(asker, of, wish));
+            return self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
         }
         self.answer_info(context, &asker, of, *wish, state);
     }
@@ -586,7 +595,8 @@ impl Home {
         };
         match self.find(asker.account, name.as_bytes()) {
             Some(of) => {
-                let wish = Box::new(InfoWish { request, ..InfoWish::default() });
+                let wish =
+                    Box::new(InfoWish { request, purge: self.leader.scans.last_purge(of), ..InfoWish::default() });
                 self.begin_task(context, source, body.len(), Task::StreamInfo(asker, of, wish));
             }
             None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
@@ -621,7 +631,8 @@ impl Home {
             self.begin_at_one(context, of);
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
-        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep };
+        let scanning = has_wildcard(request.filter.as_bytes()).then(|| self.leader.scans.begin_purge(of));
+        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, scanning };
         self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
@@ -646,7 +657,7 @@ impl Home {
         self.note_growth(of);
     }
 
-    pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {
+    pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, mut wish: Box<PurgeWish>) {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
         // The stream may have been sealed or deleted while the purge has waited for a read.
@@ -660,7 +671,10 @@ impl Home {
                 self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
-            Err(Denied::Later) => self.leader.tasks.push(Task::Purge(asker, of, wish)),
+            Err(Denied::Later) => {
+                wish.scanning.take_if(|_| context.draft(of).is_gathering(&wish.filter, wish.below, wish.keep));
+                self.leader.tasks.push(Task::Purge(asker, of, wish));
+            }
             Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
                 self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
             }

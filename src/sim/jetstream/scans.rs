@@ -62,4 +62,18 @@ fn scans_are_exact_and_keep_to_the_budget() {
     let values = world.take(&reply).into_iter().filter(|got| header_value(&got.headers, "Nats-Sequence").is_some());
     assert_eq!(values.count() as u64, alarms);
     assert_eq!(world.done(0, "STREAM.PURGE.S", &json!({"filter": filter}))["purged"], alarms);
+
+    // More than the stream searches for at a time, and requests that must not overtake a scan.
+    for key in 1..=20 {
+        world.publish(
+            0,
+            &format!("{API}STREAM.PURGE.S"),
+            "purged",
+            json!({"filter": format!("*.{key}.*")}).to_string().as_bytes(),
+        );
+    }
+    assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], KEYS - ALARMS - 20);
+    let request = consumer_request("S", json!({"deliver_policy": "last_per_subject", "filter_subject": filter}));
+    world.publish(0, &format!("{API}CONSUMER.CREATE.S.brief"), "created", request.to_string().as_bytes());
+    world.done(0, "CONSUMER.DELETE.S.brief", &Value::Null);
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::base::work::STEP;
 
 /// Matching subjects after which a look-up with a pattern says "read".
-const SUBJECTS_MAX: usize = 1024;
+const SUBJECTS_MAX: u64 = 1024;
 /// The work of one step of a count. In tests even small counts race with changes.
 const COUNT_STEP: u64 = if cfg!(test) { 4 } else { STEP };
 
@@ -70,11 +70,10 @@ impl Stream {
             return Lookup::None;
         }
         // `sure` is the first that is known; something unknown may lie in `low..=high`.
-        let (mut sure, mut low, mut high, mut seen) = (u64::MAX, u64::MAX, 0, 0);
-        let is_complete = self.subjects.probe(filter, |id, subject| {
-            seen += 1;
+        let (mut sure, mut low, mut high) = (u64::MAX, u64::MAX, 0);
+        let probed = self.subjects.probe(filter, SUBJECTS_MAX, |id, subject| {
             if subject.last < from || subject.first > last {
-                return seen < SUBJECTS_MAX;
+                return true;
             }
             if self.subjects.view(id).is_listed() {
                 let mut all = self.subjects.view(id).known().map(|kept| kept.seq);
@@ -86,8 +85,9 @@ impl Stream {
                 low = low.min(subject.first.max(from));
                 high = high.max(subject.last);
             }
-            seen < SUBJECTS_MAX
+            true
         });
+        let is_complete = probed == Scanned::All;
         if !is_complete {
             (low, high) = (from, last);
         }
@@ -116,11 +116,10 @@ impl Stream {
             return self.prev(upto);
         }
         let upto = upto.min(self.last);
-        let (mut sure, mut low, mut high, mut seen) = (0, u64::MAX, 0, 0);
-        let is_complete = self.subjects.probe(filter, |id, subject| {
-            seen += 1;
+        let (mut sure, mut low, mut high) = (0, u64::MAX, 0);
+        let probed = self.subjects.probe(filter, SUBJECTS_MAX, |id, subject| {
             if subject.first > upto || subject.last < self.first {
-                return seen < SUBJECTS_MAX;
+                return true;
             }
             if self.subjects.view(id).is_listed() {
                 let all = self.subjects.view(id).known().map(|kept| kept.seq);
@@ -131,8 +130,9 @@ impl Stream {
                 low = low.min(subject.first);
                 high = high.max(subject.last.min(upto));
             }
-            seen < SUBJECTS_MAX
+            true
         });
+        let is_complete = probed == Scanned::All;
         if !is_complete {
             (low, high) = (self.first, upto);
         }
@@ -184,11 +184,11 @@ impl Stream {
     pub(crate) fn may_have_matched(&self, filter: &[u8], seqs: &RangeInclusive<u64>) -> bool {
         // Only messages that are owed still count for the bounds of their subjects.
         let mut may = self.owed.count(seqs.clone()) <= seqs.end() - seqs.start();
-        let is_complete = self.subjects.visit(filter, SUBJECTS_MAX as u64, |_, subject| {
+        let probed = self.subjects.probe(filter, SUBJECTS_MAX, |_, subject| {
             may |= subject.first <= *seqs.end() && subject.last >= *seqs.start();
             !may
         });
-        may || !is_complete
+        may || probed != Scanned::All
     }
 
     /// Whether the subjects count only living messages, and each knows its last one: see [`Draft::settle`].

@@ -200,12 +200,11 @@ impl Stream {
         if !self.index.is_masked() {
             return places::ANY;
         }
-        let (mut mask, mut count) = (0, 0);
-        let is_complete = self.subjects.visit(filter, crate::base::work::STEP, |id, _| {
+        let mut mask = 0;
+        let probed = self.subjects.probe(filter, FEW.into(), |id, _| {
             mask |= 1 << Subjects::mask_bit(self.subjects.text(id));
-            count += 1;
-            count <= FEW
+            true
         });
-        if count > FEW || !is_complete { places::ANY } else { mask }
+        if probed == Scanned::All { mask } else { places::ANY }
     }
 }

@@ -102,15 +102,13 @@ pub(super) struct Creation {
     config: ConsumerConfig,
     action: Action,
     start: StartSearch,
+    /// If it has to scan for that.
+    scanning: Option<Arc<()>>,
 }
 
 impl Creation {
     pub(super) fn lane(&self) -> Option<Lane> {
-        match self.config.deliver_policy {
-            DeliverPolicy::Last => Some(Lane::Searches(self.asker.account)),
-            DeliverPolicy::LastPerSubject => Some(Lane::Listings(self.asker.account)),
-            _ => None,
-        }
+        self.scanning.is_some().then_some(Lane::Listings(self.asker.account))
     }
 }
 
@@ -253,7 +251,12 @@ impl Home {
         body: &[u8],
     ) {
         match self.read_creation(context, &asker, call, headers, body) {
-            Ok(creation) => self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation))),
+            Ok(mut creation) => {
+                let scans =
+                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject);
+                creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
+                self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation)));
+            }
             Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
@@ -292,7 +295,15 @@ impl Home {
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
-        Ok(Creation { asker: asker.clone(), of, name, config, action: request.action, start: StartSearch::default() })
+        Ok(Creation {
+            asker: asker.clone(),
+            of,
+            name,
+            config,
+            action: request.action,
+            start: StartSearch::default(),
+            scanning: None,
+        })
     }
 
     /// Checks a request against the stream's other consumers, and returns the one that it updates.
@@ -345,9 +356,6 @@ impl Home {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
-            if creation.start.is_paused {
-                return self.leader.scans.resume(Task::CreateConsumer(creation));
-            }
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { asker, of, name, config, .. } = *creation;

@@ -21,8 +21,6 @@ pub(in crate::jetstream::home) struct StartSearch {
     backwards: Backwards,
     scan: SubjectScan,
     found: RoaringTreemap,
-    /// The last attempt has ended for no other reason than that its step was done.
-    pub(super) is_paused: bool,
 }
 
 impl StartSearch {
@@ -33,7 +31,6 @@ impl StartSearch {
         of: Incarnation,
         config: &ConsumerConfig,
     ) -> Option<Origin> {
-        self.is_paused = false;
         if !store.is_current(of, &mut self.barrier) {
             return None;
         }
@@ -54,8 +51,12 @@ impl StartSearch {
             DeliverPolicy::LastPerSubject => {
                 let note = |last| _ = last < next && self.found.insert(last);
                 match stream.scan_last_messages(&mut self.scan, &Vec::from_iter(config.filters()), note) {
-                    Scanned::All => return Some(Origin { each: self.found.iter().collect(), from: next }),
-                    Scanned::Paused => (self.next, self.is_paused) = (Some(next), true),
+                    Scanned::All => {
+                        // Some may have been replaced since their step.
+                        let each = self.found.iter().filter(|seq| stream.is_live(*seq)).collect();
+                        return Some(Origin { each, from: next });
+                    }
+                    Scanned::Paused => self.next = Some(next),
                     // What fits into one step is taken at one moment.
                     Scanned::Stopped if self.next.is_none() => (self.scan, self.found) = Default::default(),
                     Scanned::Stopped => {}
@@ -70,7 +71,6 @@ impl StartSearch {
         let meter = WorkMeter::start();
         for filter in config.filters().skip(self.filters_done) {
             if meter.is_step_done() {
-                self.is_paused = true;
                 store.wake_stream(of);
                 return None;
             }

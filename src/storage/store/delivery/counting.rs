@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::audience::Numbers;
 use crate::base::subject::literal_prefix;
-use crate::base::work::{self, WorkMeter};
+use crate::base::work::WorkMeter;
 use crate::storage::log::PlacedRun;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::reads::indexed::Indexed;
@@ -155,13 +155,17 @@ impl Store {
             };
             let Some(slot) = self.slot(key.stream) else { return false };
             let Some(entry) = slot.consumers.get(&key.number) else { return false };
-            let mut matching = 0;
+            let (mut matching, mut looked_upto) = (0, run.last_seq.max(block.from));
             for index in run.index_of(block.from).. {
                 let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
-                work::count_subject(message.subject);
+                entry.count_look(message.subject);
                 matching += u64::from(slot.stream.is_live(message.seq) && entry.wants(message.subject));
+                if meter.is_step_done() {
+                    looked_upto = message.seq;
+                    break;
+                }
             }
-            self.count_on(key, Some(matching), run.last_seq.max(block.from) + 1);
+            self.count_on(key, Some(matching), looked_upto + 1);
             self.keep_current(key, run);
         }
     }

@@ -238,7 +238,7 @@ impl Store {
     ) {
         let Some(slot) = self.streams.get_mut(&key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        let mut index = run.index_of(entry.consumer.next_seq());
+        let (mut index, meter) = (run.index_of(entry.consumer.next_seq()), WorkMeter::start());
         while *budget > 0
             && let Some((message, _)) = run.get(index)
             && let Want::New { from, to } = entry.consumer.next(now.tick())
@@ -248,8 +248,11 @@ impl Store {
         {
             index += 1;
             if !entry.wants(message.subject) {
-                work::count_subject(message.subject);
+                entry.count_look(message.subject);
                 entry.consumer.passed(from);
+                if meter.is_step_done() {
+                    return;
+                }
                 continue;
             }
             let bytes = message.subject.len() + message.headers.len() + message.payload.len();
@@ -526,7 +529,7 @@ impl Store {
             let wanted = |subject: &[u8]| any && entry.consumer.config().filters.is_empty() || entry.wants(subject);
             // The run may reach beyond the block. What cleaning has moved of the stream lies elsewhere, and the index
             // says where: only numbers within the block count.
-            let upto = block.upto.min(run.last_seq);
+            let (upto, in_run) = (block.upto.min(run.last_seq), WorkMeter::start());
             for index in run.index_of(block.from).. {
                 let Some((message, _)) = run.get(index) else { break };
                 if message.seq > upto {
@@ -536,7 +539,10 @@ impl Store {
                     let seq = message.seq;
                     return NextMessage::Found(run, seq);
                 }
-                work::count_subject(message.subject);
+                entry.count_look(message.subject);
+                if in_run.is_step_done() {
+                    return NextMessage::Later(message.seq);
+                }
             }
             // A run without any match costs as much as a delivery.
             seq = upto.max(block.from) + 1;
@@ -603,6 +609,12 @@ impl super::ConsumerSlot {
             self.consumer.lowest_of_earlier_filters()
         };
         audience.holds(number, std::mem::replace(&mut self.holds, lowest), lowest);
+    }
+
+    /// Counts the work of [`wants`](Self::wants).
+    fn count_look(&self, subject: &[u8]) {
+        work::count_subject(subject);
+        work::count(self.consumer.config().filters.len() as u64 / 2);
     }
 
     pub(super) fn wants(&self, subject: &[u8]) -> bool {

@@ -368,7 +368,7 @@ impl Decider<'_> {
         }
         self.follow_subjects();
         let (mut last, mut bound) = (0, 0);
-        self.draft.overlay.visit(&self.stream.subjects, filter, u64::MAX, |_, _, SubjectView { subject, .. }| {
+        self.draft.overlay.visit(&self.stream.subjects, filter, None, |_, _, SubjectView { subject, .. }| {
             let is_known = subject.is_exact && !self.draft.owed.contains(subject.last);
             let highest = if is_known { &mut last } else { &mut bound };
             *highest = subject.last.max(*highest);

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::queue::Queue;
 use crate::base::subject::{has_wildcard, is_same, matches};
+use crate::storage::stream::Scanned;
 use crate::storage::stream::change::Change;
 use crate::storage::stream::index::subjects::{Kept, Subject, SubjectId, SubjectView, Subjects};
 
@@ -127,30 +128,35 @@ impl Overlay {
     }
 
     /// Visits the subjects that `filter` matches, in no order, until `each` says `false`. Those that the stream has come
-    /// with their id there. Returns `false` if that takes more than `work_max`.
+    /// with their id there. With `most` it is a [probe](Subjects::probe).
     pub(super) fn visit(
         &self,
         subjects: &Subjects,
         filter: &[u8],
-        work_max: u64,
+        most: Option<u64>,
         mut each: impl FnMut(&[u8], Option<SubjectId>, SubjectView<'_>) -> bool,
-    ) -> bool {
+    ) -> Scanned {
         if !has_wildcard(filter) {
             if let Some(view) = self.get(subjects, filter) {
                 each(filter, subjects.find(filter), view);
             }
-            return true;
+            return Scanned::All;
         }
         for touched in self.touched.iter().filter(|touched| matches(filter, &touched.text)) {
             if touched.view().is_some_and(|view| !each(&touched.text, subjects.find(&touched.text), view)) {
-                return true;
+                return Scanned::Stopped;
             }
         }
-        self.hides_stream
-            || subjects.visit(filter, work_max, |id, _| {
-                let text = subjects.text(id);
-                self.touched(text).is_some() || each(text, Some(id), subjects.view(id))
-            })
+        let untouched = |id, _| {
+            let text = subjects.text(id);
+            self.touched(text).is_some() || each(text, Some(id), subjects.view(id))
+        };
+        match most {
+            _ if self.hides_stream => {}
+            Some(most) => return subjects.probe(filter, most, untouched),
+            None => _ = subjects.visit(filter, u64::MAX, untouched),
+        }
+        Scanned::All
     }
 }
 

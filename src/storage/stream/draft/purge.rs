@@ -11,6 +11,7 @@ use super::removing::Details;
 use super::*;
 use crate::base::subject::selects;
 use crate::base::work::{self, STEP};
+use crate::storage::stream::Scanned;
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::learning::Reading;
 
@@ -100,6 +101,13 @@ impl Gather {
 /// A message to be removed, and what the stream knows of it.
 pub(super) type Victim = (u64, Option<Known>);
 
+impl Draft {
+    /// Whether the log is being read for a purge. It has to be asked for in each turn then, or it may lose its place.
+    pub(crate) fn is_gathering(&self, filter: &[u8], below: u64, keep: u64) -> bool {
+        self.gathers.iter().any(|gather| gather.is_for(filter, Purpose::Purge { keep }, below - 1))
+    }
+}
+
 impl Decider<'_> {
     /// Removes messages, and counts them exactly. `None` if something has to be read first, or only a slice has gone:
     /// settle, then ask again with the same request.
@@ -132,10 +140,14 @@ impl Decider<'_> {
     ) -> Option<(Vec<Victim>, u64)> {
         let purpose = Purpose::Purge { keep };
         let has_begun = self.draft.gathers.iter().any(|gather| gather.is_for(filter, purpose, upto));
-        if !has_begun && let Some(mut victims) = self.listed(filter, upto, PURGE_SLICE) {
-            victims.retain(|(seq, _)| self.is_live(*seq));
-            victims.truncate((victims.len() as u64).saturating_sub(keep) as usize);
-            return Some((victims, 0));
+        match (!has_begun).then(|| self.listed(filter, upto, Some(PURGE_SLICE as u64))) {
+            Some(Ok(mut victims)) => {
+                victims.retain(|(seq, _)| self.is_live(*seq));
+                victims.truncate((victims.len() as u64).saturating_sub(keep) as usize);
+                return Some((victims, 0));
+            }
+            Some(Err(Scanned::Paused)) => return None,
+            Some(Err(_)) | None => {}
         }
         let place = self.search_for(filter, purpose, upto)?;
         let gather = &mut self.draft.gathers[place];
@@ -260,14 +272,14 @@ impl Decider<'_> {
         // All are looked for together, and no search is used up before all have ended.
         let mut is_found = true;
         for filter in &filters {
-            is_found &= self.listed(filter, upto, usize::MAX).is_some()
-                || self.search_for(filter, Purpose::Rollup, upto).is_some();
+            is_found &=
+                self.listed(filter, upto, None).is_ok() || self.search_for(filter, Purpose::Rollup, upto).is_some();
         }
         if !is_found {
             return Err(RefusalReason::Unsettled);
         }
         let victims = filters.iter().flat_map(|filter| {
-            self.listed(filter, upto, usize::MAX).unwrap_or_else(|| {
+            self.listed(filter, upto, None).unwrap_or_else(|_| {
                 let place = self.search_for(filter, Purpose::Rollup, upto).expect("it has ended");
                 let gather = self.draft.gathers.swap_remove(place);
                 self.victims_of(&gather, 0)
@@ -355,11 +367,11 @@ impl Decider<'_> {
     fn bounds_of(&mut self, filter: &[u8]) -> (u64, u64) {
         self.follow_subjects();
         let (mut first, mut last) = (u64::MAX, 0);
-        let is_complete = self.draft.overlay.visit(&self.stream.subjects, filter, STEP, |_, _, view| {
+        let probed = self.draft.overlay.visit(&self.stream.subjects, filter, Some(STEP), |_, _, view| {
             (first, last) = (first.min(view.subject.first), last.max(view.subject.last));
             true
         });
-        if is_complete && first < u64::MAX { (first, last) } else { (0, u64::MAX) }
+        if probed == Scanned::All && first < u64::MAX { (first, last) } else { (0, u64::MAX) }
     }
 
     /// Ends the searches that were given up: each costs every publish a look.
@@ -371,19 +383,19 @@ impl Decider<'_> {
         }
     }
 
-    /// Messages whose subject `filter` matches, ascending, if each of them is known, and there are at most `most` of them
-    /// and of the subjects to look at.
-    fn listed(&mut self, filter: &[u8], upto: u64, most: usize) -> Option<Vec<Victim>> {
+    /// Messages whose subject `filter` matches, ascending, if each of them is known and they are `most` or fewer.
+    /// After [`Scanned::Paused`] a later call may tell.
+    fn listed(&mut self, filter: &[u8], upto: u64, most: Option<u64>) -> Result<Vec<Victim>, Scanned> {
         self.follow_subjects();
         let (mut victims, mut is_known) = (Vec::new(), true);
-        let is_complete = self.draft.overlay.visit(&self.stream.subjects, filter, most as u64, |_, id, view| {
+        let probed = self.draft.overlay.visit(&self.stream.subjects, filter, most, |_, id, view| {
             victims.extend(view.known().filter(|kept| kept.seq <= upto).map(|Kept { seq, size, record }| {
                 (seq, id.map(|subject| Known { seq, time: 0, subject, size, record }))
             }));
-            is_known = view.is_listed() && victims.len() <= most;
+            is_known = view.is_listed() && most.is_none_or(|most| victims.len() as u64 <= most);
             is_known
         });
         victims.sort_unstable_by_key(|(seq, _)| *seq);
-        (is_known && is_complete).then_some(victims)
+        if is_known && probed == Scanned::All { Ok(victims) } else { Err(probed) }
     }
 }

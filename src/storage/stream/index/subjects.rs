@@ -14,6 +14,7 @@ mod capture;
 mod older;
 mod restoring;
 mod scan;
+mod selections;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -24,6 +25,7 @@ use self::capture::{Capture, fixed_bytes};
 use self::older::Older;
 pub(crate) use self::restoring::Restoring;
 pub(crate) use self::scan::{Scanned, SubjectScan};
+use self::selections::Selections;
 use super::order::Order;
 use super::texts::{Address, Texts};
 use crate::base::subject::arena::Arena;
@@ -136,8 +138,7 @@ pub(crate) struct Subjects {
     encoded_bytes: usize,
     /// The snapshot that is being encoded.
     capture: Option<Box<Capture>>,
-    /// The hash of the last filter that was too broad for a probe, and how many more probes believe that.
-    broad: Cell<(u32, u32)>,
+    selections: RefCell<Selections>,
     /// Of the scans that follow new subjects.
     journals: RefCell<Vec<std::sync::Weak<scan::Journal>>>,
 }
@@ -157,7 +158,7 @@ impl Subjects {
             vague: BTreeSet::new(),
             encoded_bytes: 0,
             capture: None,
-            broad: Cell::default(),
+            selections: RefCell::default(),
             journals: RefCell::default(),
         }
     }
@@ -375,12 +376,14 @@ impl Subjects {
         self.encoded_bytes += fixed_bytes(text) + slot.encoded_bytes();
         self.exclude(id);
         self.journal(text);
+        self.selections.get_mut().add(id, text);
         id
     }
 
     fn free_slot(&mut self, id: SubjectId) {
         self.preserve(id);
         self.older.remove(id);
+        self.selections.get_mut().remove(id);
         self.vague.remove(&id);
         self.len -= 1;
         if self.len == 0 {

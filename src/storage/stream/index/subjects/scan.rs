@@ -1,16 +1,13 @@
 //! Finding the subjects that a filter matches, within the [budget of work](crate::base::work).
 //!
-//! All subjects with the filter's literal prefix have to be looked at. A *probe* gives up after a step, and its caller reads
-//! messages instead. A [`SubjectScan`] goes on in later turns, in the order of the texts, while subjects come and go.
+//! All subjects with the filter's literal prefix have to be looked at. A [`SubjectScan`] does that in steps, in the order of the
+//! texts, while subjects come and go.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{Subject, SubjectId, Subjects};
 use crate::base::subject::{has_wildcard, literal_prefix, matches, selects};
-use crate::base::work::{self, STEP, WorkMeter};
-
-/// A search probes for each block that it reads. After one probe has given up, so many more do so at once.
-const SKIPPED_PROBES: u32 = 256;
+use crate::base::work::{self, WorkMeter};
 
 /// The subjects that have come since a scan's last step.
 pub(super) type Journal = Mutex<Vec<Box<[u8]>>>;
@@ -48,20 +45,6 @@ impl Subjects {
     /// `work_max`.
     pub(crate) fn visit(&self, filter: &[u8], work_max: u64, each: impl FnMut(SubjectId, Subject) -> bool) -> bool {
         self.walk(filter, None, work_max, each).0 != Scanned::Paused
-    }
-
-    /// The same within a step. Returns whether all were visited.
-    pub(crate) fn probe(&self, filter: &[u8], each: impl FnMut(SubjectId, Subject) -> bool) -> bool {
-        let (broad, skips) = self.broad.get();
-        if skips > 0 && broad == self.hash(filter) {
-            self.broad.set((broad, skips - 1));
-            return false;
-        }
-        let is_complete = self.walk(filter, None, STEP, each).0 == Scanned::All;
-        if !is_complete {
-            self.broad.set((self.hash(filter), SKIPPED_PROBES));
-        }
-        is_complete
     }
 
     /// The next step of a scan, which has the same filters each time.
