@@ -165,7 +165,7 @@ fn series_are_bounded_and_totals_are_whole() {
     let series = |metrics: &Metrics| metrics.0.lines().filter(|line| !line.starts_with('#')).count();
     let fixed = series(&Metrics::of(&server, "?limit=0"));
     assert!(fixed < 250, "{fixed} series");
-    assert_eq!(series(&metrics), fixed + 500 * (10 + 12));
+    assert_eq!(series(&metrics), fixed + 500 * (10 + 12) + 1, "of streams, consumers and the account");
 
     let few = Metrics::of(&server, "?limit=2&prefix=nats");
     assert_eq!(few.values("leat_stream_messages", ""), [3.0, 0.0], "the largest come first");

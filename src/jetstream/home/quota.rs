@@ -12,9 +12,12 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::Incarnation;
 use crate::storage::stream::Inbound;
 
-/// What a stream takes in memory beside its indexes, and a consumer beside its configuration, about.
-const STREAM_BYTES: usize = 8 << 10;
-pub(super) const CONSUMER_BYTES: usize = 2 << 10;
+/// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, and a
+/// large one is made of many small texts.
+pub(super) fn memory_of_record(record: Option<&[u8]>) -> usize {
+    let bytes = record.map_or(0, <[u8]>::len);
+    2048 + 2 * bytes + 16 * bytes.saturating_sub(2048)
+}
 
 impl Server {
     /// Whether memory lets an account have more subjects, message ids or streams.
@@ -198,7 +201,8 @@ impl Home {
         for of in self.grown.drain(..) {
             // It may have been deleted since.
             let Some(stream) = context.store.stream(of) else { continue };
-            let (accounts, memory_bytes) = (&context.server.accounts, STREAM_BYTES + stream.index_bytes());
+            let (accounts, record) = (&context.server.accounts, context.store.stream_meta(of));
+            let memory_bytes = memory_of_record(record) + stream.index_bytes();
             if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
                 entry.charge.set(context.server, draft.bytes());
                 entry.charge.memory.set(memory_bytes, || accounts.load(entry.charge.account?));

@@ -23,12 +23,14 @@ use crate::wire::parser::{Command, Publish};
 const QUEUE_NAME_MAX: usize = u16::MAX as usize;
 /// Queue group name that the reference reserves.
 const RESERVED_QUEUE: &[u8] = b"_sys_";
-/// A client gets so many subscriptions however short memory is: it takes some to free any.
+/// A client gets so many subscriptions to short subjects however short memory is: it takes some to free any.
 const ASSURED_SUBSCRIPTIONS: usize = 16;
+const SHORT_SUBJECT_BYTES: usize = 64;
 
 /// What a subscription takes on all shards, about.
 fn memory_bytes(sub: &Sub, shards: u16) -> isize {
-    let pattern = 64 + sub.subject.len() + sub.queue.as_ref().map_or(0, |queue| queue.len());
+    let nodes = if subject::has_wildcard(&sub.subject) { subject::tokens(&sub.subject).count() } else { 1 };
+    let pattern = 80 * nodes + sub.subject.len() + sub.queue.as_ref().map_or(0, |queue| queue.len());
     (128 + sub.sid.len() + pattern * (1 + usize::from(shards))) as isize
 }
 
@@ -211,7 +213,7 @@ impl Shard {
             return self.violation(slot, &Violation::SubscribeTokens(subject, sid));
         }
         let facts = self.config.access.account(conn.account);
-        let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS
+        let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS && subject.len() <= SHORT_SUBJECT_BYTES
             || self.config.budget.has_room_for_subscriptions(|| facts.load.memory_bytes());
         if !has_room || self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
             return self.violation(slot, &Violation::MaximumSubscriptions);

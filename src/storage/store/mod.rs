@@ -251,6 +251,8 @@ struct StreamSlot {
     got: u64,
     /// See [`Store::set_account`].
     account: u32,
+    /// [`Stream::index_bytes`], as the face has heard of them.
+    noted_index_bytes: usize,
     /// `None` for a stream without a group.
     replica: Option<Box<Replica>>,
 }
@@ -622,6 +624,7 @@ impl StreamSlot {
             compresses: false,
             got: u64::MAX,
             account: 0,
+            noted_index_bytes: 0,
             replica: None,
         })
     }

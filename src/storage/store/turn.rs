@@ -71,6 +71,7 @@ impl Store {
                     self.settle(now, of);
                     self.review_expiry_wait(now, of);
                     self.note_size(of, before);
+                    self.note_indexes(of);
                 }
                 Wake::Consumer(key) if self.is_held_back(key) => self.dirty.push_back(wake),
                 Wake::Consumer(key) => self.serve_within_budget(now, key, outlet),
@@ -135,14 +136,24 @@ impl Store {
         self.withholds || !self.has_room_for_records(key)
     }
 
-    /// Of messages and indexes.
     pub(super) fn bytes_of(&self, of: Incarnation) -> u64 {
-        self.slot(of).map_or(0, |slot| slot.draft.bytes() + slot.stream.index_bytes() as u64)
+        self.slot(of).map_or(0, |slot| slot.draft.bytes())
     }
 
     /// A stream has had so many bytes before something happened that nobody has asked for.
     pub(super) fn note_size(&mut self, of: Incarnation, before: u64) {
         if self.bytes_of(of) < before {
+            self.note_resized(of);
+        }
+    }
+
+    /// Indexes change with a commit, later than the request that the face has charged for.
+    fn note_indexes(&mut self, of: Incarnation) {
+        const STEP_BYTES: usize = 16 << 10;
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let (before, bytes) = (slot.noted_index_bytes, slot.stream.index_bytes());
+        if before.abs_diff(bytes) >= STEP_BYTES {
+            slot.noted_index_bytes = bytes;
             self.note_resized(of);
         }
     }

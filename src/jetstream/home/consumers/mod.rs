@@ -24,7 +24,7 @@ use self::pull::PullInbox;
 use self::push::Push;
 use self::start::StartSearch;
 use super::definitions::Answer;
-use super::quota::CONSUMER_BYTES;
+use super::quota::memory_of_record;
 use super::scans::Lane;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
@@ -146,9 +146,8 @@ impl ConsumerEntry {
 }
 
 impl ConsumerEntry {
-    /// Charges its account. The configuration is kept as a record and as a value.
     fn charge(&mut self, context: &Context<'_>, key: ConsumerKey) {
-        let bytes = CONSUMER_BYTES + 2 * context.store.consumer_meta(key).map_or(0, <[u8]>::len);
+        let bytes = memory_of_record(context.store.consumer_meta(key));
         self.memory.set(bytes, || context.server.accounts.load(self.account));
     }
 
