@@ -111,6 +111,7 @@ impl Shard {
         let Some(pause) = number.and_then(|number| self.client_pauses.pauses.get_mut(&number)) else { return false };
         pause.clients.push((slot, conn.cid));
         conn.suspensions += 1;
+        conn.neighbour.iter_mut().for_each(|neighbour| neighbour.read_ahead.begin());
         true
     }
 

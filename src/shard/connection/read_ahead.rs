@@ -2,6 +2,8 @@
 //!
 //! Its clients have flushed that, and it would be lost in the leafnode's buffers if that stopped now. So the shard takes as
 //! much as it would queue for a client. After the pause, reads take from here first, in their usual portions.
+//!
+//! The leafnode is *behind* until its socket is empty too. Until then neither pings, a failed write nor its next connection close it.
 
 use std::collections::VecDeque;
 
@@ -13,18 +15,46 @@ use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
 use crate::shard::slots::ConnSlot;
 
+/// A leafnode whose socket never gets empty counts as behind for so many bytes of it.
+const CATCH_UP_BYTES: usize = 64 << 20;
+
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
     chunks: VecDeque<Bytes>,
     bytes: usize,
     /// How the input has ended behind them.
     end: Option<Recv>,
+    /// What is left of [`CATCH_UP_BYTES`]; 0 unless it is behind.
+    catch_up_bytes: usize,
+    is_replaced: bool,
 }
 
 impl ReadAhead {
-    /// Has the connection end behind what is kept.
+    pub(super) fn begin(&mut self) {
+        self.catch_up_bytes = CATCH_UP_BYTES;
+    }
+
+    /// Has the connection end once it has caught up.
     pub(crate) fn finish(&mut self) {
-        self.end.get_or_insert(Recv::End);
+        self.is_replaced = true;
+    }
+
+    #[cold]
+    fn catch_up<I: Io>(&mut self, io: &mut I, slot: ConnSlot, buffer: &mut [u8]) -> Recv {
+        if let Some(kept) = self.take(buffer) {
+            return kept;
+        }
+        match io.recv(slot, buffer) {
+            Recv::Data { bytes, .. } if bytes < self.catch_up_bytes => {
+                self.catch_up_bytes -= bytes;
+                Recv::Data { bytes, more: true }
+            }
+            _ if self.is_replaced => Recv::End,
+            last => {
+                self.catch_up_bytes = 0;
+                last
+            }
+        }
     }
 
     /// `None` if the socket is next.
@@ -46,8 +76,12 @@ impl Conn {
     /// [`Io::recv`], behind what was read ahead.
     #[inline]
     pub(super) fn receive<I: Io>(&mut self, io: &mut I, slot: ConnSlot, buffer: &mut [u8]) -> Recv {
-        let kept = self.neighbour.as_mut().and_then(|neighbour| neighbour.read_ahead.take(buffer));
-        kept.unwrap_or_else(|| io.recv(slot, buffer))
+        match &mut self.neighbour {
+            Some(neighbour) if neighbour.read_ahead.catch_up_bytes > 0 => {
+                neighbour.read_ahead.catch_up(io, slot, buffer)
+            }
+            _ => io.recv(slot, buffer),
+        }
     }
 
     #[inline]
@@ -55,9 +89,14 @@ impl Conn {
         self.neighbour.as_ref().map_or(0, |neighbour| neighbour.read_ahead.bytes)
     }
 
+    pub(crate) fn is_leafnode_behind(&self) -> bool {
+        self.closing.is_none()
+            && self.neighbour.as_ref().is_some_and(|neighbour| neighbour.read_ahead.catch_up_bytes > 0)
+    }
+
     /// Whether a pause has kept commands from being executed until now.
     pub(crate) fn has_paused_input(&self) -> bool {
-        self.input.is_paused() || self.read_ahead_bytes() > 0
+        self.input.is_paused() || self.is_leafnode_behind()
     }
 }
 
@@ -128,7 +167,7 @@ mod tests {
     #[test]
     fn a_paused_leafnode_is_read_up_to_max_pending() {
         assert_eq!([false, true].map(|is_replaced| unread_in_pause(&Options::default(), is_replaced)), [0, 0]);
-        let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() }, false);
+        let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() }, true);
         assert!((3_800_000..4_000_000).contains(&unread), "{unread}");
     }
 }
