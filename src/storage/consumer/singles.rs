@@ -18,7 +18,13 @@ pub(super) struct Singles {
 
 impl FromIterator<u64> for Singles {
     fn from_iter<I: IntoIterator<Item = u64>>(seqs: I) -> Self {
-        let mut singles = Self { front: BTreeSet::new(), rest: seqs.into_iter().collect() };
+        RoaringTreemap::from_iter(seqs).into()
+    }
+}
+
+impl From<RoaringTreemap> for Singles {
+    fn from(rest: RoaringTreemap) -> Self {
+        let mut singles = Self { front: BTreeSet::new(), rest };
         singles.refill();
         singles
     }

@@ -38,10 +38,10 @@ impl Pair {
 }
 
 /// Where a consumer begins: see [`super::Start`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Origin {
-    /// Sequence numbers of single messages that come first, ascending and below `from`.
-    pub(crate) each: Vec<u64>,
+    /// Sequence numbers of single messages that come first, all below `from`.
+    pub(crate) each: RoaringTreemap,
     /// From here on all matching messages come.
     pub(crate) from: u64,
 }
@@ -50,7 +50,7 @@ impl Origin {
     /// Begins at that sequence number.
     #[must_use]
     pub fn at(from: u64) -> Self {
-        Self { each: Vec::new(), from }
+        Self { from, ..Self::default() }
     }
 }
 
@@ -140,11 +140,11 @@ impl Consumer {
     pub(crate) fn new(now: &Clock, config: Config, origin: Origin) -> Result<Self, Invalid> {
         config.validate()?;
         let mut consumer = Self::blank(config.shared());
-        let first = origin.each.first().copied().unwrap_or(origin.from).min(origin.from);
+        let first = origin.each.min().unwrap_or(origin.from).min(origin.from);
         consumer.delivered.stream_seq = first.saturating_sub(1);
         consumer.floor = consumer.delivered;
         consumer.next_seq = origin.from.max(1);
-        consumer.each = origin.each.into_iter().collect();
+        consumer.each = origin.each.into();
         consumer.reserved = RESERVED_BLOCK;
         consumer.start(now);
         Ok(consumer)

@@ -1,5 +1,7 @@
 //! Which message: by number, by time, by subject.
 
+use roaring::RoaringTreemap;
+
 use super::index::subjects::{Subject, SubjectView};
 use super::*;
 use crate::base::work::STEP;
@@ -215,6 +217,13 @@ impl Stream {
     ) -> Scanned {
         self.subjects
             .scan(scan, filters, STEP, |_, it| it.last < self.first || self.known_last(it).map(&mut each).is_some())
+    }
+
+    /// Those of some committed messages that are still there.
+    pub(crate) fn live_among(&self, seqs: &RoaringTreemap) -> RoaringTreemap {
+        let mut live = self.deleted.absent_among(seqs);
+        live.remove_range(..self.first);
+        live
     }
 
     /// The last message of exactly this subject, or 0; `None` if that has to be read.

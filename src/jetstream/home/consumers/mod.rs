@@ -359,7 +359,8 @@ impl Home {
         };
         let Creation { asker, of, name, config, .. } = *creation;
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
-        let bytes = recorded_bytes(context, of, &config.engine(), record.len() + size_of_val(&*origin.each));
+        let bytes =
+            recorded_bytes(context, of, &config.engine(), record.len() + size_of::<u64>() * origin.each.len() as usize);
         let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
         if !has_room || config.is_durable() && !self.streams[&of].has_room_for_definitions(context, record.len()) {
             return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);

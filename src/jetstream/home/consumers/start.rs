@@ -53,7 +53,7 @@ impl StartSearch {
                 match stream.scan_last_messages(&mut self.scan, &Vec::from_iter(config.filters()), note) {
                     Scanned::All => {
                         // Some may have been replaced since their step.
-                        let each = self.found.iter().filter(|seq| stream.is_live(*seq)).collect();
+                        let each = stream.live_among(&self.found);
                         return Some(Origin { each, from: next });
                     }
                     Scanned::Paused => self.next = Some(next),

@@ -201,7 +201,7 @@ fn a_change_of_address_sends_everything_again() {
 
 #[test]
 fn single_messages_come_first_and_may_be_gone() {
-    let origin = Origin { each: vec![2, 5, 7], from: 9 };
+    let origin = Origin { each: [2, 5, 7].into(), from: 9 };
     let mut rig = Rig::with(Config::default(), origin, 8);
     assert_eq!(rig.consumer.info().delivered, pair(0, 1));
     assert_eq!(rig.consumer.info().num_pending, 3);

@@ -125,7 +125,7 @@ fn a_restart_counts_waits_and_deliveries_as_configured() {
 
 #[test]
 fn configuration_and_single_messages_are_recorded() {
-    let origin = Origin { each: vec![3, 900, 70_000], from: 80_000 };
+    let origin = Origin { each: [3, 900, 70_000].into(), from: 80_000 };
     let config = Config { max_deliver: NonZeroU32::new(7), filters: vec!["a.*".into()], ..Config::default() };
     let mut consumer = Consumer::new(&clock(Tick::default()), config.clone(), origin).unwrap();
     let mut bytes = Vec::new();
@@ -145,7 +145,7 @@ fn configuration_and_single_messages_are_recorded() {
 
 #[test]
 fn a_list_of_single_messages_goes_on_where_it_was() {
-    let mut rig = Rig::with(Config::default(), Origin { each: vec![2, 5, 7], from: 9 }, 8);
+    let mut rig = Rig::with(Config::default(), Origin { each: [2, 5, 7].into(), from: 9 }, 8);
     let mut first = Vec::new();
     rig.consumer.snapshot(&mut first);
     rig.join(2);

@@ -55,7 +55,7 @@ impl Rig {
     /// A consumer from `origin` over a stream of `stored` messages of 100 bytes, stored 1 s apart up to 1,000 s.
     pub(super) fn with(config: Config, origin: Origin, stored: u64) -> Self {
         let now = Tick::new(1000 * SECOND);
-        let count = origin.each.len() as u64 + (stored + 1).saturating_sub(origin.from);
+        let count = origin.each.len() + (stored + 1).saturating_sub(origin.from);
         let mut consumer = Consumer::new(&clock(now), config, origin).unwrap();
         let mark = consumer.first_record(&mut Vec::new());
         consumer.flushed(mark);

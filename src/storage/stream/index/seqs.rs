@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use roaring::RoaringBitmap;
+use roaring::{RoaringBitmap, RoaringTreemap};
 
 use crate::storage::log::format::varint::{Reader, put};
 use crate::storage::stream::Flaw;
@@ -92,6 +92,17 @@ impl Seqs {
 
     pub(crate) fn len(&self) -> u64 {
         self.count(0..=u64::MAX)
+    }
+
+    /// Those numbers of another set that this one lacks.
+    pub(crate) fn absent_among(&self, seqs: &RoaringTreemap) -> RoaringTreemap {
+        let maps =
+            seqs.bitmaps().map(|(half, map)| (half, self.map(half).map_or_else(|| map.clone(), |own| map - own)));
+        let mut absent = RoaringTreemap::from_bitmaps(maps.filter(|(_, map)| !map.is_empty()));
+        for (first, last) in self.parts.iter().flat_map(|parts| parts.long_from(0)) {
+            absent.remove_range(first..=last);
+        }
+        absent
     }
 
     pub(crate) fn contains(&self, seq: u64) -> bool {
