@@ -100,13 +100,16 @@ impl Subjects {
         }
         let (prefix, meter) = (literal_prefix(filter), WorkMeter::start());
         let is_all_below = filter.len() == prefix.len() + 1 && filter.ends_with(b">");
+        // That tells most subjects apart sooner than their tokens do.
+        let suffix = memchr::memrchr2(b'*', b'>', filter).map_or(filter, |last| &filter[last + 1..]);
         let (mut end, mut passed) = (Scanned::All, None);
         let look = |id| {
             let text = self.text(id);
             if after.is_some() && !text.starts_with(prefix) {
                 return false;
             }
-            let is_match = if is_all_below { text.len() > prefix.len() } else { matches(filter, text) };
+            let is_match =
+                if is_all_below { text.len() > prefix.len() } else { text.ends_with(suffix) && matches(filter, text) };
             if meter.spent() >= work_max {
                 end = Scanned::Paused;
             } else if is_match && !each(id, self.get(id)) {
