@@ -622,7 +622,7 @@ impl Home {
             || !self.leader.touched.is_empty()
             || !self.grown.is_empty()
             || self.leader.tenures.goes_on()
-            || !self.leader.scans.queue.is_empty()
+            || self.leader.scans.goes_on()
             || !self.leader.marked.is_empty();
         let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
         has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()

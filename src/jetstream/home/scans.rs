@@ -41,19 +41,26 @@ pub(super) struct Scans {
     purges: VecDeque<(Incarnation, Weak<()>)>,
     creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<Behind>)>,
     behind_bytes: usize,
+    /// A purge has ended its scan in the last turn.
+    has_released: bool,
 }
 
 /// A request as it is relayed, with the shard of its home.
 type Behind = (u16, Source, Vec<u8>);
 
 impl Scans {
+    /// Whether a turn is due at once.
+    pub(super) fn goes_on(&self) -> bool {
+        !self.queue.is_empty() || self.has_released
+    }
+
     pub(super) fn begin_purge(&mut self, of: Incarnation) -> Arc<()> {
         let token = Arc::default();
         self.purges.push_back((of, Arc::downgrade(&token)));
         token
     }
 
-    /// The last purge of a stream that is being scanned for.
+    /// The last purge of a stream that scans, or waits for one that does.
     pub(super) fn last_purge(&self, of: Incarnation) -> Weak<()> {
         let last = self.purges.iter().rfind(|(stream, token)| *stream == of && token.strong_count() > 0);
         last.map(|(_, token)| token.clone()).unwrap_or_default()
@@ -71,7 +78,9 @@ impl Scans {
             suspended.resume_if(context.out, |_| self.queue.len_of(*lane) <= FEW);
             !suspended.is_empty()
         });
+        let before = self.purges.len();
         self.purges.retain(|(_, token)| token.strong_count() > 0);
+        self.has_released = self.purges.len() < before;
         self.creations.retain(|_, (token, behind)| {
             if token.strong_count() > 0 {
                 return true;
@@ -112,6 +121,8 @@ impl Home {
         | Call::DeleteConsumer { stream, name }
         | Call::ResetConsumer { stream, name }
         | Call::PauseConsumer { stream, name }
+        | Call::CreateDurable { stream, name }
+        | Call::CreateConsumer { stream, name: Some(name), .. }
         | Call::Next { stream, name }) = *call
         else {
             return false;
@@ -121,7 +132,10 @@ impl Home {
         }
         let (of, scans) = (self.find(passed.account, stream.as_bytes()), &mut self.leader.scans);
         let creation = of.and_then(|of| scans.creations.get_mut(&(of, name.to_owned())));
-        let Some((_, behind)) = creation.filter(|(token, _)| token.strong_count() > 0) else { return false };
+        let Some((_, behind)) = creation.filter(|(token, behind)| token.strong_count() > 0 || !behind.is_empty())
+        else {
+            return false;
+        };
         let mut request = Vec::new();
         RelayMessage::Request(passed).encode(&mut request);
         scans.behind_bytes += request.len();

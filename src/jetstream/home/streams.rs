@@ -12,6 +12,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
 use crate::base::version;
+use crate::base::work::WorkMeter;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::SubjectCounts;
@@ -87,7 +88,9 @@ pub(super) struct PurgeWish {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
-    /// While it asks the subjects for a wildcard.
+    /// It begins when this one has ended its scan.
+    earlier: Weak<()>,
+    /// Until then, and while it asks the subjects for a wildcard.
     scanning: Option<Arc<()>>,
 }
 
@@ -493,8 +496,6 @@ impl Home {
         mut wish: Box<InfoWish>,
     ) {
         if wish.purge.strong_count() > 0 {
-            // That brings the turn after the purge.
-            context.store.wake_stream(of);
             return self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
         }
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
@@ -631,8 +632,10 @@ impl Home {
             self.begin_at_one(context, of);
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
-        let scanning = has_wildcard(request.filter.as_bytes()).then(|| self.leader.scans.begin_purge(of));
-        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, scanning };
+        let earlier = self.leader.scans.last_purge(of);
+        let may_wait = has_wildcard(request.filter.as_bytes()) || earlier.strong_count() > 0;
+        let scanning = may_wait.then(|| self.leader.scans.begin_purge(of));
+        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, earlier, scanning };
         self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
@@ -664,6 +667,10 @@ impl Home {
         if let Err(error) = self.check_purge(of) {
             return self.leader.answers.refuse(context, &asker, &error);
         }
+        if wish.earlier.strong_count() > 0 {
+            return self.leader.tasks.push(Task::Purge(asker, of, wish));
+        }
+        let meter = WorkMeter::start();
         // A slice may go whatever the answer is.
         self.note_growth(of);
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
@@ -672,7 +679,8 @@ impl Home {
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => {
-                wish.scanning.take_if(|_| context.draft(of).is_gathering(&wish.filter, wish.below, wish.keep));
+                // Nobody waits for one that waits for the disk. That is also tried in each turn, or its search would be given up.
+                wish.scanning.take_if(|_| !meter.is_step_done());
                 self.leader.tasks.push(Task::Purge(asker, of, wish));
             }
             Err(Denied::Refused { why: RefusalReason::Full, .. }) => {

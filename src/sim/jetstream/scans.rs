@@ -75,5 +75,11 @@ fn scans_are_exact_and_keep_to_the_budget() {
     assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], KEYS - ALARMS - 20);
     let request = consumer_request("S", json!({"deliver_policy": "last_per_subject", "filter_subject": filter}));
     world.publish(0, &format!("{API}CONSUMER.CREATE.S.brief"), "created", request.to_string().as_bytes());
-    world.done(0, "CONSUMER.DELETE.S.brief", &Value::Null);
+    world.publish(0, &format!("{API}CONSUMER.DELETE.S.brief"), "deleted", b"");
+    world.done(0, "CONSUMER.CREATE.S.brief", &request);
+    assert!(world.take("deleted")[0].payload.ends_with(b"true}"));
+    world.request(0, "S.last.junk", b"").unwrap();
+    world.publish(0, &format!("{API}STREAM.PURGE.S"), "purged", br#"{"filter": "S.*.junk"}"#);
+    world.done(0, "STREAM.PURGE.S", &json!({"keep": 1}));
+    assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], 1);
 }

@@ -252,7 +252,8 @@ impl Home {
         match self.read_creation(context, &asker, call, headers, body) {
             Ok(mut creation) => {
                 let scans =
-                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject);
+                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
+                        && self.find_consumer(creation.of, creation.name.as_bytes()).is_none();
                 creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
                 self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation)));
             }

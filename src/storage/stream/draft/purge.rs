@@ -101,13 +101,6 @@ impl Gather {
 /// A message to be removed, and what the stream knows of it.
 pub(super) type Victim = (u64, Option<Known>);
 
-impl Draft {
-    /// Whether the log is being read for a purge. It has to be asked for in each turn then, or it may lose its place.
-    pub(crate) fn is_gathering(&self, filter: &[u8], below: u64, keep: u64) -> bool {
-        self.gathers.iter().any(|gather| gather.is_for(filter, Purpose::Purge { keep }, below - 1))
-    }
-}
-
 impl Decider<'_> {
     /// Removes messages, and counts them exactly. `None` if something has to be read first, or only a slice has gone:
     /// settle, then ask again with the same request.
