@@ -464,10 +464,14 @@ impl Store {
     /// From there on the index of the segment says which do. Without one, the block is read run by run.
     fn search(&mut self, key: ConsumerKey, from: u64, budget: &mut u32) -> NextMessage {
         let (mut seq, meter) = (from, WorkMeter::start());
+        // The end of the block that the subjects have named last, and the work since then.
+        let (mut named_upto, mut in_block) = (0, meter);
         loop {
             match self.next_selected(key, &mut seq, budget) {
                 Some(next) => return next,
-                None if *budget == 0 || meter.is_step_done() && seq > from => return NextMessage::Later(seq - 1),
+                None if *budget == 0 || meter.is_step_done() && seq > from.max(named_upto) => {
+                    return NextMessage::Later(seq - 1);
+                }
                 None => {}
             }
             let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
@@ -475,12 +479,18 @@ impl Store {
             let filters = &entry.consumer.config().filters;
             let lookup = if filters.is_empty() {
                 slot.stream.next(seq)
+            } else if seq <= named_upto {
+                slot.stream.next_block(seq)
             } else {
                 let lookups = filters.iter().map(|filter| match meter.is_step_done() {
                     true => slot.stream.next_block(seq),
                     false => slot.stream.next_match(filter.as_bytes(), seq),
                 });
-                lookups.min_by_key(first_of).unwrap_or(Lookup::None)
+                let lookup = lookups.min_by_key(first_of).unwrap_or(Lookup::None);
+                if let Lookup::Read(block) = lookup {
+                    (named_upto, in_block) = (block.upto, WorkMeter::start());
+                }
+                lookup
             };
             let (block, any) = match lookup {
                 Lookup::None => return NextMessage::Dry,
@@ -529,7 +539,7 @@ impl Store {
             let wanted = |subject: &[u8]| any && entry.consumer.config().filters.is_empty() || entry.wants(subject);
             // The run may reach beyond the block. What cleaning has moved of the stream lies elsewhere, and the index
             // says where: only numbers within the block count.
-            let (upto, in_run) = (block.upto.min(run.last_seq), WorkMeter::start());
+            let upto = block.upto.min(run.last_seq);
             for index in run.index_of(block.from).. {
                 let Some((message, _)) = run.get(index) else { break };
                 if message.seq > upto {
@@ -540,7 +550,7 @@ impl Store {
                     return NextMessage::Found(run, seq);
                 }
                 entry.count_look(message.subject);
-                if in_run.is_step_done() {
+                if in_block.is_step_done() {
                     return NextMessage::Later(message.seq);
                 }
             }
