@@ -56,18 +56,23 @@ pub(crate) struct Session {
     fed: usize,
     /// Plain bytes that are in records already, although the shard has been told that they were not taken.
     owed: usize,
+    /// The wire has failed behind plain bytes. A socket tells of a reset only once.
+    has_failed: bool,
 }
 
 impl Session {
     pub(crate) fn new(tls: impl Into<Connection>) -> Self {
         let mut tls = tls.into();
         tls.set_buffer_limit(Some(RECORDS_BYTES_MAX));
-        Self { tls, ahead: Vec::new(), fed: 0, owed: 0 }
+        Self { tls, ahead: Vec::new(), fed: 0, owed: 0, has_failed: false }
     }
 
     /// As [`crate::shard::io::Io::recv`]. With `read_on` the wire is read until it says that it is empty or has ended.
     /// `scratch` is the buffer of all sessions of the shard.
     pub(crate) fn recv<W: Wire>(&mut self, wire: &mut W, read_on: bool, buf: &mut [u8], scratch: &mut Vec<u8>) -> Recv {
+        if self.has_failed {
+            return Recv::Failed;
+        }
         let (mut filled, mut drained) = (0, false);
         loop {
             match self.tls.reader().read(&mut buf[filled..]) {
@@ -102,6 +107,10 @@ impl Session {
                         self.ahead.extend_from_slice(rest);
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => drained = true,
+                    Err(_) if filled > 0 => {
+                        self.has_failed = true;
+                        return Recv::Data { bytes: filled, more: true };
+                    }
                     Err(_) => return Recv::Failed,
                 }
             } else {

@@ -16,11 +16,15 @@ struct Memory {
     room: usize,
     step: usize,
     ended: bool,
+    is_reset: bool,
 }
 
 impl Wire for Memory {
     fn recv(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let count = self.to_server.len().min(buf.len()).min(self.step);
+        if count == 0 && std::mem::take(&mut self.is_reset) {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
         if count == 0 {
             return if self.ended { Ok(0) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
@@ -226,4 +230,12 @@ fn goodbye() {
     session.close(&mut wire);
     assert_eq!(client_reads(&mut client, &mut wire), b"last words");
     assert_eq!(client.reader().read(&mut [0; 1]).unwrap(), 0, "a goodbye, not a cut connection");
+}
+
+#[test]
+fn what_has_come_before_a_reset_is_read() {
+    let ((mut client, mut session), mut wire) = (pair(), Memory { step: 1000, is_reset: true, ..Memory::default() });
+    client_writes(&mut client, &mut wire, b"last");
+    let mut recv = || session.recv(&mut wire, true, &mut [0; 100], &mut Vec::new());
+    assert!(matches!([recv(), recv()], [Recv::Data { bytes: 4, more: true }, Recv::Failed]));
 }
