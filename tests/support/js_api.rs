@@ -106,7 +106,7 @@ impl JsApi {
             }
             if message.payload.is_empty() {
                 has_ended = true;
-            } else if message.reply.is_none() && answer.is_null() {
+            } else if message.payload.starts_with(b"{\"type\"") && answer.is_null() {
                 answer = serde_json::from_slice(&message.payload).expect("the answer should be JSON");
                 assert_eq!(answer["error"], Value::Null, "{stream}");
             } else {
