@@ -22,6 +22,26 @@ use crate::wire::info::{ServerInfo, TlsNotice};
 pub(super) const EPOCH: Time = 1_700_000_000_000_000_000;
 const NEVER: Duration = Duration::from_secs(1 << 20);
 
+/// The settings of a link to the server `name` that is never pinged and never times out.
+pub(crate) fn link_settings(name: &str, role: Role, has_dialled: bool) -> LinkSettings {
+    LinkSettings {
+        server_id: name.to_owned(),
+        server_name: name.to_owned(),
+        role,
+        has_dialled,
+        is_configured: true,
+        headers: true,
+        traces: true,
+        imports: Vec::new(),
+        exports: Vec::new(),
+        compression: "off",
+        ping_interval: NEVER,
+        ping_max: 2,
+        write_deadline: NEVER,
+        retries_writes: true,
+    }
+}
+
 /// The sockets of one shard by slot, its clocks, its files, and what it wants to have decided.
 pub(crate) struct World {
     pub(crate) time: u64,
@@ -188,22 +208,7 @@ impl Rig {
 
     /// Connects another server.
     pub(crate) fn adopt(&mut self, index: usize, name: &str, role: Role) -> (Place, mpsc::Receiver<Event>) {
-        let settings = LinkSettings {
-            server_id: name.to_owned(),
-            server_name: name.to_owned(),
-            role,
-            has_dialled: index == 0,
-            is_configured: true,
-            headers: true,
-            traces: true,
-            imports: Vec::new(),
-            exports: Vec::new(),
-            compression: "off",
-            ping_interval: NEVER,
-            ping_max: 2,
-            write_deadline: NEVER,
-            retries_writes: true,
-        };
+        let settings = link_settings(name, role, index == 0);
         let (id, (sender, events)) = (self.shared.next_id(), mpsc::channel(64));
         let peer = SocketAddr::from(([127, 0, 0, 1], 1));
         let (shard, world) = &mut self.shards[index];

@@ -1,20 +1,18 @@
 //! The servers of a layout, and connections between them that are slow and get lost.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
 use super::layout::{Ends, Layout};
-use crate::shard::fake::{Rig, Socket, World};
-use crate::shard::neighbours::handover::{Established, Event, Instruction, LinkSettings};
+use crate::shard::fake::{Rig, Socket, World, link_settings};
+use crate::shard::neighbours::handover::{Established, Event, Instruction};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Want;
 use crate::shard::{Next, Shard};
 use crate::sim::scenarios::access::options;
 use crate::wire::errors::CloseReason;
 
-const NEVER: Duration = Duration::from_secs(1 << 20);
 /// Passes between two rounds, nanoseconds.
 const PAUSE: u64 = 3_000_000_000;
 
@@ -162,22 +160,7 @@ impl Network {
     fn adopt(&mut self, number: usize, side: usize, unread: Vec<u8>) -> End {
         let planned = &self.wires[number].planned;
         let ((node, role), name) = (planned[side].clone(), format!("N{}", planned[1 - side].0));
-        let settings = LinkSettings {
-            server_id: name.clone(),
-            server_name: name,
-            role,
-            has_dialled: side == 0,
-            is_configured: true,
-            headers: true,
-            traces: true,
-            imports: Vec::new(),
-            exports: Vec::new(),
-            compression: "off",
-            ping_interval: NEVER,
-            ping_max: 2,
-            write_deadline: NEVER,
-            retries_writes: true,
-        };
+        let settings = link_settings(&name, role, side == 0);
         let (id, (events, heard)) = (self.nodes[node].shared.next_id(), mpsc::channel(4));
         let place = self.open(node, |shard, world, peer| {
             shard.adopt_neighbour(

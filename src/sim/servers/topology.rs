@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::network::{Network, Socket};
 use super::server::{ADDRESS, Process, Server, Service};
 use crate::base::server_id::ServerId;
+use crate::shard::fake::link_settings;
 use crate::shard::neighbours::handover::{
     ClusterNotice, Established, Event, LinkSettings, Role, RouteAccounts, RouteSettings,
 };
@@ -183,19 +184,9 @@ impl Node {
         };
         let settings = LinkSettings {
             server_id: to.process.clone(),
-            server_name: to.name.clone(),
-            role: Role::Route(route),
-            has_dialled,
-            is_configured: true,
-            headers: true,
-            traces: true,
-            imports: Vec::new(),
-            exports: Vec::new(),
-            compression: "off",
             ping_interval: Duration::from_secs(3),
-            ping_max: 2,
             write_deadline: Duration::from_secs(10),
-            retries_writes: true,
+            ..link_settings(&to.name, Role::Route(route), has_dialled)
         };
         let (id, (events, receiver)) = (process(server).state.next_id(), mpsc::channel(4));
         let established =
