@@ -92,6 +92,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_messages_that_were_republished_three_times_are_guarded() {
+        assert!(!has_too_many_hops(b"Nats-Sequence: 1\r\n"), "it has not been republished");
+        let is_guarded = |hops| has_too_many_hops(&b"Nats-Sequence: 1\r\nNats-Last-Sequence: 0\r\n".repeat(hops));
+        assert_eq!([0, 1, 2, 3].map(is_guarded), [false, false, false, true]);
+    }
+
+    #[test]
     fn copies_of_one_original_are_counted_for_a_while() {
         let mut guard = CircleGuard::default();
         let mut admitted = |second: i64, of: u64, headers: &str, subjects: usize, bytes: usize| {
