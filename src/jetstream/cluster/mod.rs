@@ -87,7 +87,7 @@ use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::peers::Peers;
 use self::pulls::WaitingPulls;
-pub(super) use self::pulls::{PullChanges, WaitingPull};
+pub(super) use self::pulls::{PullChange, PullChanges, WaitingPull};
 pub(super) use self::replicas::is_question;
 use self::replicas::{Replicas, Trust};
 use self::requests::Delayed;

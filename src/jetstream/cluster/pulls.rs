@@ -1,8 +1,8 @@
 //! The pull requests that wait at the leaders of this server's replicas, so that the next leader can serve them.
 //!
 //! Leaders tell the servers of a stream what changes. None of it is stored: workers that poll an idle
-//! stream would keep its group and three disks at work. News of different servers comes in any order, so a new leader is offered
-//! all that was left, and takes what is of the term before its own.
+//! stream would keep its group and three disks at work. A new leader adopts all that former ones have left, and says so. What
+//! it has failed to adopt stays for the leader after it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,6 +25,8 @@ const ORPHANED_NS: i64 = 10_000_000_000;
 
 /// The numbers of a consumer and of one of its requests.
 type PullId = (u32, u64);
+/// `None` for one that has ended.
+pub(in crate::jetstream) type PullChange = (PullId, Option<WaitingPull>);
 
 /// What is left of a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,7 +44,9 @@ pub(in crate::jetstream) struct PullChanges {
     pub(in crate::jetstream) term: u64,
     /// By the clock of the sender, as the ends of the requests are.
     pub(in crate::jetstream) at: Tick,
-    pub(in crate::jetstream) pulls: Vec<(PullId, Option<WaitingPull>)>,
+    pub(in crate::jetstream) pulls: Vec<PullChange>,
+    /// They take the place of those that were left in this term.
+    pub(in crate::jetstream) adopted: Option<u64>,
 }
 
 /// See the module. Streams go by their numbers.
@@ -52,14 +56,18 @@ pub(super) struct WaitingPulls {
     by_leader: BTreeMap<(u64, ServerId), (u64, BTreeMap<PullId, WaitingPull>)>,
     /// Those whose leader has gone, by stream and term, and how long they are kept.
     orphans: BTreeMap<(u64, u64), (Tick, Vec<WaitingPull>)>,
-    /// When those are looked at next.
+    /// The last term whose requests a leader has adopted. That news may overtake the requests, which another server tells.
+    adopted: BTreeMap<u64, u64>,
+    /// When the orphans are looked at next.
     review_at: Option<Tick>,
     /// Former leaders of streams that are led here, and how long they are waited for.
     awaited: VecDeque<(Tick, u64, ServerId)>,
 }
 
 impl WaitingPulls {
-    pub(super) fn update(&mut self, now: Tick, from: ServerId, PullChanges { number, term, at, pulls }: PullChanges) {
+    pub(super) fn update(&mut self, now: Tick, from: ServerId, changes: PullChanges) {
+        let PullChanges { number, term, at, pulls, adopted } = changes;
+        self.adopted.extend(adopted.max(self.adopted.get(&number).copied()).map(|term| (number, term)));
         // Only its link had gone.
         self.orphans.remove(&(number, term));
         let (_, known) = self.by_leader.entry((number, from)).or_insert((term, BTreeMap::new()));
@@ -80,7 +88,8 @@ impl WaitingPulls {
         for (&(number, leader), &(term, ref known)) in &self.by_leader {
             if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
                 let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
-                peers.send(to, &Message::Pulls(PullChanges { number, term, at, pulls }), out);
+                let adopted = self.adopted.get(&number).copied();
+                peers.send(to, &Message::Pulls(PullChanges { number, term, at, pulls, adopted }), out);
             }
         }
     }
@@ -96,6 +105,7 @@ impl WaitingPulls {
     /// This server has left a stream, and hears of no more changes.
     pub(super) fn forget(&mut self, number: u64) {
         self.by_leader.retain(|(stream, _), _| *stream != number);
+        self.adopted.remove(&number);
     }
 
     /// This server has begun to lead a stream.
@@ -117,7 +127,9 @@ impl WaitingPulls {
             }
         }
         if self.review_at.is_some_and(|due| due <= now) {
-            let orphans = std::mem::take(&mut self.orphans).into_iter().filter(|(_, (end, _))| now < *end);
+            let orphans = std::mem::take(&mut self.orphans)
+                .into_iter()
+                .filter(|((number, term), (end, _))| now < *end && self.adopted.get(number) < Some(term));
             let (adopted, kept) = orphans.partition(|((number, _), _)| is_led_here(*number));
             self.orphans = kept;
             for ((number, term), (_, pulls)) in adopted {

@@ -201,3 +201,12 @@ fn kills_repeat_no_job() {
         witness::kill_leaders(&mut world);
     }
 }
+
+#[test]
+fn pulls_outlast_a_successor_that_fails() {
+    for seed in seeds(2) {
+        let mut world = World::new(seed);
+        world.found(Routes::ToAll);
+        witness::kill_successors(&mut world);
+    }
+}

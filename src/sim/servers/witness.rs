@@ -176,3 +176,29 @@ pub(super) fn kill_leaders(world: &mut World) {
         witness(world).is_publishing = true;
     }
 }
+
+/// The successor of a leader is killed at some moment of the handover. A pull that has waited goes on all the same.
+pub(super) fn kill_successors(world: &mut World) {
+    let own = call_witness(world, -1);
+    for _ in 0..4 {
+        world.run_for(SECOND / 10);
+        await_rest(world, 0);
+        world.run_for(SECOND / 2);
+        let info = world.insist("a leader", |world| world.ask(APP, "STREAM.INFO.W", &Value::Null));
+        let followers = info["cluster"]["replicas"].as_array().expect("it has three replicas");
+        let follows =
+            |server: &usize| *server != own && followers.iter().any(|it| it["name"] == world.name_of(*server));
+        let successor = world.running().into_iter().find(follows).expect("the witness has one server");
+        let wish = json!({"placement": {"preferred": world.name_of(successor)}});
+        world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &wish));
+        world.run_a_while(DETECTION);
+        world.crash(successor, Crash::Kill);
+        world.run_for(DETECTION);
+        world.start(successor);
+        world.await_health();
+        world.run_for(SECOND / 2);
+        witness(world).is_publishing = true;
+    }
+    world.run_for(SECOND / 10);
+    await_rest(world, 0);
+}

@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 use super::pull::{PullInbox, status};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
-use crate::jetstream::cluster::{self, PullChanges, WaitingPull};
+use crate::jetstream::cluster::{self, PullChange, PullChanges, WaitingPull};
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
 use crate::storage::consumer::Consumer;
@@ -84,6 +84,18 @@ impl Home {
 
     /// Tells what is new of the requests that `is_shared` selects, and that the others have ended. All `keys` are of one stream.
     fn share_pulls(&mut self, context: &mut Context<'_>, keys: &[ConsumerKey], is_shared: impl Fn(&PullInbox) -> bool) {
+        let pulls = self.take_pull_changes(context, keys, is_shared);
+        if let Some(key) = keys.first().filter(|_| !pulls.is_empty()) {
+            self.tell_pulls(context, key.stream, pulls, None);
+        }
+    }
+
+    fn take_pull_changes(
+        &mut self,
+        context: &Context<'_>,
+        keys: &[ConsumerKey],
+        is_shared: impl Fn(&PullInbox) -> bool,
+    ) -> Vec<PullChange> {
         let mut pulls = Vec::new();
         let is_understood = context.server.membership.version >= ClusterVersion::PAUSES;
         for key in keys {
@@ -104,16 +116,19 @@ impl Home {
             }
             pulls.extend(former.into_keys().map(|id| ((key.number, id), None)));
         }
-        let Some(of) = keys.first().map(|key| key.stream).filter(|_| !pulls.is_empty()) else { return };
-        if let Some((assigned, (_, term))) = self.assigned.get(&of).zip(context.groups.terms(of)) {
+        pulls
+    }
+
+    fn tell_pulls(&self, context: &mut Context<'_>, of: Incarnation, pulls: Vec<PullChange>, adopted: Option<u64>) {
+        if let Some((assigned, term)) = self.assigned.get(&of).zip(context.groups.term(of)) {
             cluster::share_pulls(
                 context.out,
-                PullChanges { number: assigned.number, term, at: context.now.tick(), pulls },
+                PullChanges { number: assigned.number, term, at: context.now.tick(), pulls, adopted },
             );
         }
     }
 
-    /// Serves the requests that a former leader has left, unless another has had them since.
+    /// Serves the requests that a former leader has left.
     pub(in crate::jetstream::home) fn adopt_pulls(
         &mut self,
         context: &mut Context<'_>,
@@ -121,8 +136,7 @@ impl Home {
         (number, term): (u64, u64),
         pulls: Vec<WaitingPull>,
     ) {
-        let is_next = |of: &Incarnation| context.groups.terms(*of).is_some_and(|(former, _)| former == Some(term));
-        let of = self.numbers.get(&number).copied().filter(is_next);
+        let of = self.numbers.get(&number).copied();
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
@@ -140,5 +154,7 @@ impl Home {
                 None => status(context.out, account, reply.as_bytes(), LEADERSHIP_CHANGE, ""),
             }
         }
+        let pulls = self.take_pull_changes(context, &self.leader.pulls.consumers_of(of), |inbox| inbox.is_remote);
+        self.tell_pulls(context, of, pulls, Some(term));
     }
 }

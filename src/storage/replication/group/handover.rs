@@ -101,12 +101,7 @@ impl Group {
     }
 
     pub(super) fn go_on_handing_over(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
-        // The users of a stream hand pull requests on from term to term, so a leader that is about to stop serves first.
-        let owes_term = cx.common.announces_handovers
-            && !cx.common.is_stalled
-            && !self.id().is_meta()
-            && self.leading.as_ref().is_some_and(|leading| !leading.serves);
-        if cx.common.links.fitness() == Fitness::Unfit && !owes_term || self.hands_over_for_space(cx) {
+        if cx.common.links.fitness() == Fitness::Unfit || self.hands_over_for_space(cx) {
             // Without a successor it is better to lead badly. The next change of a follower brings another try.
             let _ = self.step_down(cx.now, &cx.common.links, None);
         }
