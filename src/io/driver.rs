@@ -73,6 +73,8 @@ pub(crate) enum Order {
     SetRoster(Arc<Roster>),
     /// Answered with 1 while the service hands work over to peers, else with 0.
     CountHandovers(Sender<usize>),
+    /// Answered with the number of connections that a handover has held up, and that have not caught up yet.
+    HurryPausedInput(Sender<usize>),
     /// Close the connections to servers that have got everything; answered with the number of the others.
     LeaveNeighbours(Sender<usize>),
     /// Answer a monitoring request.
@@ -346,6 +348,9 @@ impl Driver {
             Order::SetRoster(roster) => shard.set_roster(sockets, &roster),
             Order::CountHandovers(answer) => {
                 let _ = answer.send(usize::from(shard.is_service_handing_over()));
+            }
+            Order::HurryPausedInput(answer) => {
+                let _ = answer.send(shard.hurry_paused_input());
             }
             Order::LeaveNeighbours(answer) => {
                 let _ = answer.send(shard.leave_neighbours(sockets));

@@ -60,6 +60,8 @@ use crate::wire::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// Longest wait for other servers to take the last messages.
 const LEAVE_TIME: Duration = Duration::from_secs(10);
+/// For a pause to end, and for what was read in it to be executed.
+const CATCH_UP_TIME: Duration = Duration::from_secs(10);
 /// Longest wait for a shard's answer about the health of its logs.
 const FAULTS_TIME: Duration = Duration::from_millis(500);
 
@@ -260,11 +262,13 @@ impl Server {
 
     /// Reads what clients have sent, delivers it, has it answered by services, and closes connections as their output
     /// drains, for at most `time`.
-    /// Half of it is for reading: clients that never stop sending are cut short then.
+    /// Half of it is for reading: clients that never stop sending are cut short then. What a handover has held up comes
+    /// first, and has time of its own.
     pub fn drain(&self, time: Duration) {
+        self.stop_listening();
+        self.repeat_order(Order::HurryPausedInput, Instant::now() + CATCH_UP_TIME, || true);
         let read_deadline = Instant::now() + time / 2;
         let deadline = read_deadline + time / 2;
-        self.stop_listening();
         // What one shard has read may be for the service of another one.
         for _ in 0..=usize::from(self.has_services) {
             let (done, all) = bounded(self.orders.len());

@@ -1,8 +1,8 @@
 //! Subjects that a service cannot take for a moment. A client that publishes to one waits before that command.
 //!
-//! Nothing of the command is carried out, and the rest stays in the socket. So the client's order holds, and a pause takes no
-//! more memory than one read for each client. A leafnode waits too, but is read ahead, and is not told meanwhile that the
-//! subjects have lost their subscriber. Other servers are never paused: a pause ends by what they send.
+//! Nothing of the command is carried out, and the rest is only [read ahead](super::read_ahead), so the client's order holds.
+//! A leafnode waits too, and is not told meanwhile that the subjects have lost their subscriber. Other servers are never
+//! paused: a pause ends by what they send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,7 +111,7 @@ impl Shard {
         let Some(pause) = number.and_then(|number| self.client_pauses.pauses.get_mut(&number)) else { return false };
         pause.clients.push((slot, conn.cid));
         conn.suspensions += 1;
-        conn.neighbour.iter_mut().for_each(|neighbour| neighbour.read_ahead.begin());
+        conn.begin_read_ahead();
         true
     }
 
@@ -119,7 +119,8 @@ impl Shard {
         let Pause { subjects, clients } = self.client_pauses.end(number);
         subjects.account.into_iter().for_each(|account| self.tell_deferred(account));
         for (slot, cid) in clients {
-            if self.local.conns.get(slot).is_some_and(|conn| conn.cid == cid) {
+            if let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) {
+                conn.read_ahead.iter_mut().for_each(|kept| kept.is_paused = false);
                 self.end_suspension(slot);
             }
         }

@@ -30,6 +30,7 @@ use super::admission::Reservation;
 use super::outbound::Outbound;
 use super::pacing::Lag;
 use super::rates::RateLimit;
+use super::read_ahead::ReadAhead;
 use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
@@ -210,6 +211,7 @@ pub(crate) struct Conn {
     /// The next read is likely to begin a large message.
     pub(crate) expects_block: bool,
     pub(crate) input: Input,
+    pub(crate) read_ahead: Option<Box<ReadAhead>>,
     pub(crate) reservation: Reservation,
     pub(crate) out: Outbound,
     /// Bytes of `input` and `out` that count against the memory budget.
@@ -277,6 +279,7 @@ impl Conn {
             read_bytes: u32::MAX,
             expects_block: false,
             input: Input::Empty,
+            read_ahead: None,
             reservation: Reservation::default(),
             out: Outbound::default(),
             charged: 0,

@@ -18,9 +18,9 @@ use crate::wire::message::Message;
 use crate::wire::parser::{Command, Limits, More, ParseError, Step, parse, parse_canonical_pub};
 
 /// Most bytes read from one connection in a turn: 16–64 KiB measured best.
-pub(super) const READ_BYTES: usize = 64 << 10;
+const READ_BYTES: usize = 64 << 10;
 /// Most bytes read into a block of a large message in a turn.
-const BLOCK_READ_BYTES: usize = 256 << 10;
+pub(super) const BLOCK_READ_BYTES: usize = 256 << 10;
 /// A command of more bytes than this gets a block of its own when it does not arrive at once.
 const BLOCK_BYTES_MIN: usize = if cfg!(test) { 256 } else { 16 << 10 };
 /// First read of what is likely to be a large message: enough for the line, little to copy and to keep.
@@ -85,8 +85,8 @@ impl Shard {
         }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
-            if conn.suspensions != 0 && conn.neighbour.is_some() && conn.closing.is_none() {
-                return self.read_ahead(io, slot);
+            if conn.read_ahead.as_ref().is_some_and(|kept| kept.is_paused) {
+                if self.read_ahead(io, slot) { continue } else { return }
             }
             if conn.closing.is_some()
                 || conn.stage == Stage::Undecided

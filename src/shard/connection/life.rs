@@ -279,7 +279,7 @@ impl Shard {
         if let Some(undecided) = conn.undecided.take() {
             undecided.presence.set_gone();
         }
-        conn.input = super::conn::Input::Empty;
+        (conn.input, conn.read_ahead) = (super::conn::Input::Empty, None);
         if !reason.flushes() {
             conn.out.clear(&mut self.local.buffers);
         }

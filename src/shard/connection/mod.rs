@@ -29,7 +29,7 @@ pub(crate) mod outbound;
 pub(crate) mod pacing;
 pub(crate) mod permission;
 pub(crate) mod rates;
-pub(crate) mod read_ahead;
+mod read_ahead;
 pub(crate) mod secure;
 pub(crate) mod timers;
 pub(crate) mod trace;

@@ -1,44 +1,42 @@
-//! What a leafnode sends while it is [paused](super::client_pauses).
+//! What a client or a leafnode sends while it is [paused](super::client_pauses).
 //!
-//! Its clients have flushed that, and it would be lost in the leafnode's buffers if that stopped now. So the shard takes as
-//! much as it would queue for a client. After the pause, reads take from here first, in their usual portions.
+//! That would be lost in the sender's buffers if it ended now, although a leafnode's clients have flushed it. So the shard goes on
+//! reading. After the pause, reads take from here first, in their usual portions.
 //!
-//! The leafnode is *behind* until its socket is empty too. Until then neither pings, a failed write nor its next connection close it.
+//! The connection is *behind* until its socket is empty too. Until then neither pings, a failed write nor a leafnode's next
+//! connection close it, and a stop waits for it.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
 
 use super::conn::Conn;
-use super::input::READ_BYTES;
+use super::input::BLOCK_READ_BYTES;
 use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
+use crate::shard::memory::Use;
 use crate::shard::slots::ConnSlot;
 
-/// A leafnode whose socket never gets empty counts as behind for so many bytes of it.
-const CATCH_UP_BYTES: usize = 64 << 20;
+/// What a sender may have given away and not sent yet: a client to its socket, a leafnode to its own queue. So much is read
+/// ahead. One whose socket never gets empty counts as behind for as much again.
+const CLIENT_BYTES: usize = 4 << 20;
+const LEAFNODE_BYTES: usize = 64 << 20;
 
+/// Of a connection that is behind.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
+    /// Other reasons to suspend a client are meant to slow it down.
+    pub(super) is_paused: bool,
     chunks: VecDeque<Bytes>,
     bytes: usize,
     /// How the input has ended behind them.
     end: Option<Recv>,
-    /// What is left of [`CATCH_UP_BYTES`]; 0 unless it is behind.
+    /// For how many more bytes of its socket it is behind.
     catch_up_bytes: usize,
     is_replaced: bool,
 }
 
 impl ReadAhead {
-    pub(super) fn begin(&mut self) {
-        self.catch_up_bytes = CATCH_UP_BYTES;
-    }
-
-    /// Has the connection end once it has caught up.
-    pub(crate) fn finish(&mut self) {
-        self.is_replaced = true;
-    }
-
     #[cold]
     fn catch_up<I: Io>(&mut self, io: &mut I, slot: ConnSlot, buffer: &mut [u8]) -> Recv {
         if let Some(kept) = self.take(buffer) {
@@ -76,50 +74,66 @@ impl Conn {
     /// [`Io::recv`], behind what was read ahead.
     #[inline]
     pub(super) fn receive<I: Io>(&mut self, io: &mut I, slot: ConnSlot, buffer: &mut [u8]) -> Recv {
-        match &mut self.neighbour {
-            Some(neighbour) if neighbour.read_ahead.catch_up_bytes > 0 => {
-                neighbour.read_ahead.catch_up(io, slot, buffer)
-            }
-            _ => io.recv(slot, buffer),
-        }
+        let Some(kept) = &mut self.read_ahead else { return io.recv(slot, buffer) };
+        let received = kept.catch_up(io, slot, buffer);
+        self.read_ahead.take_if(|kept| kept.catch_up_bytes == 0);
+        received
+    }
+
+    pub(super) fn begin_read_ahead(&mut self) {
+        let kept = self.read_ahead.get_or_insert_default();
+        kept.is_paused = true;
+        kept.catch_up_bytes = if self.neighbour.is_some() { LEAFNODE_BYTES } else { CLIENT_BYTES };
+    }
+
+    /// Has a connection that is behind end once it has caught up.
+    pub(crate) fn end_when_caught_up(&mut self) {
+        self.read_ahead.iter_mut().for_each(|kept| kept.is_replaced = true);
     }
 
     #[inline]
     pub(crate) fn read_ahead_bytes(&self) -> usize {
-        self.neighbour.as_ref().map_or(0, |neighbour| neighbour.read_ahead.bytes)
-    }
-
-    pub(crate) fn is_leafnode_behind(&self) -> bool {
-        self.closing.is_none()
-            && self.neighbour.as_ref().is_some_and(|neighbour| neighbour.read_ahead.catch_up_bytes > 0)
+        self.read_ahead.as_ref().map_or(0, |kept| kept.bytes)
     }
 
     /// Whether a pause has kept commands from being executed until now.
     pub(crate) fn has_paused_input(&self) -> bool {
-        self.input.is_paused() || self.is_leafnode_behind()
+        self.input.is_paused() || self.read_ahead.is_some()
     }
 }
 
 impl Shard {
-    /// One read of a paused leafnode.
-    pub(super) fn read_ahead<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let bytes_max = self.config.max_pending.min(self.config.budget.room_for_input());
-        let kept = &mut self.local.neighbour(slot).read_ahead;
-        if kept.end.is_some() || kept.bytes >= bytes_max || !self.config.budget.has_room_for_output(READ_BYTES) {
-            return;
+    /// For a stop: frees the connections that are behind of their rate limits, and counts them.
+    pub(crate) fn hurry_paused_input(&mut self) -> usize {
+        let behind = self.local.conns.iter().filter(|(_, conn)| conn.read_ahead.is_some());
+        let slots = Vec::from_iter(behind.map(|(slot, _)| slot));
+        slots.iter().for_each(|slot| self.lift_rates(*slot));
+        slots.len()
+    }
+
+    /// One read of a paused connection. `true` if there may be more.
+    pub(super) fn read_ahead<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> bool {
+        let (budget, conn) = (&self.config.budget, &mut self.local.conns[slot]);
+        let kept = conn.read_ahead.as_mut().expect("it is paused");
+        // Clients are many, and must leave room for the output to others.
+        let charged = if conn.neighbour.is_some() { kept.bytes } else { budget.used(Use::Connections) };
+        let has_room = charged < budget.room_for_input() && budget.has_room_for_output(BLOCK_READ_BYTES);
+        if kept.end.is_some() || kept.bytes >= kept.catch_up_bytes.min(self.config.max_pending) || !has_room {
+            return false;
         }
         let buffer = &mut self.read_buffer;
-        buffer.resize(buffer.len().max(READ_BYTES), 0);
-        match io.recv(slot, &mut buffer[..READ_BYTES]) {
+        buffer.resize(buffer.len().max(BLOCK_READ_BYTES), 0);
+        match io.recv(slot, &mut buffer[..BLOCK_READ_BYTES]) {
             Recv::Data { bytes, .. } => {
                 kept.chunks.push_back(Bytes::copy_from_slice(&buffer[..bytes]));
                 kept.bytes += bytes;
                 self.local.charge(slot);
-                self.make_ready(slot);
+                return true;
             }
             Recv::Nothing => {}
             end @ (Recv::End | Recv::Failed) => kept.end = Some(end),
         }
+        false
     }
 }
 
@@ -165,9 +179,26 @@ mod tests {
     }
 
     #[test]
+    fn a_paused_client_gets_rid_of_its_last_messages() {
+        let mut rig = Rig::new(&Options::default(), 1, 2);
+        let [subscriber, client] =
+            ["SUB a 1\r\n", ""].map(|more| rig.connect(0, &format!("CONNECT {{\"verbose\":false}}\r\n{more}")));
+        rig.shards[0].0.client_pauses.begin(1, PausedSubjects { account: None, patterns: ["a".into()].into() });
+        rig.send(client, &format!("PUB a 400000\r\n{}\r\n", "x".repeat(400_000)).repeat(3));
+        let (shard, world) = &mut rig.shards[0];
+        world.socket(client.1).has_ended = true;
+        assert_eq!((world.socket(client.1).input.len(), shard.hurry_paused_input()), (0, 1));
+
+        shard.resume_clients(1);
+        rig.settle();
+        assert_eq!(rig.heard(subscriber).matches("MSG a").count(), 3);
+        assert_eq!(rig.shards[0].0.hurry_paused_input(), 0);
+    }
+
+    #[test]
     fn a_paused_leafnode_is_read_up_to_max_pending() {
         assert_eq!([false, true].map(|is_replaced| unread_in_pause(&Options::default(), is_replaced)), [0, 0]);
         let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() }, true);
-        assert!((3_800_000..4_000_000).contains(&unread), "{unread}");
+        assert!((3_700_000..4_000_000).contains(&unread), "{unread}");
     }
 }

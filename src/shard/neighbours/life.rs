@@ -70,7 +70,7 @@ impl Shard {
             Instruction::Renew(settings) => self.renew_settings(slot, *settings),
             // Its next connection waits for this one, so the order holds.
             Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].has_paused_input() => {
-                self.local.neighbour(slot).read_ahead.finish()
+                self.local.conns[slot].end_when_caught_up()
             }
             Instruction::Close(reason) => self.close(io, slot, reason),
         }

@@ -59,7 +59,6 @@ use self::hearing::Heard;
 use self::pings::Unanswered;
 use self::replies::Replies;
 use self::telling::Audience;
-use super::connection::read_ahead::ReadAhead;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
@@ -101,7 +100,6 @@ pub(crate) struct Neighbour {
     /// Of the messages that it sends now, and of the last one that it was sent.
     purpose_heard: Option<Purpose>,
     purpose_told: Option<Purpose>,
-    pub(super) read_ahead: ReadAhead,
     /// Bytes that had been written when the write deadline passed last.
     written_at_deadline: u64,
     /// This server is leaving, and has asked whether so many messages have arrived: their number, and when.
@@ -121,7 +119,6 @@ impl Neighbour {
             last_account: None,
             purpose_heard: None,
             purpose_told: None,
-            read_ahead: ReadAhead::default(),
             written_at_deadline: 0,
             farewell: None,
         }

@@ -201,9 +201,7 @@ impl Shard {
 
     /// See [`Service::is_handing_over`].
     pub(crate) fn is_service_handing_over(&self) -> bool {
-        !self.client_pauses.is_empty()
-            || self.local.conns.iter().any(|(_, conn)| conn.is_leafnode_behind())
-            || self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
+        !self.client_pauses.is_empty() || self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
     }
 
     pub(crate) fn is_service_stopping(&self) -> bool {
