@@ -26,8 +26,9 @@ use crate::shard::service::PausedSubjects;
 /// Stands for the meta group among the numbers of streams.
 pub(super) const META_GROUP: u64 = 0;
 
-/// The longest pause for a handover, and for the election after a leader is lost.
-const HANDOVER_TIMEOUT_NS: i64 = 2_000_000_000;
+/// The longest pause for a handover, and for the election after a leader is lost. A handover takes up to six round
+/// trips, and most clients wait five seconds for an answer.
+const HANDOVER_TIMEOUT_NS: i64 = 4_000_000_000;
 const ELECTION_TIMEOUT_NS: i64 = 500_000_000;
 /// The longest wait for the answers of servers, or of routes.
 const ANSWER_TIMEOUT_NS: i64 = 250_000_000;
