@@ -189,3 +189,19 @@ fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge(
         api.expect("STREAM.PURGE.A", &Value::Null);
     }
 }
+
+/// The checkpoints that free the space have all the keys, and must not take it themselves.
+#[test]
+fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
+    require_right_to_mount();
+    let disk = SmallDisk::mount();
+    let server = Config::new("").server().shards(1).args(&["-js", "-sd", disk.path()]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("A", &json!({}));
+    api.create_stream("K", &json!({"subjects": ["K.*"], "max_msgs_per_subject": 1}));
+    (0..14).for_each(|_| assert_eq!(error_of(&api.ask("A", &"x".repeat(800_000))), 0));
+    let refused = (0..100_000).find(|key| error_of(&api.ask(&format!("K.{key:03900}"), "")) != 0);
+    assert!(refused.is_some(), "the disk does not get full");
+    api.expect("STREAM.DELETE.A", &Value::Null);
+    wait_until("there is room", PATIENCE, || error_of(&api.ask("K.last", "")) == 0);
+}
