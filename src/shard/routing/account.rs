@@ -589,8 +589,10 @@ impl Account {
 const PATCH_SCAN_MAX: usize = 64;
 /// Entries per generation of the memo; two generations are kept.
 const MEMO_ENTRIES_MAX: usize = 32 * 1024;
-/// Slots of the filter that lets a subject into the memo only when it is seen again.
-const SEEN_SLOTS: usize = 4096;
+/// Slots of the filter that lets a subject into the memo only when it is seen again. It grows with its use, since most
+/// accounts look up next to nothing on most shards.
+const SEEN_SLOTS_MIN: usize = 16;
+const SEEN_SLOTS_MAX: usize = 4096;
 
 type DestinationMap = HashMap<Box<[u8]>, Rc<Destinations>, foldhash::fast::RandomState>;
 
@@ -601,6 +603,8 @@ struct DestinationMemo {
     recent: DestinationMap,
     older: DestinationMap,
     seen: Vec<u32>,
+    /// Subjects that were seen for the first time.
+    seen_count: usize,
 }
 
 impl DestinationMemo {
@@ -630,12 +634,14 @@ impl DestinationMemo {
             *stale = destinations.clone();
             return;
         }
-        if self.seen.is_empty() {
-            self.seen = vec![0; SEEN_SLOTS];
+        if self.seen.len() < SEEN_SLOTS_MAX && self.seen_count >= self.seen.len() / 4 {
+            // Each mark stays where its hash leads.
+            self.seen = if self.seen.is_empty() { vec![0; SEEN_SLOTS_MIN] } else { self.seen.repeat(4) };
         }
         let hash = std::hash::BuildHasher::hash_one(self.recent.hasher(), subject);
-        let (slot, mark) = (hash as usize % SEEN_SLOTS, (hash >> 32) as u32 | 1);
+        let (slot, mark) = (hash as usize & (self.seen.len() - 1), (hash >> 32) as u32 | 1);
         if std::mem::replace(&mut self.seen[slot], mark) != mark {
+            self.seen_count += 1;
             return;
         }
         self.make_room();
