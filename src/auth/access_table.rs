@@ -3,7 +3,10 @@
 //! An [`AccessTable`] is made of the configuration and never changes; all shards share it. Accounts are numbered: the
 //! number is what connections, interest and messages between shards carry. When the configuration is read again a new
 //! table [follows](AccessTable::successor), in which accounts keep their numbers. The number of an account that is gone
-//! names no other one, since messages of it may still be on their way.
+//! names no other one, since messages of it may still be on their way. An account that has not changed keeps its
+//! [`AccountFacts`] too, so that shards and services attend only to [the others](AccessTable::changed_since).
+
+mod changes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
+use self::changes::{Description, Environment};
 use super::accounts::crossings::{Crossings, ServiceCrossing};
 use super::accounts::load::AccountLoad;
 use super::accounts::mapping::Mappings;
@@ -24,12 +28,9 @@ use super::pins::Pins;
 use super::rights::permissions::Permissions;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
-use crate::config::access::exports::{Export, Import};
-use crate::config::access::mappings::Mapping;
 use crate::config::access::operators::AccountToken;
 use crate::config::access::permissions as config;
 use crate::config::jetstream::{StorageLimits, Tiers};
-use crate::config::leafnodes::domains;
 use crate::config::{DEFAULT_ACCOUNT, Options, Secret};
 use crate::wire::jwt::{moment, unix_seconds};
 use crate::wire::tls::{Subject, SubjectKey, TlsOptions};
@@ -60,8 +61,11 @@ impl AccountNo {
 pub struct AccessTable {
     /// How many came before this one.
     version: u64,
-    accounts: Vec<AccountFacts>,
-    numbers: HashMap<Box<[u8]>, AccountNo>,
+    /// The version of the last table that was made for other options, or another time.
+    reloaded_at: u64,
+    accounts: Vec<Arc<AccountFacts>>,
+    numbers: Arc<HashMap<Arc<[u8]>, AccountNo>>,
+    environment: Environment,
     system: Option<AccountNo>,
     pub(super) users: HashMap<String, Arc<User>>,
     pub(super) nkeys: HashMap<String, Arc<User>>,
@@ -117,16 +121,9 @@ pub(crate) struct AccountFacts {
     /// Its clients and its leafnodes on other servers, as those have told.
     elsewhere: Arc<[AtomicUsize; 2]>,
     pub(crate) load: Arc<AccountLoad>,
-    /// What it shares and maps, for monitoring; `None` if nothing in force describes it.
-    pub(crate) written: Option<Written>,
-}
-
-/// What the configuration or a token says of an account's subjects.
-#[derive(Debug)]
-pub(crate) struct Written {
-    pub(crate) exports: Vec<Export>,
-    pub(crate) imports: Vec<Import>,
-    pub(crate) mappings: Vec<Mapping>,
+    /// What all that was made of; `None` if nothing in force describes it.
+    pub(crate) settings: Option<Arc<Account>>,
+    token: Option<AccountToken>,
 }
 
 /// Connections of an account.
@@ -167,35 +164,28 @@ impl AccessTable {
     /// The table of a configuration.
     #[must_use]
     pub fn new(options: &Options) -> Self {
-        Self::after(&Self::empty(0), 0, options, Arc::default()).warning_beyond(None)
+        Self::after(&Self::empty(0), 0, options, None)
     }
 
     /// The table that follows this one when the configuration has been read again.
     #[must_use]
     pub(crate) fn successor(&self, options: &Options) -> Self {
-        Self::after(self, self.version + 1, options, self.resolved.tokens.clone()).warning_beyond(None)
+        Self::after(self, self.version + 1, options, None)
     }
 
     /// The table that follows this one under the same options, when the resolver has these accounts.
     #[must_use]
     pub(crate) fn with_accounts(&self, options: &Options, tokens: Arc<AccountTokens>) -> Self {
-        Self::after(self, self.version + 1, options, tokens).warning_beyond(self.trust.as_deref())
-    }
-
-    /// Logs what is wrong with the accounts, but not what has been logged for `known`.
-    fn warning_beyond(self, known: Option<&Trust>) -> Self {
-        let all = self.trust.iter().flat_map(|trust| &trust.warnings);
-        for warning in all.filter(|warning| known.is_none_or(|known| !known.warnings.contains(*warning))) {
-            tracing::warn!("{warning}");
-        }
-        self
+        Self::after(self, self.version + 1, options, Some(tokens))
     }
 
     /// A table without accounts and users.
     pub(super) fn empty(version: u64) -> Self {
         Self {
             version,
+            reloaded_at: version,
             accounts: Vec::new(),
+            environment: Environment::default(),
             numbers: Default::default(),
             system: None,
             users: HashMap::new(),
@@ -211,38 +201,42 @@ impl AccessTable {
         }
     }
 
-    /// A table in which the accounts of `before` keep their numbers and counts.
-    fn after(before: &Self, version: u64, options: &Options, tokens: Arc<AccountTokens>) -> Self {
+    /// A table in which the accounts of `before` keep their numbers and counts. With other `tokens`, the options are the same.
+    fn after(before: &Self, version: u64, options: &Options, tokens: Option<Arc<AccountTokens>>) -> Self {
         let access = &options.access;
-        let resolved = Resolved { tokens, wanted: before.resolved.wanted.clone() };
-        let (callouts, trust, before) = (before.callouts.successor(), before.trust.as_deref(), &before.accounts);
-        let accounts = before.iter().map(AccountFacts::without_settings).collect();
-        let numbers = before.iter().enumerate().map(|(at, facts)| (facts.name.as_bytes().into(), AccountNo::at(at)));
-        let mut table = Self { accounts, numbers: numbers.collect(), resolved, callouts, ..Self::empty(version) };
+        let mut table = Self {
+            accounts: before.accounts.clone(),
+            numbers: before.numbers.clone(),
+            environment: before.environment.clone(),
+            resolved: before.resolved.clone(),
+            callouts: before.callouts.successor(),
+            ..Self::empty(version)
+        };
+        if let Some(tokens) = tokens {
+            (table.resolved.tokens, table.reloaded_at) = (tokens, before.reloaded_at);
+        }
         let default = table.number(DEFAULT_ACCOUNT);
         debug_assert_eq!(default, AccountNo::DEFAULT, "it is the first of the first table");
         table.add_users(default, &access.users, access.default_permissions.as_ref());
-        table.accounts[default.index()].written =
-            Some(Written { exports: Vec::new(), imports: Vec::new(), mappings: access.mappings.clone() });
-        let trusted = table.add_trust(options, trust);
-        let accounts = trusted.as_ref().unwrap_or(&access.accounts);
-        for account in accounts {
-            table.add_account(account);
-        }
-        table.add_crossings(options, accounts);
+        let trust = access.operators.are_asked().then(|| table.trust_after(before, options));
         // Where there are no others, the default account is the one with the streams.
         let is_system = |account: &Account| account.name == access.system_account_name();
-        if accounts.iter().all(is_system) && trusted.is_none() {
-            table.accounts[default.index()].storage = Some(StorageLimits::default());
+        let storage = (trust.is_none() && access.accounts.iter().all(is_system)).then(StorageLimits::default);
+        let (name, mappings) = (DEFAULT_ACCOUNT.to_owned(), access.mappings.clone());
+        let mut configured = vec![(default, Arc::new(Account { name, mappings, storage, ..Account::default() }))];
+        for account in access.accounts.iter().filter(|_| trust.is_none()) {
+            let number = table.number(&account.name);
+            table.add_users(number, &account.users, account.default_permissions.as_ref());
+            configured.push((number, Arc::new(Account { users: Vec::new(), ..account.clone() })));
         }
-        if !access.no_system_account {
-            let number = table.number(access.system_account_name());
-            table.accounts[number.index()].is_system = true;
-            table.accounts[number.index()].serves_others = true;
-            table.system = Some(number);
-            // Whatever its token allows.
-            table.accounts[number.index()].storage = None;
+        table.system = (!access.no_system_account).then(|| table.number(access.system_account_name()));
+        let mut described = vec![Description::default(); table.accounts.len()];
+        configured.iter().for_each(|(number, account)| described[number.index()].settings = Some(account));
+        for it in trust.iter().flat_map(Trust::accounts) {
+            described[it.number.index()] = Description { settings: it.settings.as_ref(), token: Some(&it.token) };
         }
+        table.renew_accounts(options, &described);
+        table.trust = trust.map(Arc::new);
         table.add_callouts(access);
         (table.clients, table.websocket) = table.doors(options);
         table.admit_leafnodes(options);
@@ -310,32 +304,26 @@ impl AccessTable {
 
     /// The number of an account, a new one if it is not known.
     fn number(&mut self, name: &str) -> AccountNo {
-        *self.numbers.entry(name.as_bytes().into()).or_insert_with(|| {
-            self.accounts.push(AccountFacts::new(name));
-            AccountNo::at(self.accounts.len() - 1)
+        self.account_named(name.as_bytes()).unwrap_or_else(|| {
+            let (number, facts) = (AccountNo::at(self.accounts.len()), AccountFacts::new(name));
+            Arc::make_mut(&mut self.numbers).insert(facts.name.clone().into(), number);
+            self.accounts.push(Arc::new(facts));
+            number
         })
     }
 
-    fn add_account(&mut self, account: &Account) {
-        let number = self.number(&account.name);
-        let (exports, imports, mappings) = (account.exports.clone(), account.imports.clone(), account.mappings.clone());
-        self.accounts[number.index()].written = Some(Written { exports, imports, mappings });
-        self.accounts[number.index()].limits = account.limits;
-        self.accounts[number.index()].storage = account.storage;
-        self.accounts[number.index()].tiers = Arc::new(account.tiers.clone());
-        self.add_users(number, &account.users, account.default_permissions.as_ref());
-    }
-
-    /// The accounts that operators vouch for now, if there are operators.
-    fn add_trust(&mut self, options: &Options, before: Option<&Trust>) -> Option<Vec<Account>> {
-        let access = Some(&options.access).filter(|access| access.operators.are_asked())?;
-        let now = unix_seconds(SystemTime::now());
-        let (trust, accounts) = Trust::new(access, &self.resolved.clone(), before, now, |name| self.number(name));
-        for account in trust.accounts().filter(|account| !account.token.name.is_empty()) {
-            self.accounts[account.number.index()].name_tag = account.token.name.as_str().into();
-        }
-        self.trust = Some(Arc::new(trust));
-        Some(accounts)
+    /// The accounts that operators vouch for now.
+    fn trust_after(&mut self, before: &Self, options: &Options) -> Trust {
+        let (access, former) = (&options.access, before.trust.as_deref());
+        let kept = former.filter(|_| self.has_options_of(before)).cloned();
+        let mut trust = kept.unwrap_or_else(|| Trust::new(access, &self.resolved.wanted));
+        let tokens = if access.operators.resolves_later() {
+            self.resolved.tokens.clone()
+        } else {
+            Arc::new(access.operators.preload.iter().map(|(key, token)| (key.as_str().into(), token.clone())).collect())
+        };
+        trust.update(access, &tokens, former, unix_seconds(SystemTime::now()), |name| self.number(name));
+        trust
     }
 
     /// When this table ceases to be right by itself, because a token begins or ceases to be in force.
@@ -371,24 +359,6 @@ impl AccessTable {
             && let Some(wanted) = self.resolver_for(name)
         {
             wanted.add(name, None);
-        }
-    }
-
-    fn add_crossings(&mut self, options: &Options, accounts: &[Account]) {
-        let access = &options.access;
-        let default =
-            Account { name: DEFAULT_ACCOUNT.to_owned(), mappings: access.mappings.clone(), ..Account::default() };
-        let mapped: Vec<_> =
-            std::iter::once(&default).chain(accounts).map(|account| domains::with_mappings(options, account)).collect();
-        let accounts: Vec<&Account> = mapped.iter().map(AsRef::as_ref).collect();
-        let numbers = accounts
-            .iter()
-            .filter_map(|account| Some((account.name.as_str(), self.account_named(account.name.as_bytes())?)));
-        for (number, crossings) in Crossings::of_all(&accounts, &numbers.collect(), options.cluster_name()) {
-            for service in crossings.services.values() {
-                self.accounts[service.to.index()].serves_others = true;
-            }
-            self.accounts[number.index()].crossings = Some(crossings);
         }
     }
 
@@ -441,15 +411,14 @@ impl AccessTable {
 
     /// The accounts, by number. Those that are gone are among them, without users.
     #[must_use]
-    pub(crate) fn accounts(&self) -> &[AccountFacts] {
+    pub(crate) fn accounts(&self) -> &[Arc<AccountFacts>] {
         &self.accounts
     }
 
     /// The accounts that are not gone.
     pub(crate) fn present(&self) -> impl Iterator<Item = (AccountNo, &AccountFacts)> {
-        let is_signed = |name| self.trust.as_ref().is_some_and(|trust| trust.known(name).is_some());
-        let all = self.accounts.iter().enumerate().map(|(index, facts)| (AccountNo::at(index), facts));
-        all.filter(move |(_, facts)| facts.is_configured() || is_signed(&facts.name))
+        let all = self.accounts.iter().enumerate().map(|(index, facts)| (AccountNo::at(index), &**facts));
+        all.filter(|(_, facts)| facts.is_configured() || facts.token.is_some())
     }
 
     /// The account of the server's own events, if there is one.
@@ -563,13 +532,14 @@ impl AccountFacts {
             connections: Arc::default(),
             elsewhere: Arc::default(),
             load: Arc::default(),
-            written: None,
+            settings: None,
+            token: None,
         }
     }
 
     /// Whether something in force describes it.
     pub(crate) fn is_configured(&self) -> bool {
-        self.written.is_some() || self.is_system
+        self.settings.is_some() || self.is_system
     }
 
     /// Whether messages of its clients may leave it.
@@ -588,18 +558,6 @@ impl AccountFacts {
     #[must_use]
     pub(crate) fn mappings(&self) -> Option<&Mappings> {
         self.crossings.as_ref().map(|crossings| &crossings.mappings).filter(|mappings| !mappings.is_empty())
-    }
-
-    /// The account before the configuration says anything of it.
-    fn without_settings(&self) -> Self {
-        let (connections, elsewhere) = (self.connections.clone(), self.elsewhere.clone());
-        Self {
-            connections,
-            elsewhere,
-            load: self.load.clone(),
-            serves_others: self.serves_others,
-            ..Self::new(&self.name)
-        }
     }
 
     /// Takes the place of a client that had entered, if there are more than may be. `true` if it has to go.

@@ -36,6 +36,15 @@ impl AccessTable {
         }
     }
 
+    /// Whether [`AccessTable::review`] is sure to say what the table `before` has said of a client.
+    pub(crate) fn is_unchanged_for(&self, basis: &Basis, account: AccountNo, before: &Self) -> bool {
+        // The user of a callout depends on the account of that service too.
+        let stands_alone = |user: &Arc<TokenUser>| user.admitted_by.is_none() && user.presented.is_none();
+        self.has_options_of(before)
+            && !self.has_changed(account, before)
+            && basis.token_user().is_some_and(stands_alone)
+    }
+
     /// What is left of a decision that began under the table of `version`; `None` if the login has to be judged again.
     ///
     /// A user with a token is reviewed as if it had come a moment earlier: a resolver may bring new tables faster than a

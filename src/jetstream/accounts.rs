@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use crate::auth::access_table::AccountFacts;
 use crate::auth::accounts::load::AccountLoad;
 use crate::auth::{AccessTable, AccountNo};
 use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
@@ -212,10 +211,18 @@ impl Account {
     }
 }
 
+/// What another access table has brought.
+pub(crate) struct AccountChanges {
+    /// In ascending order.
+    pub(crate) accounts: Vec<AccountNo>,
+    /// The options may be others, or the accounts that may have streams.
+    pub(crate) concerns_cluster: bool,
+}
+
 /// All accounts, by number.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    list: Arc<[Account]>,
+    list: Arc<Vec<Account>>,
     ledger: Ledger,
     access: Option<Arc<AccessTable>>,
 }
@@ -226,16 +233,27 @@ impl Accounts {
     }
 
     /// Takes over what the configuration says.
-    pub(crate) fn learn(&mut self, access: &Arc<AccessTable>) {
-        self.access = Some(access.clone());
-        let account = |facts: &AccountFacts| Account {
-            name: facts.name.clone(),
-            name_tag: facts.name_tag.clone(),
-            limits: facts.storage,
-            tiers: facts.tiers.clone(),
-            usage: self.ledger.of(&facts.name),
-        };
-        self.list = access.accounts().iter().map(account).collect();
+    pub(crate) fn learn(&mut self, access: &Arc<AccessTable>) -> AccountChanges {
+        let before = self.access.replace(access.clone());
+        let (list, accounts) = (Arc::make_mut(&mut self.list), access.changed_since(before.as_deref()));
+        let mut concerns_cluster = before.is_none_or(|before| !access.has_options_of(&before));
+        for number in &accounts {
+            let facts = access.account(*number);
+            let account = Account {
+                name: facts.name.clone(),
+                name_tag: facts.name_tag.clone(),
+                limits: facts.storage,
+                tiers: facts.tiers.clone(),
+                usage: self.ledger.of(&facts.name),
+            };
+            concerns_cluster |=
+                list.get(number.index()).is_some_and(|it| it.limits.is_some()) != account.limits.is_some();
+            match list.get_mut(number.index()) {
+                Some(known) => *known = account,
+                None => list.push(account),
+            }
+        }
+        AccountChanges { accounts, concerns_cluster }
     }
 
     /// Counts another atomic batch; `None` if there are as many as may be.
@@ -247,7 +265,7 @@ impl Accounts {
     }
 
     /// All of them, by number.
-    pub(crate) fn all(&self) -> &Arc<[Account]> {
+    pub(crate) fn all(&self) -> &Arc<Vec<Account>> {
         &self.list
     }
 
@@ -329,7 +347,7 @@ impl Accounts {
 
     /// The system account.
     pub(crate) fn system(&self) -> Option<AccountNo> {
-        self.access.as_ref()?.accounts().iter().position(|facts| facts.is_system).map(AccountNo::at)
+        self.access.as_ref()?.system_account()
     }
 
     /// The number of an account, if the configuration has it.

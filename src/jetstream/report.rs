@@ -70,7 +70,7 @@ pub(crate) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JetStreamSnapshot {
     /// All accounts of the server, whatever shard is asked.
-    pub(crate) accounts: Arc<[Account]>,
+    pub(crate) accounts: Arc<Vec<Account>>,
     /// Bytes that all streams have reserved in memory and on disk; told by one of the shards only.
     pub(crate) reserved: Option<(i64, i64)>,
     /// Likewise, and only if the server is not standalone.

@@ -182,8 +182,10 @@ impl JetStream {
         self.server.budget = config.budget.clone();
         self.raise_limits(logs, config);
         logs.iter_mut().for_each(|log| log.groups.announce_handovers());
-        self.server.accounts.learn(&config.access);
-        self.cluster.iter_mut().for_each(|cluster| cluster.configured(&self.server, &config.server_tags));
+        let changes = self.server.accounts.learn(&config.access);
+        if let Some(cluster) = self.cluster.as_mut().filter(|_| changes.concerns_cluster) {
+            cluster.configured(&self.server, &config.server_tags);
+        }
         for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {
             let account = AccountNo::at(number);
             self.scopes.push((!facts.is_system).then(Scope::default));
@@ -197,7 +199,7 @@ impl JetStream {
             out.watch(account, audit::SUBJECT);
             self.audits.interest_changed(account, audit::SUBJECT);
         }
-        self.serve_accounts(now, logs, out);
+        self.serve_accounts(now, logs, &changes.accounts, out);
         self.homes.iter_mut().for_each(|home| home.close_revoked_pulls(&config.access));
         for (source, said) in std::mem::take(&mut self.early_relays) {
             self.relayed(now, logs, source, &said, out);
@@ -215,14 +217,14 @@ impl JetStream {
         }
     }
 
-    /// Takes the requests and serves the streams that the accounts and the server's mode call for.
-    fn serve_accounts(&mut self, now: &Clock, logs: &mut [SharedLog], out: &mut Outbox) {
-        for (number, scope) in self.scopes.iter_mut().enumerate() {
-            let (account, Some(scope)) = (AccountNo::at(number), scope) else { continue };
+    /// Takes the requests and serves the streams that the `changed` accounts and the server's mode call for.
+    fn serve_accounts(&mut self, now: &Clock, logs: &mut [SharedLog], changed: &[AccountNo], out: &mut Outbox) {
+        for &account in changed {
+            let Some(scope) = &mut self.scopes[account.index()] else { continue };
             scope.change_to(Scope::of(&self.server, account), &self.server, account, out);
         }
         for (home, log) in self.homes.iter_mut().zip(logs) {
-            home.learn_accounts(context!(self, now, log, out));
+            home.learn_accounts(context!(self, now, log, out), changed);
         }
     }
 
@@ -238,7 +240,7 @@ impl JetStream {
         }
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
-            self.serve_accounts(now, logs, out);
+            self.serve_accounts(now, logs, &Vec::from_iter((0..self.scopes.len()).map(AccountNo::at)), out);
         }
         if former.version < ClusterVersion::DEFINITIONS && version >= ClusterVersion::DEFINITIONS {
             for (home, log) in self.homes.iter_mut().zip(&mut *logs) {

@@ -85,7 +85,8 @@ impl Lookups {
     }
 
     /// Gives up the accounts that were looked up for imports which are gone.
-    pub(super) fn retain_imports(&mut self, imported: &HashSet<&str>) {
+    pub(super) fn retain_imports<'a>(&mut self, imported: impl FnOnce() -> HashSet<&'a str>) {
+        let imported = std::cell::LazyCell::new(imported);
         let gone = self.all.iter().filter(|(key, it)| it.reason == Reason::Import && !imported.contains(key.as_str()));
         for (key, is_awaited) in Vec::from_iter(gone.map(|(key, it)| (key.clone(), !it.logins.is_empty()))) {
             if is_awaited {
@@ -261,7 +262,7 @@ mod tests {
         lookups.need("1", Reason::Needed, now);
         let login = Login { account: "2".to_owned(), waiter: Box::new(|_| ()), deadline: now };
         assert!(lookups.join("2", login, now).is_ok());
-        lookups.retain_imports(&HashSet::from(["3"]));
+        lookups.retain_imports(|| HashSet::from(["3"]));
         assert_eq!((lookups.counts, lookups.all.len(), lookups.planned_for_imports.len()), ([1, 1, 2], 4, 1));
     }
 }

@@ -42,8 +42,8 @@ pub(crate) use store::{Hash, Rejection};
 const SYNC_GAP_MIN: Duration = Duration::from_millis(250);
 /// A pack that has not ended after so long a silence never will.
 const PACK_SILENCE: Duration = Duration::from_secs(5);
-/// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. An access
-/// table costs as much as it has accounts, so thousands of new ones must not get one each.
+/// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. Each access
+/// table copies a pointer for every account, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
 /// The time until a web server is asked again for an account that is not in force, and at most for one that will expire.
 const EXPIRED_PAUSE: Duration = Duration::from_secs(10);
@@ -497,10 +497,9 @@ impl Resolver {
         let (begin, mut is_in_force) = (Instant::now(), true);
         if self.store.is_changed() && (is_awaited || !self.found.is_empty() || begin >= self.rests_until) {
             let mut tokens = self.store.take_tokens();
-            let imports = tokens.values().flat_map(|token| &token.claims.imports);
-            self.lookups.retain_imports(&imports.map(|import| import.account.as_str()).collect());
+            self.lookups.retain_imports(|| tokens.values().flat_map(store::exporters).collect());
             if let Some(bootstrap) = &self.bootstrap {
-                tokens.entry(bootstrap.subject.clone()).or_insert_with(|| bootstrap.clone());
+                tokens.entry(bootstrap.subject.as_str().into()).or_insert_with(|| bootstrap.clone());
             }
             is_in_force = install(Arc::new(tokens));
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;

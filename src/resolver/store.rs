@@ -156,31 +156,34 @@ pub(super) struct Store {
     deleted: HashMap<String, i64>,
     /// The other files of a cache, in the order in which they were made.
     files: VecDeque<String>,
-    /// The accounts in use, also those that are missing: for a reason of their own, and with all that those import from.
+    /// The accounts in use, also those that are missing. An exporter that is missing counts only while it is imported from.
     wanted: HashSet<String>,
-    in_use: HashSet<String>,
+    missing_exporters: HashSet<String>,
+    /// The accounts in use as they were last taken, and those that have changed since.
+    tokens: AccountTokens,
+    changed: HashSet<String>,
     /// Accounts with JetStream are always in use: a client of another server may send its first request here.
     pub(super) serves_jetstream_to_others: bool,
-    /// An account in use has changed.
-    is_changed: bool,
 }
 
 impl Store {
     /// One without accounts; see [`Store::read_directory`].
     pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>, system_account: Option<String>) -> Self {
-        let (entries, deleted, files, wanted, in_use) = Default::default();
+        let (entries, deleted, files, wanted, missing_exporters, tokens) = Default::default();
         Self {
             directory,
             issuers,
+            // A stand-in for it may have to be put in force.
+            changed: system_account.iter().cloned().collect(),
             system_account,
             entries,
             hash: Hash::default(),
             deleted,
             files,
             wanted,
-            in_use,
+            missing_exporters,
+            tokens,
             serves_jetstream_to_others: false,
-            is_changed: true,
         }
     }
 
@@ -220,14 +223,22 @@ impl Store {
     }
 
     pub(super) fn all_in_use(&self) -> impl Iterator<Item = AccountToken> {
-        self.in_use.iter().filter_map(|key| self.get(key))
+        self.wanted.iter().filter_map(|key| self.get(key))
     }
 
     /// An account is in use from now on.
     pub(super) fn want(&mut self, key: &str) {
-        if self.has(key) || self.wanted.len() < self.entries.len() + MISSING_MAX {
-            self.wanted.insert(key.to_owned());
-            self.is_changed |= self.in_use.insert(key.to_owned()) && self.has(key);
+        let has_room = self.has(key) || self.wanted.len() < self.entries.len() + MISSING_MAX;
+        if !has_room || !self.wanted.insert(key.to_owned()) {
+            return;
+        }
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        let token = entry.jwt.token();
+        entry.jwt = Jwt::Loaded(token.clone());
+        self.changed.insert(key.to_owned());
+        if let Err(what) = claims::account(&token) {
+            tracing::warn!("The resolver leaves out account [{key}]: {}", Rejection::Invalid(what));
+            self.remove_entry(key);
         }
     }
 
@@ -236,25 +247,34 @@ impl Store {
     }
 
     pub(super) fn is_changed(&self) -> bool {
-        self.is_changed
+        !self.changed.is_empty()
     }
 
     /// The accounts in use, which count as unchanged from here on.
     pub(super) fn take_tokens(&mut self) -> AccountTokens {
-        self.is_changed = false;
-        self.in_use.clone_from(&self.wanted);
-        let (mut tokens, mut open) = (AccountTokens::new(), Vec::from_iter(self.wanted.iter().cloned()));
-        while let Some(key) = open.pop() {
-            let Some(entry) = self.entries.get_mut(&key) else { continue };
-            let token = entry.jwt.token();
-            let exporters = token.claims.imports.iter().map(|import| &import.account);
-            open.extend(exporters.filter(|exporter| self.in_use.insert((*exporter).clone())).cloned());
-            entry.jwt = Jwt::Loaded(token.clone());
-            // Its clients log in without asking from now on, so it has to stay when nobody imports from it any more.
-            self.wanted.insert(key.clone());
-            tokens.insert(key, token);
+        let mut may_have_fewer_exporters = false;
+        while !self.changed.is_empty() {
+            for key in std::mem::take(&mut self.changed) {
+                let former = self.tokens.remove(&*key);
+                may_have_fewer_exporters |=
+                    former.iter().flat_map(exporters).any(|it| self.missing_exporters.contains(it));
+                let Some(token) = self.get(&key) else { continue };
+                for exporter in exporters(&token) {
+                    // Its clients log in without asking from now on, so it has to stay when nobody imports from it any more.
+                    if self.has(exporter) {
+                        self.want(exporter)
+                    } else {
+                        _ = self.missing_exporters.insert(exporter.to_owned())
+                    }
+                }
+                self.tokens.insert(key.into(), token);
+            }
         }
-        tokens
+        if may_have_fewer_exporters {
+            let imported: HashSet<&str> = self.tokens.values().flat_map(exporters).collect();
+            self.missing_exporters.retain(|key| imported.contains(&**key));
+        }
+        self.tokens.clone()
     }
 
     /// Whether the directory has a file for an account, or may have one.
@@ -325,6 +345,14 @@ impl Store {
         let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
         if is_new {
             self.admit(&token, &hash, origin)?;
+            let is_in_use = !matches!(self.kind(), Some(Kind::Full { .. }))
+                || self.wanted.contains(&key)
+                || self.missing_exporters.contains(&key)
+                || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some();
+            // That checks the signature of each activation, which a start leaves until the account is wanted.
+            if is_in_use || origin != Origin::File || self.has(&key) {
+                claims::account(&token).map_err(Rejection::Invalid)?;
+            }
             let (mut superseded, mut overruled) = (Vec::new(), Vec::new());
             if let Some(old) = self.remove_entry(&key) {
                 let order = old.issued_at.cmp(&token.issued_at);
@@ -334,16 +362,12 @@ impl Store {
                 overruled
                     .extend(order.is_gt().then_some(old.hash).into_iter().chain(old.overruled).take(SUPERSEDED_MAX));
             }
-            if !matches!(self.kind(), Some(Kind::Full { .. }))
-                || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some()
-            {
-                self.want(&key);
-            }
+            self.wanted.extend(is_in_use.then(|| key.clone()));
             self.toggle(&key, &hash);
             let entry = Entry {
                 issued_at: token.issued_at,
                 expires: token.expires,
-                jwt: if self.in_use.contains(&key) { Jwt::Loaded(token) } else { Jwt::Idle(token.text().into()) },
+                jwt: if is_in_use { Jwt::Loaded(token) } else { Jwt::Idle(token.text().into()) },
                 hash,
                 superseded,
                 overruled,
@@ -397,7 +421,7 @@ impl Store {
             }
             (None, _) => {}
         }
-        claims::account(token).map(drop).map_err(Rejection::Invalid)
+        Ok(())
     }
 
     fn save(&mut self, key: &str) -> io::Result<()> {
@@ -461,8 +485,13 @@ impl Store {
     /// A JWT has come or gone.
     fn toggle(&mut self, key: &str, hash: &Hash) {
         self.hash.iter_mut().zip(hash).for_each(|(sum, byte)| *sum ^= byte);
-        self.is_changed |= self.in_use.contains(key);
+        self.changed.extend(self.wanted.get(key).cloned());
     }
+}
+
+/// The keys of the accounts from which one imports.
+pub(super) fn exporters(token: &AccountToken) -> impl Iterator<Item = &str> {
+    token.claims.imports.iter().map(|import| import.account.as_str())
 }
 
 /// The JWT of the account `key`, from a text that is said to be one.

@@ -427,7 +427,12 @@ impl Shard {
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
         let siblings = Siblings::new(links);
         let mut accounts = Vec::new();
-        reload::configure_accounts(&mut accounts, &config.access, !siblings.is_empty());
+        reload::configure_accounts(
+            &mut accounts,
+            &config.access,
+            &config.access.changed_since(None),
+            !siblings.is_empty(),
+        );
         let awaited = Awaited::new(shared.answer_tag, siblings.shard());
         let local = Local {
             conns: Slots::default(),

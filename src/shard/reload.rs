@@ -22,15 +22,17 @@ impl Shard {
         self.now = io.now();
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
-        self.new_accounts.follow(self.now, &before, &config.access);
+        let changed = config.access.changed_since(Some(&before));
+        self.new_accounts.follow(self.now, &before, &config.access, &changed);
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
-        configure_accounts(&mut self.accounts, &config.access, !self.siblings.is_empty());
-        self.reload_neighbours();
+        configure_accounts(&mut self.accounts, &config.access, &changed, !self.siblings.is_empty());
+        self.reload_neighbours(&changed);
         self.configure_service();
         for slot in self.open_slots() {
-            if !self.enforce_pins(io, slot) {
+            let conn = &self.local.conns[slot];
+            if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(io, slot) {
                 continue;
             }
             self.ping_earlier(slot);
@@ -173,11 +175,16 @@ impl Shard {
     }
 }
 
-/// Makes a shard's accounts those of an access table.
-pub(super) fn configure_accounts(accounts: &mut Vec<Account>, access: &AccessTable, has_siblings: bool) {
-    for (number, facts) in access.accounts().iter().enumerate() {
-        know_account(accounts, AccountNo::at(number), has_siblings);
-        accounts[number].configure(facts);
+/// Makes the `changed` accounts of a shard those of an access table.
+pub(super) fn configure_accounts(
+    accounts: &mut Vec<Account>,
+    access: &AccessTable,
+    changed: &[AccountNo],
+    has_siblings: bool,
+) {
+    for &number in changed {
+        know_account(accounts, number, has_siblings);
+        accounts[number.index()].configure(access.account(number));
     }
 }
 

@@ -15,21 +15,21 @@ use crate::config::Secret;
 use crate::config::access::accounts::{Access, Account};
 use crate::config::access::authorization::AuthCallout;
 use crate::config::access::claims::{self, DecodedAccount};
-use crate::config::access::exporters;
+use crate::config::access::exporters::{self, Exporters};
 use crate::config::access::exports::{self, AcceptedImports, Export};
 use crate::config::access::operators::AccountToken;
-use crate::wire::jwt::claims::{Account as AccountClaims, Activation, SigningKey, UserRules};
+use crate::wire::jwt::claims::{Activation, SigningKey, UserRules};
 use crate::wire::jwt::{self, Token};
 
 /// Stands for all users or accounts in a list of revocations.
 const EVERYBODY: &str = "*";
 
 /// Pairs of an import and an export that covers it, for one account. There is one for each import, unless wildcards of
-/// exports overlap; then there can be millions, and each access table looks at them all.
+/// exports overlap; then there can be millions, and each change of the account or its exporters looks at them all.
 const COVERS_MAX: usize = 50_000;
 
 /// The JWTs of accounts, by public key.
-pub(crate) type AccountTokens = BTreeMap<String, AccountToken>;
+pub(crate) type AccountTokens = BTreeMap<Arc<str>, AccountToken>;
 
 /// The accounts of a resolver that finds them while the server runs.
 #[derive(Clone, Debug, Default)]
@@ -40,18 +40,19 @@ pub(crate) struct Resolved {
 }
 
 /// Whose users may log in.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
-    accounts: HashMap<String, TrustedAccount>,
+    accounts: BTreeMap<Arc<str>, Arc<TrustedAccount>>,
+    /// The accounts that others import from, or have since the last reload. Only their changes concern others.
+    exporters: Arc<HashSet<String>>,
     /// The only accounts whose users may log in, the system account among them; all if empty.
     pinned: HashSet<String>,
     /// The user JWT of clients that have none.
     pub(crate) sentinel: Option<Secret>,
-    next_change: Option<i64>,
+    /// For each account that has such a moment: when its JWT or one of its activations begins or ceases to be in force.
+    next_changes: BTreeMap<Arc<str>, i64>,
     /// Where other accounts can be asked for.
     wanted: Option<Arc<WantedAccounts>>,
-    /// What was left out, and why.
-    pub(crate) warnings: BTreeSet<String>,
 }
 
 /// What the users of an account are judged by.
@@ -63,6 +64,10 @@ pub(crate) struct TrustedAccount {
     pub(crate) token: AccountToken,
     /// Kept for the next table: decoding checks the signature of each activation.
     decoded: Arc<DecodedAccount>,
+    /// With the imports that it may have; `None` while it is not in force.
+    pub(crate) settings: Option<Arc<Account>>,
+    /// What was left out, and why.
+    warnings: BTreeSet<String>,
     /// Keys that may sign users, with what they give to them. The account's own is one, unless its operator is strict.
     signers: HashMap<String, Option<Arc<Scope>>>,
     /// Permissions of users that have none of their own.
@@ -74,129 +79,158 @@ pub(crate) struct TrustedAccount {
 }
 
 impl Trust {
-    /// The trust of a configuration at `now`, seconds since 1970, and the accounts that it speaks of. `number` gives
-    /// the number of an account by its name.
-    pub(crate) fn new(
-        access: &Access,
-        resolved: &Resolved,
-        before: Option<&Self>,
-        now: i64,
-        mut number: impl FnMut(&str) -> AccountNo,
-    ) -> (Self, Vec<Account>) {
+    /// That of a configuration, still without accounts.
+    pub(crate) fn new(access: &Access, wanted: &Arc<WantedAccounts>) -> Self {
         let operators = &access.operators;
         let mut pinned: HashSet<String> = operators.pinned_accounts.iter().cloned().collect();
         if !pinned.is_empty() {
             pinned.extend(access.system_account().map(str::to_owned));
         }
-        let mut trust = Self { pinned, sentinel: operators.default_sentinel.clone(), ..Self::default() };
+        let wanted = operators.resolves_later().then(|| wanted.clone());
+        Self { pinned, sentinel: operators.default_sentinel.clone(), wanted, ..Self::default() }
+    }
+
+    /// Has these accounts from `now` on, seconds since 1970, and logs what is newly wrong with them. What `before` has decoded
+    /// is not decoded again. `number` gives the number of an account by its name.
+    pub(crate) fn update(
+        &mut self,
+        access: &Access,
+        tokens: &AccountTokens,
+        before: Option<&Self>,
+        now: i64,
+        mut number: impl FnMut(&str) -> AccountNo,
+    ) {
+        let operators = &access.operators;
         let issuers: HashSet<&str> = operators.keys().collect();
-        let mut usable: Vec<(&Token<AccountClaims>, Arc<DecodedAccount>)> = Vec::new();
-        let tokens: Vec<_> = if operators.resolves_later() {
-            trust.wanted = Some(resolved.wanted.clone());
-            resolved.tokens.iter().collect()
-        } else {
-            operators.preload.iter().map(|(key, token)| (key, token)).collect()
-        };
-        for (key, token) in tokens {
-            trust.note_change(token.next_change(now));
-            let claimed = if token.subject != *key {
+        let mut renewed = Vec::new();
+        for key in self.with_importers(self.outdated(tokens, now)) {
+            self.next_changes.remove(&key);
+            let (former, Some(token)) = (self.accounts.remove(&key), tokens.get(&key)) else { continue };
+            let decoded = if *token.subject != *key {
                 Err("it is listed under another key".to_owned())
             } else if !issuers.contains(token.issuer.as_str()) {
                 Err("no trusted operator has signed it".to_owned())
             } else {
-                let known = before.and_then(|before| before.known(key)).filter(|it| it.token.text() == token.text());
+                let known = before.and_then(|before| before.known(&key)).filter(|it| it.token.text() == token.text());
                 known.map_or_else(|| claims::account(token).map(Arc::new), |known| Ok(known.decoded.clone()))
             };
-            match claimed {
-                Err(what) => _ = trust.warnings.insert(format!("Account [{key}] cannot be used: {what}")),
-                Ok(claimed) => {
-                    if !token.is_in_force(now) {
-                        let warning =
-                            format!("Account [{key}] is not in force: its JWT has expired or is not yet valid");
-                        trust.warnings.insert(warning);
-                    }
-                    let ignored = claims::without_effect(&token.claims);
-                    trust.warnings.extend(ignored.map(|field| format!("Account [{key}]: {field} has no effect")));
-                    let is_strict = operators.requires_signing_keys(&token.issuer);
-                    trust.accounts.insert(key.clone(), TrustedAccount::new(token, &claimed, number(key), is_strict));
-                    // Once it has expired, others cannot import from it either.
-                    if token.is_in_force(now) {
-                        usable.push((token, claimed));
-                    }
+            let decoded = decoded.inspect_err(|what| tracing::warn!("Account [{key}] cannot be used: {what}"));
+            let Ok(decoded) = decoded else { continue };
+            let of_activations = decoded.activations.iter().flatten().filter_map(|it| it.next_change(now));
+            self.next_changes.extend(of_activations.chain(token.next_change(now)).min().map(|at| (key.clone(), at)));
+            let account =
+                TrustedAccount::new(token, &decoded, number(&key), operators.requires_signing_keys(&token.issuer));
+            for exporter in account.exporters() {
+                if !self.exporters.contains(exporter) {
+                    Arc::make_mut(&mut self.exporters).insert(exporter.to_owned());
                 }
             }
+            self.accounts.insert(key.clone(), Arc::new(account));
+            renewed.push((key, former));
         }
-        let accounts = trust.with_imports(&usable, now);
-        (trust, accounts)
+        let exporters = self.exporters_behind(renewed.iter().map(|(key, _)| &**key), now);
+        let verdicts = Vec::from_iter(renewed.iter().map(|(key, _)| self.judge(&self.accounts[key], &exporters, now)));
+        drop(exporters);
+        for ((key, former), (settings, warnings)) in renewed.into_iter().zip(verdicts) {
+            let is_new = |warning: &&String| former.as_ref().is_none_or(|former| !former.warnings.contains(*warning));
+            warnings.iter().filter(is_new).for_each(|warning| tracing::warn!("{warning}"));
+            let account = self.accounts.get_mut(&key).and_then(Arc::get_mut).expect("it was just made");
+            (account.settings, account.warnings) = (settings, warnings);
+        }
     }
 
-    /// The accounts with the imports that they may have.
-    fn with_imports(&mut self, usable: &[(&Token<AccountClaims>, Arc<DecodedAccount>)], now: i64) -> Vec<Account> {
-        let by_name = exporters::by_name(usable.iter().map(|(_, claimed)| &claimed.account));
-        let tokens: HashMap<&str, &Token<AccountClaims>> =
-            usable.iter().map(|(token, _)| (token.subject.as_str(), *token)).collect();
-        let mut accounts = Vec::with_capacity(usable.len());
-        for DecodedAccount { account, activations } in usable.iter().map(|(_, decoded)| &**decoded) {
-            let mut places = AcceptedImports::default();
-            let (mut imports, mut covers) = (Vec::new(), 0);
-            for (import, activation) in account.imports.iter().zip(activations) {
-                let exporter = by_name.get(import.account.as_str());
-                covers += exporter.map_or(0, |it| it.exports.covering(&import.subject, import.is_stream()).count());
-                if covers > COVERS_MAX {
-                    let (name, subject) = (&account.name, &import.subject);
-                    self.warnings.insert(format!(
-                        "Account [{name}] does not get \"{subject}\" and its later imports: too many exports cover them"
-                    ));
-                    break;
-                }
-                self.note_change(activation.as_ref().and_then(|activation| activation.next_change(now)));
-                let admits = |index: usize, export: &Export| {
-                    export.accounts.is_none()
-                        || activation.as_ref().is_some_and(|activation| {
-                            self.activates(tokens[import.account.as_str()], index, activation, now)
-                        })
-                };
-                match exports::refusal(&by_name, account, import, &mut places, admits) {
-                    None => imports.push(import.clone()),
-                    Some(refusal) => {
-                        let (name, subject, other) = (&account.name, &import.subject, &import.account);
-                        let warning =
-                            format!("Account [{name}] does not get \"{subject}\" of account [{other}]: {refusal}");
-                        self.warnings.insert(warning);
-                    }
-                }
+    /// The accounts that have come or gone, have another JWT, or whose time has come.
+    fn outdated(&self, tokens: &AccountTokens, now: i64) -> Vec<Arc<str>> {
+        let due = self.next_changes.iter().filter(|(_, at)| **at <= now);
+        let (mut keys, mut known) = (Vec::from_iter(due.map(|(key, _)| key.clone())), self.accounts.iter().peekable());
+        for (key, token) in tokens {
+            keys.extend(std::iter::from_fn(|| known.next_if(|(gone, _)| *gone < key)).map(|(gone, _)| gone.clone()));
+            if known.next_if(|(same, _)| *same == key).is_none_or(|(_, it)| !Arc::ptr_eq(&it.token, token)) {
+                keys.push(key.clone());
             }
-            accounts.push(Account { imports, ..account.clone() });
         }
-        accounts
+        keys.extend(known.map(|(gone, _)| gone.clone()));
+        keys
     }
 
-    /// Whether an activation lets its subject import the exporter's export of this index.
-    fn activates(
+    /// Adds all that import from these, also by way of others: a cycle may have closed or opened.
+    fn with_importers(&self, mut open: Vec<Arc<str>>) -> BTreeSet<Arc<str>> {
+        let (mut importers, mut all) = (HashMap::<&str, Vec<_>>::new(), BTreeSet::new());
+        if open.iter().any(|key| self.exporters.contains(&**key)) {
+            for (key, account) in &self.accounts {
+                account.exporters().for_each(|exporter| importers.entry(exporter).or_default().push(key));
+            }
+        }
+        while let Some(key) = open.pop() {
+            open.extend(importers.remove(&*key).into_iter().flatten().cloned());
+            all.insert(key);
+        }
+        all
+    }
+
+    /// These accounts and all that their imports lead to. Nobody can import from one that is not in force.
+    fn exporters_behind<'a>(&'a self, keys: impl Iterator<Item = &'a str>, now: i64) -> Exporters<'a> {
+        let (mut open, mut found) = (Vec::from_iter(keys), HashMap::new());
+        while let Some(key) = open.pop() {
+            if let Some(account) = self.known(key).filter(|account| account.is_in_force(now))
+                && found.insert(key, &*account.decoded.account).is_none()
+            {
+                open.extend(account.exporters());
+            }
+        }
+        exporters::by_name(found.into_values())
+    }
+
+    /// The [settings](TrustedAccount::settings) of an account, and the warnings about it.
+    fn judge(
         &self,
-        exporter: &Token<AccountClaims>,
-        export: usize,
-        activation: &Token<Activation>,
+        trusted: &TrustedAccount,
+        by_name: &Exporters<'_>,
         now: i64,
-    ) -> bool {
-        let signs = self.accounts.get(&exporter.subject).is_some_and(|account| account.has_signed(activation));
-        let revoked =
-            exporter.claims.exports.get(export).is_none_or(|export| is_revoked(&export.revocations, activation));
-        signs && !revoked && activation.is_in_force(now)
-    }
-
-    fn note_change(&mut self, at: Option<i64>) {
-        self.next_change = self.next_change.into_iter().chain(at).min();
+    ) -> (Option<Arc<Account>>, BTreeSet<String>) {
+        let DecodedAccount { account, activations } = &*trusted.decoded;
+        let (name, ignored) = (&account.name, claims::without_effect(&trusted.token.claims));
+        let mut warnings = BTreeSet::from_iter(ignored.map(|field| format!("Account [{name}]: {field} has no effect")));
+        if !trusted.is_in_force(now) {
+            warnings.insert(format!("Account [{name}] is not in force: its JWT has expired or is not yet valid"));
+            return (None, warnings);
+        }
+        let (mut places, mut imports, mut covers) = (AcceptedImports::default(), Vec::new(), 0);
+        for (import, activation) in account.imports.iter().zip(activations) {
+            let (subject, other) = (&import.subject, import.account.as_str());
+            covers += by_name.get(other).map_or(0, |it| it.exports.covering(subject, import.is_stream()).count());
+            if covers > COVERS_MAX {
+                warnings.insert(format!(
+                    "Account [{name}] does not get \"{subject}\" and its later imports: too many exports cover them"
+                ));
+                break;
+            }
+            let admits = |index: usize, export: &Export| {
+                export.accounts.is_none()
+                    || activation.as_ref().is_some_and(|it| self.accounts[other].activates(index, it, now))
+            };
+            match exports::refusal(by_name, account, import, &mut places, admits) {
+                None => imports.push(import.clone()),
+                Some(why) => {
+                    warnings.insert(format!("Account [{name}] does not get \"{subject}\" of account [{other}]: {why}"));
+                }
+            }
+        }
+        let has_all = imports.len() == account.imports.len();
+        (
+            Some(if has_all { account.clone() } else { Arc::new(Account { imports, ..Account::clone(account) }) }),
+            warnings,
+        )
     }
 
     /// When something begins or ceases to be in force next, seconds since 1970.
     pub(crate) fn next_change(&self) -> Option<i64> {
-        self.next_change
+        self.next_changes.values().min().copied()
     }
 
     /// The account of this key, if its users may log in as far as the configuration is concerned.
     pub(crate) fn account(&self, key: &str) -> Option<&TrustedAccount> {
-        self.accounts.get(key).filter(|_| self.is_pinned(key))
+        self.known(key).filter(|_| self.is_pinned(key))
     }
 
     fn is_pinned(&self, key: &str) -> bool {
@@ -210,12 +244,12 @@ impl Trust {
 
     /// The account of this key, whether or not its users may log in.
     pub(crate) fn known(&self, key: &str) -> Option<&TrustedAccount> {
-        self.accounts.get(key)
+        self.accounts.get(key).map(AsRef::as_ref)
     }
 
     /// All accounts.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = &TrustedAccount> {
-        self.accounts.values()
+        self.accounts.values().map(AsRef::as_ref)
     }
 }
 
@@ -268,6 +302,8 @@ impl TrustedAccount {
             signers,
             callout,
             decoded: decoded.clone(),
+            settings: None,
+            warnings: BTreeSet::new(),
             default_permissions: decoded
                 .account
                 .default_permissions
@@ -275,6 +311,18 @@ impl TrustedAccount {
                 .map(|rules| Arc::new(Permissions::new(rules))),
             refuses_bearers: token.claims.limits.disallow_bearer,
         }
+    }
+
+    /// The keys of the accounts from which it would import.
+    fn exporters(&self) -> impl Iterator<Item = &str> {
+        self.decoded.account.imports.iter().map(|import| import.account.as_str())
+    }
+
+    /// Whether an activation lets its subject import the export of this index.
+    fn activates(&self, export: usize, activation: &Token<Activation>, now: i64) -> bool {
+        let revoked =
+            self.token.claims.exports.get(export).is_none_or(|export| is_revoked(&export.revocations, activation));
+        self.has_signed(activation) && !revoked && activation.is_in_force(now)
     }
 
     /// Whether its users may log in at `now`, seconds since 1970.

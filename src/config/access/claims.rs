@@ -1,6 +1,7 @@
 //! Claims of tokens as values of the configuration: an account that an operator vouches for is the same thing as one
 //! that stands in the file.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use nkeys::KeyPairType;
@@ -24,7 +25,7 @@ const SUBJECT_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct DecodedAccount {
     /// The account, under its public key as name. Whether other accounts let it import is not decided.
-    pub(crate) account: Account,
+    pub(crate) account: Arc<Account>,
     /// For each import what lets it have something private.
     pub(crate) activations: Vec<Option<Token<Activation>>>,
 }
@@ -44,8 +45,8 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
             return Err(format!("\"{}\" is not an account public key", key.escape_debug()));
         }
     }
-    let mut imports = Vec::new();
-    let mut activations = Vec::new();
+    let mut imports = Vec::with_capacity(claims.imports.len());
+    let mut activations = Vec::with_capacity(claims.imports.len());
     for claimed in &claims.imports {
         let import = import(claimed)?;
         activations.push(activation(&token.subject, claimed, &import)?);
@@ -75,7 +76,7 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
         users: Vec::new(),
         trace: claims.trace.as_ref().and_then(trace),
     };
-    Ok(DecodedAccount { account, activations })
+    Ok(DecodedAccount { account: Arc::new(account), activations })
 }
 
 /// A subject that nothing can be published to switches the setting off; it is no reason to lock the account out.

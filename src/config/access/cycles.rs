@@ -10,7 +10,7 @@ use crate::config::access::mappings::TransformToken;
 
 /// Longest way that is followed. Subjects can become longer on the way without end.
 const STEPS_MAX: usize = 64;
-/// Most comparisons for all imports of one account. Each access table repeats them, so one account would hold up the
+/// Most comparisons for all imports of one account. Access tables are made one by one, so one account would hold up the
 /// revocations of all others. A cycle that is not found does no harm: streams cross once, and chains of services are bounded.
 const COMPARISONS_MAX: usize = 100_000;
 /// So many bytes of subjects count as another comparison.

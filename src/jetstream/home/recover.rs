@@ -71,14 +71,16 @@ impl Home {
     }
 
     /// Serves the streams of the accounts that there are now, and no others.
-    pub(in crate::jetstream) fn learn_accounts(&mut self, context: &mut Context<'_>) {
+    pub(in crate::jetstream) fn learn_accounts(&mut self, context: &mut Context<'_>, changed: &[AccountNo]) {
         for of in std::mem::take(&mut self.unfinished) {
             context.store.force(context.now, Operation::DeleteStream(of));
         }
         if !std::mem::replace(&mut self.has_started, true) {
             self.await_members(context.groups, context.now.tick() + CONFIRMATION_TIMEOUT_NS);
         }
-        let mut all = self.streams.keys().copied().collect::<Vec<Incarnation>>();
+        let concerned =
+            self.streams.iter().filter(|(_, it)| it.account.is_none_or(|it| changed.binary_search(&it).is_ok()));
+        let mut all = Vec::from_iter(concerned.map(|(of, _)| *of));
         // A stream of the cluster may take the name of an older one.
         all.sort_unstable_by_key(|of| (self.streams[of].number, *of));
         all.into_iter().for_each(|of| self.review(context, of));

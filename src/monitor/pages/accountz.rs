@@ -124,7 +124,7 @@ impl<'a> AccountDetail<'a> {
         let (number, account) = found.ok_or_else(|| format!("Account {name} does not exist"))?;
         let sum = accstatz::sums(shards).remove(&number).unwrap_or_default();
         let token = facts.access.token(name);
-        let written = || account.written.iter();
+        let written = || account.settings.iter();
         let imports: Vec<_> = written().flat_map(|written| &written.imports).map(import).collect();
         let indexes = shards.iter().flat_map(|shard| &shard.indexes).filter(|index| index.account == name);
         Ok(Self {

@@ -430,7 +430,7 @@ impl Totals {
 /// What all shards have said.
 #[derive(Default)]
 pub(crate) struct Everything {
-    accounts: Arc<[Account]>,
+    accounts: Arc<Vec<Account>>,
     reserved: (i64, i64),
     /// `None` on a standalone server.
     pub(crate) cluster: Option<ClusterSnapshot>,

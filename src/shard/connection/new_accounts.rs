@@ -22,11 +22,14 @@ pub(crate) struct NewAccounts(HashMap<AccountNo, u64>);
 
 impl NewAccounts {
     /// The table `after` replaces `before`.
-    pub(crate) fn follow(&mut self, now: u64, before: &AccessTable, after: &AccessTable) {
+    pub(crate) fn follow(&mut self, now: u64, before: &AccessTable, after: &AccessTable, changed: &[AccountNo]) {
         self.0.retain(|_, until| *until > now);
         let stores =
             |table: &AccessTable, index: usize| table.accounts().get(index).is_some_and(|it| it.storage.is_some());
-        let new = (0..after.accounts().len()).filter(|index| stores(after, *index) && !stores(before, *index));
+        let new = changed
+            .iter()
+            .map(|account| account.index())
+            .filter(|index| stores(after, *index) && !stores(before, *index));
         self.0.extend(new.map(|index| (AccountNo::at(index), now + NEW_FOR)));
     }
 }

@@ -7,6 +7,7 @@ use super::card::{Address, Card};
 use super::filter::Filter;
 use super::handover::{Established, Event, Instruction, LinkSettings, Role};
 use super::{Neighbour, dialect};
+use crate::auth::AccountNo;
 use crate::shard::connection::conn::{ClientOptions, Conn, Stage};
 use crate::shard::connection::timers::Timer;
 use crate::shard::io::Io;
@@ -40,7 +41,7 @@ impl Shard {
         let slot = self.local.conns.insert(conn);
         if !is_known {
             // It was let in by a configuration that this shard is yet to get, and will come again.
-            self.local.conns[slot].account = crate::auth::AccountNo::DEFAULT;
+            self.local.conns[slot].account = AccountNo::DEFAULT;
             self.close(io, slot, CloseReason::UserGone);
             return slot;
         }
@@ -92,11 +93,11 @@ impl Shard {
     }
 
     /// Another configuration is in force, with other accounts, imports and mappings perhaps.
-    pub(crate) fn reload_neighbours(&mut self) {
+    pub(crate) fn reload_neighbours(&mut self, changed: &[AccountNo]) {
         self.choose_journals();
-        self.recount_audiences();
+        self.recount_audiences(changed);
         for slot in self.neighbours.slots.clone().into_values() {
-            self.join_audiences(slot, None);
+            self.join_audiences_of(changed, slot, None);
             self.attach_interest(slot);
         }
         self.listen_for_latencies();

@@ -256,10 +256,21 @@ impl Shard {
     /// Makes a neighbour a member of the audiences that its settings name, and of no other, and tells it the
     /// difference. `imports_before` are the permissions by which it has been told so far, if it has others now.
     pub(super) fn join_audiences(&mut self, slot: ConnSlot, imports_before: Option<&Filter>) {
+        let all = Vec::from_iter((0..self.neighbours.audiences.len()).map(AccountNo::at));
+        self.join_audiences_of(&all, slot, imports_before);
+    }
+
+    /// The same in some accounts.
+    pub(super) fn join_audiences_of(
+        &mut self,
+        accounts: &[AccountNo],
+        slot: ConnSlot,
+        imports_before: Option<&Filter>,
+    ) {
         self.tell_neighbours();
         let card = self.local.neighbour(slot).card.clone();
         let mut text = Vec::new();
-        for account in (0..self.neighbours.audiences.len()).map(AccountNo::at) {
+        for &account in accounts {
             let name = self.accounts[account.index()].name.clone();
             let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
             let old = audiences.iter().position(|audience| audience.members.contains(&slot));
@@ -316,8 +327,8 @@ impl Shard {
     }
 
     /// Counts anew by another configuration, and tells the difference. The journals have been read by the one before.
-    pub(super) fn recount_audiences(&mut self) {
-        for account in (0..self.neighbours.audiences.len()).map(AccountNo::at) {
+    pub(super) fn recount_audiences(&mut self, accounts: &[AccountNo]) {
+        for &account in accounts {
             let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
             for audience in &mut audiences {
                 audience.tally.reset();

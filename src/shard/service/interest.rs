@@ -1,6 +1,7 @@
 //! Who listens to the subjects that a service sends to, in their account and through imports, and when that changes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
@@ -71,6 +72,8 @@ pub(super) struct Watches {
     /// What wakes the shard, and how many places have each part of that.
     topics: u64,
     places_by_topic: BTreeMap<u64, u32>,
+    /// The table of the last reload.
+    access: Option<Arc<AccessTable>>,
 }
 
 impl Watches {
@@ -91,11 +94,15 @@ impl Watches {
         }
     }
 
-    /// Follows the imports of another configuration. All subjects count as changed.
-    pub(super) fn reload(&mut self, accounts: &mut [Account], access: &AccessTable) {
-        for (subject, (count, places)) in std::mem::take(&mut self.subjects) {
-            self.end(accounts, &subject, places);
-            self.begin(accounts, access, subject, count);
+    /// Follows the imports of another configuration. All subjects of the accounts that it has changed count as changed.
+    pub(super) fn reload(&mut self, accounts: &mut [Account], access: &Arc<AccessTable>) {
+        for account in access.changed_since(self.access.replace(access.clone()).as_deref()) {
+            let from_here = self.subjects.range((account, Box::default())..).map(|(subject, _)| subject);
+            for subject in Vec::from_iter(from_here.take_while(|subject| subject.0 == account).cloned()) {
+                let (count, places) = self.subjects.remove(&subject).expect("it was just listed");
+                self.end(accounts, &subject, places);
+                self.begin(accounts, access, subject, count);
+            }
         }
     }
 
