@@ -20,8 +20,8 @@ use super::format::run::{ENTRY_BYTES, Kind, PlacedRun};
 use super::format::varint;
 use super::ids::{BatchNo, Incarnation, Position, SegmentNo};
 
-/// A snapshot is cut into chunks of this size.
-pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+/// A snapshot is cut into chunks of this size. With the heads of their batches, eight fit into the smallest segment.
+pub(crate) const CHUNK_BYTES: usize = 124 << 10;
 /// Least bytes of log between two checkpoints, unless they are asked for.
 const INTERVAL_BYTES: u64 = 64 << 20;
 /// A checkpoint is written when the log has grown by this many times the size of the last one.

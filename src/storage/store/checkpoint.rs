@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 
 use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
+use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::format::varint;
 use crate::storage::log::{Cutter, Incarnation, Kind, Log, Pending, Urgency};
 use crate::storage::stream::{Remainder, Stream};
 
 /// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
 /// waits behind them.
-const SNAPSHOT_SLICE: usize = 256 << 10;
+const SNAPSHOT_SLICE: usize = 2 * CHUNK_BYTES;
 
 /// Least time between two measurements of a checkpoint that does not fit.
 const MEASUREMENT_PAUSE_NS: i64 = 1_000_000_000;
@@ -201,10 +202,10 @@ impl Store {
         }
     }
 
-    /// During a stop no later commit comes that a slice could ride along with. While memory is short none may come either,
+    /// During a stop no later commit comes that a slice could ride along with. While space or memory is short none may come either,
     /// as publishes are refused, and the subjects of a stream that was purged or deleted stay until its snapshot ends.
     fn expedite_slice(&mut self) {
-        let is_urgent = self.stopping != Stopping::No || self.awaiting_memory.is_some();
+        let is_urgent = self.stopping != Stopping::No || self.awaiting_memory.is_some() || self.log.is_full();
         if let Some(snapshots) = self.checkpoint.as_ref().filter(|_| is_urgent) {
             self.log.expedite(snapshots.after);
         }
