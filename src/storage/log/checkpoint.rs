@@ -356,10 +356,17 @@ impl Checkpoints {
         self.size().saturating_sub(self.writing.as_ref().map_or(0, |writing| writing.bytes))
     }
 
+    /// [`Checkpoints::size`] of one that has yet to begin. None is measured while one is written, so what else is written
+    /// meanwhile counts, up to half of it.
+    pub(super) fn next_size(&self) -> u64 {
+        let beside = self.writing.as_ref().map_or(0, |writing| self.since.saturating_sub(writing.bytes));
+        self.size() + beside.min(self.size() / 2)
+    }
+
     /// Bytes by which snapshots grow until each new checkpoint replaces an old one: three lie in the log then. The last
     /// one is there already, and counts half, as `size` may be behind.
     pub(super) fn bytes_to_come(&self) -> u64 {
-        3 * self.size() - self.bytes.min(self.size()) / 2
+        3 * self.next_size() - self.bytes.min(self.size()) / 2
     }
 
     /// The one under way ends without having written `left` bytes; its last chunk is flushed with `last`.
@@ -424,7 +431,8 @@ impl Checkpoints {
             let floor = writing.content.floor.expect("a checkpoint begins with its floor");
             assert!(floor <= end, "a checkpoint at {end:?} has its floor behind it, at {floor:?}");
             (self.bytes, self.lasting) = (writing.bytes, writing.bytes.saturating_sub(writing.unapplied));
-            (self.size, self.growth) = (self.lasting + writing.grown, writing.grown);
+            let beside = self.since.saturating_sub(writing.bytes);
+            (self.size, self.growth) = (self.lasting + writing.grown, writing.grown + beside);
             self.previous = self.last.replace(Checkpoint { end, floor });
             self.writing = None;
         }

@@ -43,6 +43,11 @@ fn footprint(snapshot_bytes: u64) -> u64 {
     snapshot_bytes + snapshot_bytes / 2
 }
 
+/// The same where they lose no end of a segment.
+fn padded(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes + snapshot_bytes / 8
+}
+
 impl Log {
     /// Finds out how much may be unflushed, and claims space for no more than what is.
     pub(super) fn measure_room(&mut self) {
@@ -53,7 +58,7 @@ impl Log {
     /// Claims the space that so many unflushed bytes need beyond the log's files, and finds out whether it is there.
     pub(super) fn claim_room(&mut self, unflushed: usize) {
         self.segments.for_checkpoints =
-            footprint(self.checkpoints.bytes_to_come()).min(self.space_for_three(self.checkpoints.size()));
+            footprint(self.checkpoints.bytes_to_come()).min(self.space_for_three(self.checkpoints.next_size()));
         let in_files = self.room_in(self.segments.ready());
         // Only half of a file counts as room.
         let claim = 2 * unflushed.saturating_sub(in_files) as u64;
@@ -100,7 +105,7 @@ impl Log {
         let kept = self.quarters_of_segment(1).min(space / 2);
         // Within one file they lose no end of a segment, only padding. The margin is spent only to get space back.
         let file = self.rest_of_segment().max(self.segments.spare_sizes().next().map_or(0, u64::from));
-        let padded = bytes + bytes / 8 + self.unflushed() as u64;
+        let padded = padded(bytes) + self.unflushed() as u64;
         let fits_file = padded <= file && padded + kept <= space;
         footprint(bytes) + kept <= space || fits_file && self.freed_by_checkpoint() > 0
     }
@@ -117,9 +122,12 @@ impl Log {
     pub(crate) fn can_afford_checkpoint(&self) -> bool {
         // The last of them begins only if its whole footprint fits.
         let size = self.checkpoints.size();
+        let pays = |cost| self.freed_by_checkpoint() > cost || self.retired_bytes() > 2 * cost;
+        // An old checkpoint whose segments hold messages too makes no room for a new one.
+        let is_followed = self.space().saturating_add(self.retired_bytes()) >= 2 * padded(size) + footprint(size);
         self.space_beside_checkpoint(1) >= size + footprint(size) + self.unflushed() as u64
-            || self.freed_by_checkpoint() > self.net_checkpoint_bytes()
-            || self.retired_bytes() > 2 * self.net_checkpoint_bytes()
+            || pays(padded(size))
+            || pays(self.net_checkpoint_bytes()) && is_followed
             || self.has_retired_to_erase()
     }
 
@@ -151,7 +159,8 @@ impl Log {
     /// the log [able to afford](Log::can_afford_checkpoint) them.
     pub(in crate::storage::log) fn space_for_moves(&self) -> u64 {
         let under_way = if self.is_checkpointing() { footprint(self.checkpoints.bytes_left()) } else { 0 };
-        self.space_beside_checkpoint(2).saturating_sub(under_way + 2 * self.net_checkpoint_bytes())
+        let first = padded(self.checkpoints.next_size()).saturating_sub(self.freed_by_checkpoint());
+        self.space_beside_checkpoint(2).saturating_sub(under_way + first.max(2 * self.net_checkpoint_bytes()))
     }
 
     /// Whether the rest of the space is for deletes and checkpoints alone.
