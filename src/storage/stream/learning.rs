@@ -43,6 +43,7 @@ impl Stream {
             reading.found.push(Known { seq, time, subject, size, record });
         }
         miss(at..=block.upto);
+        crate::base::work::count(reading.found.len() as u64);
         reading
     }
 

@@ -15,6 +15,7 @@ use self::indexed::Indexed;
 use super::recording::StreamRecorder;
 use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
+use crate::base::work::WorkMeter;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
 use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
@@ -492,7 +493,8 @@ impl Store {
         self.review(now, of);
         self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
         // Each round has read one block; what is not in memory ends it.
-        for _ in 0..SETTLE_ROUNDS {
+        let meter = WorkMeter::start();
+        for _ in (0..SETTLE_ROUNDS).take_while(|_| !meter.is_step_done()) {
             if self.pause_for_room(of) {
                 return;
             }

@@ -23,8 +23,10 @@ const SWEEP_NS: i64 = 5_000_000_000;
 const KNOWN_BYTES_MAX: usize = if cfg!(test) { 512 } else { 512 << 10 };
 /// Messages whose details one search keeps: a slice, and what one answer of an index brings.
 const KNOWN_MAX: usize = 1 << 16;
-/// Messages that one entry of a purge with a filter removes at most, and the bytes of their accounts in a slice.
+/// Messages that one entry of a purge with a filter removes at most.
 const PURGE_SLICE: usize = 8192;
+/// The same while more follow, and the bytes of their accounts.
+const SLICE_MESSAGES: usize = STEP as usize;
 const SLICE_BYTES: usize = 512 << 10;
 /// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
 const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;
@@ -165,7 +167,7 @@ impl Decider<'_> {
             return;
         }
         let (mut victims, mut bytes, mut next) = (Vec::new(), 0, 0);
-        for seq in gather.found.ranges().flatten().take(PURGE_SLICE) {
+        for seq in gather.found.ranges().flatten().take(SLICE_MESSAGES) {
             next = seq + 1;
             if self.is_live(seq) {
                 let known = gather.known.get(&seq).copied();

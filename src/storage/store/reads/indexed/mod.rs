@@ -66,6 +66,8 @@ pub(in crate::storage::store) struct Indexes {
     scanned_bytes: usize,
     /// The last answer: a batch get asks for the same with each message.
     recent: Option<Selected>,
+    /// What a stream has not taken yet of the last answer.
+    unsupplied: Option<selection::Matches>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -106,7 +108,7 @@ impl Indexes {
     /// `found` are the segments that may have one.
     pub(in crate::storage::store) fn new(indexing: Indexing, found: impl Iterator<Item = OpenSegment>) -> Self {
         let (upkeep, jobs, waiters) = (Upkeep::new(indexing, found), HashMap::new(), HashMap::new());
-        Self { upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None }
+        Self { upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None, unsupplied: None }
     }
 
     /// Whether a request is one of its own.

@@ -4,7 +4,7 @@
 //! one segment that has none of the subjects.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -52,6 +52,30 @@ struct Span {
     /// `None` if the Bloom filter excludes all that is looked for.
     section: Option<(Arc<Directory>, Section)>,
     seqs: RangeInclusive<u64>,
+}
+
+/// Selected messages with their details, ascending, for a stream that takes them step by step.
+#[derive(Debug)]
+pub(super) struct Matches {
+    key: SelectionKey,
+    seqs: RangeInclusive<u64>,
+    subjects: Vec<u8>,
+    /// Each with its part of `subjects`.
+    found: Vec<(Posting, Range<usize>)>,
+}
+
+impl Matches {
+    fn within(&self, seqs: RangeInclusive<u64>) -> &[(Posting, Range<usize>)] {
+        let rest = &self.found[self.found.partition_point(|(posting, _)| posting.seq < *seqs.start())..];
+        &rest[..rest.partition_point(|(posting, _)| posting.seq <= *seqs.end())]
+    }
+}
+
+impl Span {
+    fn key(&self, of: Incarnation, filters: Box<[Box<[u8]>]>) -> SelectionKey {
+        let first_seq = self.section.as_ref().map_or(0, |(_, section)| section.first_seq);
+        SelectionKey { index: self.index, of, first_seq, filters }
+    }
 }
 
 impl Selection {
@@ -117,8 +141,7 @@ impl Store {
             return Indexed::Known(recent.clone());
         }
         let span = known!(self.span(of, &filters, seq, waiter));
-        let first_seq = span.section.as_ref().map_or(0, |(_, section)| section.first_seq);
-        let key = SelectionKey { index: span.index, of, first_seq, filters };
+        let key = span.key(of, filters);
         let mut hasher = DefaultHasher::new();
         key.hash(&mut hasher);
         let (segment, hash) = (span.index.segment, hasher.finish());
@@ -164,16 +187,16 @@ impl Store {
         } else {
             upto = upto.min(*span.seqs.end());
         }
-        let (mut subjects, mut found) = (Vec::<Box<[u8]>>::new(), Vec::new());
-        known!(self.scan(&span, &filters, Wake::Stream(of), |subject, posting| {
-            if (from..=upto).contains(&posting.seq) && span.seqs.contains(&posting.seq) {
-                if subjects.last().is_none_or(|last| **last != *subject) {
-                    subjects.push(subject.into());
-                }
-                found.push((posting, subjects.len() - 1));
-            }
-        }));
-        found.sort_unstable_by_key(|(posting, _)| posting.seq);
+        let matches = known!(self.matches_in(of, &span, filters.into(), from..=upto));
+        let found = matches.within(from..=upto);
+        // The stream looks up the subject of each, so it gets a step's worth.
+        let step = work::STEP as usize;
+        if found.len() > step && is_backward {
+            from = found[found.len() - step].0.seq.min(nearest);
+        } else if found.len() > step {
+            upto = found[step - 1].0.seq.max(nearest);
+        }
+        let (has_more, found) = (found.len() > step, matches.within(from..=upto));
         // A message in pieces has to be read for its size, so the answer ends before the nearest one.
         let stream = self.stream(of).expect("no read ends a stream");
         let mut in_pieces =
@@ -187,13 +210,41 @@ impl Store {
         let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
             let Sizes { record, reply, headers, payload } = (*sizes)?;
             let (reply_bytes, headers_bytes, payload_bytes, record_bytes) = (reply, headers, payload, record);
-            let subject = &subjects[*subject];
+            let subject = &matches.subjects[subject.clone()];
             Some(Detail { seq: *seq, time: 0, subject, reply_bytes, headers_bytes, payload_bytes, record_bytes })
         });
         self.decide_unasked(now, of, |stream, draft, recorder| {
             draft.supply_matches(stream, now, from..=upto, details, recorder);
         });
+        self.indexes.unsupplied = has_more.then_some(matches);
         Indexed::Known(())
+    }
+
+    /// At least what the filters select of some numbers of a span.
+    fn matches_in(
+        &mut self,
+        of: Incarnation,
+        span: &Span,
+        filters: Box<[Box<[u8]>]>,
+        seqs: RangeInclusive<u64>,
+    ) -> Indexed<Matches> {
+        let seqs = *seqs.start().max(span.seqs.start())..=*seqs.end().min(span.seqs.end());
+        let key = span.key(of, filters);
+        let covers = |it: &mut Matches| it.key == key && it.seqs.contains(seqs.start()) && it.seqs.contains(seqs.end());
+        if let Some(kept) = self.indexes.unsupplied.take_if(covers) {
+            return Indexed::Known(kept);
+        }
+        let (mut subjects, mut found) = (Vec::new(), Vec::new());
+        known!(self.scan(span, &key.filters, Wake::Stream(of), |subject, posting| {
+            if seqs.contains(&posting.seq) {
+                if !subjects.ends_with(subject) {
+                    subjects.extend_from_slice(subject);
+                }
+                found.push((posting, subjects.len() - subject.len()..subjects.len()));
+            }
+        }));
+        found.sort_unstable_by_key(|(posting, _)| posting.seq);
+        Indexed::Known(Matches { key, seqs, subjects, found })
     }
 
     fn span(&mut self, of: Incarnation, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
