@@ -98,7 +98,7 @@ impl Task {
     /// `None` if it scans nothing.
     fn lane(&self) -> Option<Lane> {
         match self {
-            Self::StreamInfo(asker, _, wish) => wish.lists_subjects().then_some(Lane::Listings(asker.account)),
+            Self::StreamInfo(asker, _, wish) => wish.is_listing().then_some(Lane::Listings(asker.account)),
             Self::Purge(asker, _, wish) => wish.is_scanning().then_some(Lane::Purges(asker.account)),
             Self::Get(get) => get.lane(),
             Self::Batch(batch) => Some(batch.lane()),

@@ -12,7 +12,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
 use crate::base::version;
-use crate::base::work::WorkMeter;
+use crate::base::work::{self, WorkMeter};
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, StreamEvent};
 use crate::jetstream::api::answers::SubjectCounts;
@@ -57,7 +57,11 @@ pub(super) struct InfoWish {
 }
 
 impl InfoWish {
-    pub(super) fn lists_subjects(&self) -> bool {
+    pub(super) fn is_listing(&self) -> bool {
+        self.lists_subjects() || self.request.deleted_details
+    }
+
+    fn lists_subjects(&self) -> bool {
         !self.request.subjects_filter.is_empty()
     }
 
@@ -521,6 +525,8 @@ impl Home {
         if wish.request.deleted_details {
             let gaps = context.store.stream(of).into_iter().flat_map(Stream::gaps).take(DELETED_MAX);
             state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
+            // A number is much cheaper than a look.
+            work::count(state.deleted.as_ref().map_or(0, Vec::len) as u64 / 32);
         }
         let server = context.server;
         let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::world::{API, Served, World, consumer_request};
+use super::world::{API, Served, World, consumer_request, error_of};
 use crate::base::work::TURN_MAX;
 use crate::wire::headers::header_value;
 
@@ -82,4 +82,30 @@ fn scans_are_exact_and_keep_to_the_budget() {
     world.publish(0, &format!("{API}STREAM.PURGE.S"), "purged", br#"{"filter": "S.*.junk"}"#);
     world.done(0, "STREAM.PURGE.S", &json!({"keep": 1}));
     assert_eq!(world.done(0, "STREAM.INFO.S", &Value::Null)["state"]["messages"], 1);
+}
+
+#[test]
+fn publishes_that_expect_the_last_of_a_wildcard_keep_to_the_budget() {
+    let mut world = bucket();
+    let mut stored = |subject: &str, filter: &str, last: u64| {
+        let name = "Nats-Expected-Last-Subject-Sequence";
+        let headers = format!("NATS/1.0\r\n{name}: {last}\r\n{name}-Subject: {filter}\r\n\r\n");
+        // Only the first can find what it expects.
+        (0..3).for_each(|_| world.publish_with(0, subject, "stored", headers.as_bytes(), b""));
+        world.settle();
+        let answers = Vec::from_iter(
+            world.take("stored").iter().map(|got| serde_json::from_slice::<Value>(&got.payload).unwrap()),
+        );
+        assert_eq!([1, 2].map(|nth| error_of(&answers[nth])), [10071; 2]);
+        let seq = answers[0]["seq"].as_u64().unwrap();
+        if subject.contains("brief") {
+            world.done(0, "STREAM.MSG.DELETE.S", &json!({"seq": seq, "no_erase": true}));
+        }
+        seq
+    };
+    assert_eq!(stored("S.a.alarm", "S.*.alarm", 1), 0);
+    assert_eq!(stored("S.a.alarm", "S.*.alarm", (ALARMS - 1) * 1000 + 1), KEYS + 1);
+    assert_eq!(stored("S.brief.alarm", "S.>", KEYS + 1), KEYS + 2);
+    assert_eq!(stored("S.b.alarm", "S.*.alarm", KEYS + 1), KEYS + 3);
+    assert_eq!(stored("S.c.new", "*.*.new", 0), KEYS + 4);
 }

@@ -10,6 +10,7 @@ use super::{MS, SECOND, journal};
 use crate::auth::{AccessTable, Check};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::{self, ClusterVersion};
+use crate::base::work::{TURN_MAX, WorkMeter};
 use crate::config::Options;
 use crate::server::persistence::start::{Protocols, assemble};
 use crate::server::{jetstream_options, server_info};
@@ -281,6 +282,7 @@ impl Server {
     }
 
     fn turn(&mut self, network: &mut Network, shard: usize) {
+        let meter = WorkMeter::start();
         let due = self.enter(network, shard, |shard, host, woken| match shard.turn(host, woken) {
             Next::Again => Some(0),
             Next::Sleep { deadline, .. } => {
@@ -288,6 +290,7 @@ impl Server {
                 if shard.recheck(host) { Some(0) } else { deadline.map(|tick| tick.saturating_add(host.started)) }
             }
         });
+        assert!(meter.spent() <= TURN_MAX, "a turn takes {} looks", meter.spent());
         due.into_iter().for_each(|at| self.wake(network, shard, at));
     }
 

@@ -2,6 +2,7 @@
 
 use super::queue::Subject;
 use super::*;
+use crate::base::work::{STEP, WorkMeter};
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::dedup::DISTANCE_MAX;
 
@@ -69,6 +70,9 @@ impl Decider<'_> {
         messages: &[Inbound<'_>],
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, BatchRefused> {
+        if self.draft.expectations.spent >= STEP {
+            return Err(BatchRefused { index: 0, refused: self.draft.refused(RefusalReason::Unsettled) });
+        }
         let mut ahead = Ahead { last_id: self.draft.last_id, ..Ahead::default() };
         for (index, message) in messages.iter().enumerate() {
             assert!(message.numbering == Numbering::Next, "a batch gets its numbers here");
@@ -80,8 +84,12 @@ impl Decider<'_> {
                 Ok(Passed::Duplicate { seq }) => RefusalReason::DuplicateInBatch { original: Some(seq) },
                 Err(why) => why,
             };
+            if why != RefusalReason::Unsettled {
+                self.draft.expectations.trim();
+            }
             return Err(BatchRefused { index, refused: self.draft.refused(why) });
         }
+        self.draft.expectations.trim();
         let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
         let outcome = self.append(stamp, messages, None, recorder);
         outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
@@ -161,6 +169,7 @@ impl Decider<'_> {
         }
         let stored = draft.config.stored(&message.record(seq, time));
         draft.gathers.iter_mut().for_each(|gather| gather.follow(seq, message.subject));
+        draft.expectations.follow(seq, message.subject);
         draft.messages += 1;
         draft.bytes += u64::from(stored.size);
         draft.queue.push(&Change::Store(stored).map(|subject| Subject::Given(subject)));
@@ -175,7 +184,14 @@ impl Decider<'_> {
     ) -> Result<Passed, RefusalReason> {
         let checks = &message.checks;
         if let Some(expected) = &checks.last_subject_seq {
-            let last = self.last_matching(expected.filter, ahead)?;
+            // A batch is checked in one piece.
+            if self.draft.expectations.spent >= STEP && ahead.is_none() {
+                return Err(RefusalReason::Unsettled);
+            }
+            let meter = WorkMeter::start();
+            let last = self.last_matching(expected.filter, ahead);
+            self.draft.expectations.spent += meter.spent();
+            let last = last?;
             if last != expected.seq {
                 return Err(RefusalReason::LastSubjectSeq { last });
             }
@@ -368,12 +384,20 @@ impl Decider<'_> {
         }
         self.follow_subjects();
         let (mut last, mut bound) = (0, 0);
-        self.draft.overlay.visit(&self.stream.subjects, filter, None, |_, _, SubjectView { subject, .. }| {
+        let note = |_: &[u8], _, SubjectView { subject, .. }: SubjectView<'_>| {
             let is_known = subject.is_exact && !self.draft.owed.contains(subject.last);
             let highest = if is_known { &mut last } else { &mut bound };
             *highest = subject.last.max(*highest);
             true
-        });
+        };
+        if self.draft.expectations.has(filter)
+            || self.draft.overlay.visit(&self.stream.subjects, filter, None, note) != Scanned::All
+        {
+            if ahead.is_none() {
+                self.draft.expectations.trim();
+            }
+            return self.search_last(filter).ok_or(RefusalReason::Unsettled);
+        }
         if bound > last { Err(RefusalReason::Unsettled) } else { Ok(last) }
     }
 

@@ -20,6 +20,7 @@
 
 mod admit;
 mod aging;
+mod expectations;
 mod limits;
 mod overlay;
 mod owed;
@@ -33,6 +34,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+use self::expectations::Expectations;
 use self::limits::Lag;
 use self::overlay::Overlay;
 use self::owed::OwedFilters;
@@ -99,6 +101,7 @@ pub struct Draft {
     /// What the block that was asked for is read for.
     search: Option<Box<BlockSearch>>,
     gathers: Vec<Gather>,
+    expectations: Expectations,
     owed_filters: OwedFilters,
     recount: Option<Box<Recount>>,
     next_sweep: Tick,
@@ -160,6 +163,7 @@ impl Draft {
             missed_upto: 0,
             search: None,
             gathers: Vec::new(),
+            expectations: Expectations::default(),
             owed_filters: OwedFilters::default(),
             recount: None,
             next_sweep: Tick::MIN,

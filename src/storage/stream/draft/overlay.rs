@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::queue::Queue;
 use crate::base::subject::{has_wildcard, is_same, matches};
+use crate::base::work;
 use crate::storage::stream::Scanned;
 use crate::storage::stream::change::Change;
 use crate::storage::stream::index::subjects::{Kept, Subject, SubjectId, SubjectView, Subjects};
@@ -128,7 +129,7 @@ impl Overlay {
     }
 
     /// Visits the subjects that `filter` matches, in no order, until `each` says `false`. Those that the stream has come
-    /// with their id there. With `most` it is a [probe](Subjects::probe).
+    /// with their id there. With `most` it is a [probe](Subjects::probe); without, it stops after a step.
     pub(super) fn visit(
         &self,
         subjects: &Subjects,
@@ -142,6 +143,7 @@ impl Overlay {
             }
             return Scanned::All;
         }
+        work::count((self.touched.len() as u64).min(work::STEP));
         for touched in self.touched.iter().filter(|touched| matches(filter, &touched.text)) {
             if touched.view().is_some_and(|view| !each(&touched.text, subjects.find(&touched.text), view)) {
                 return Scanned::Stopped;
@@ -154,7 +156,8 @@ impl Overlay {
         match most {
             _ if self.hides_stream => {}
             Some(most) => return subjects.probe(filter, most, untouched),
-            None => _ = subjects.visit(filter, u64::MAX, untouched),
+            None if subjects.visit(filter, work::STEP, untouched) => {}
+            None => return Scanned::Stopped,
         }
         Scanned::All
     }
