@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
+use crate::support::replicated::replicas;
 use crate::support::replicated::{LEAF_PORT, lead_here};
 use crate::support::{Client, PATIENCE, Server, free_port, shard_suite, wait_until};
 
@@ -16,7 +17,7 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     what_would_be_a_request_does_not_leave_for_another_server,
     a_chain_of_reply_subjects_is_bounded,
     copies_in_a_circle_of_streams_come_to_an_end,
-    the_parts_of_a_republished_message_are_all_republished,
+    equal_parts_of_a_republished_message_pass_two_more_hops,
     gateway_prefixes_do_not_hide_a_denied_subject,
     a_gateway_prefix_in_a_reply_subject_diverts_nothing,
 });
@@ -228,13 +229,19 @@ fn copies_in_a_circle_of_streams_come_to_an_end(shards: usize) {
     assert_eq!(api.stream_state("S")["last_seq"], 47);
 }
 
-fn the_parts_of_a_republished_message_are_all_republished(shards: usize) {
-    let server = Server::builder().shards(shards).args(&["-js", "-sd", "data"]).start();
+fn equal_parts_of_a_republished_message_pass_two_more_hops(shards: usize) {
+    let server = Server::builder().shards(shards).args(&["-js", "-sd", "data"]).monitor().start();
     let mut api = JsApi::new(server.requester());
     for (name, next) in [("A", "B"), ("B", "C"), ("C", "D")] {
         api.create_stream(name, &json!({"subjects": [name], "republish": {"src": name, "dest": next}}));
     }
-    let kept = ["Nats-Stream: IN", "Nats-Sequence: 1", "Nats-Last-Sequence: 0"];
+    let kept =
+        ["Nats-Stream: IN", "Nats-Sequence: 1", "Nats-Time-Stamp: 2026-01-01T00:00:00Z", "Nats-Last-Sequence: 0"];
     (0..40).for_each(|_| api.send_with("A", "nowhere", &kept, "part"));
     wait_until("all have arrived", PATIENCE, || api.messages("C") == 40);
+    if replicas().is_none() {
+        let counted =
+            || server.get("/metrics").body.contains("leat_account_dropped_republishes_total{account=\"$G\"} 24");
+        wait_until("the third hop drops all but 16", PATIENCE, counted);
+    }
 }
