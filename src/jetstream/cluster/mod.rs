@@ -538,6 +538,9 @@ impl Cluster {
                 self.failovers.led(desk, &self.directory, from, &gained);
                 self.handovers.led(desk, &gained);
                 lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
+                if is_complete && from != self.peers.me {
+                    self.pulls.leader_met(&gained);
+                }
                 if from == self.peers.me {
                     gained.iter().for_each(|number| self.pulls.elected(desk.now.tick(), &self.peers, *number));
                 }

@@ -4,7 +4,7 @@
 //! stream would keep its group and three disks at work. A new leader adopts all that former ones have left, and says so. What
 //! it has failed to adopt stays for the leader after it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -106,6 +106,12 @@ impl WaitingPulls {
     pub(super) fn forget(&mut self, number: u64) {
         self.by_leader.retain(|(stream, _), _| *stream != number);
         self.adopted.remove(&number);
+    }
+
+    /// The link to the leader of these streams has come up. It may have served anything meanwhile, and tells what waits now.
+    pub(super) fn leader_met(&mut self, numbers: &[u64]) {
+        let numbers: BTreeSet<_> = numbers.iter().collect();
+        self.orphans.retain(|(number, _), _| !numbers.contains(number));
     }
 
     /// This server has begun to lead a stream.
