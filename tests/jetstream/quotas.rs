@@ -195,7 +195,8 @@ fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge(
 fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
     require_right_to_mount();
     let disk = SmallDisk::mount();
-    let server = Config::new("").server().shards(1).args(&["-js", "-sd", disk.path()]).start();
+    let start = || Server::builder().shards(1).args(&["-js", "-sd", disk.path()]).start();
+    let mut server = start();
     let mut api = JsApi::new(server.requester());
     api.create_stream("A", &json!({}));
     api.create_stream("K", &json!({"subjects": ["K.*"], "max_msgs_per_subject": 1}));
@@ -204,4 +205,13 @@ fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
     assert!(refused.is_some(), "the disk does not get full");
     api.expect("STREAM.DELETE.A", &Value::Null);
     wait_until("there is room", PATIENCE, || error_of(&api.ask("K.last", "")) == 0);
+
+    // A kill wastes the checkpoint that a purge has begun.
+    wait_until("there is room", PATIENCE, || error_of(&api.request("STREAM.CREATE.A", &json!({"name": "A"}))) == 0);
+    while error_of(&api.ask("A", &"x".repeat(100_000))) == 0 {}
+    api.expect("STREAM.PURGE.A", &Value::Null);
+    server.kill();
+    let server = start();
+    let mut api = JsApi::new(server.requester());
+    wait_until("there is room after a kill", PATIENCE, || error_of(&api.ask("A", "")) == 0);
 }

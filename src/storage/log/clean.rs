@@ -188,12 +188,15 @@ impl Log {
     #[must_use]
     pub(crate) fn movable(&self) -> u64 {
         // Large checkpoints fill segments of their own, so that some of those are always retired.
-        let had_messages =
-            |retired: &Retired| self.segments.in_use.get(&retired.segment).is_some_and(|it| it.records > 0);
-        let reserve = if self.retired.iter().any(had_messages) { 0 } else { self.segments.usable() / 2 };
+        let reserve =
+            if self.retired.iter().any(|it| self.had_messages(it.segment)) { 0 } else { self.segments.usable() / 2 };
         let reserve = reserve.min(self.space_for_moves());
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)
+    }
+
+    pub(super) fn had_messages(&self, no: SegmentNo) -> bool {
+        self.segments.in_use.get(&no).is_some_and(|segment| segment.records > 0)
     }
 
     /// Whether a message in parts may be moved out of a segment. It moves as a whole, which may be far more than the
@@ -272,11 +275,15 @@ impl Log {
 
     /// Nothing points into this segment any more, and what was moved out of it is flushed. It is recycled when both
     /// checkpoints that recovery may start from are later than everything appended so far: until then, replay may need
-    /// to know what was removed.
+    /// to know what was removed. One that never had messages waits only until both are later than itself, also after a restart.
     pub(crate) fn retire(&mut self, segment: SegmentNo) {
         if !is_retired(&self.retired, segment) {
             let after = self.pending();
-            let at = self.proof().covers(after).then(|| self.tail_position());
+            let at = if self.had_messages(segment) {
+                self.proof().covers(after).then(|| self.tail_position())
+            } else {
+                Some(Position::new(segment, BLOCK_BYTES as u32))
+            };
             self.retired.push(Retired { segment, after, at });
             // A reader may have held it until after the log has tidied up.
             self.note_garbage(self.segments.in_use.get(&segment).map_or(0, |segment| segment.records));

@@ -57,8 +57,7 @@ impl Log {
 
     /// Claims the space that so many unflushed bytes need beyond the log's files, and finds out whether it is there.
     pub(super) fn claim_room(&mut self, unflushed: usize) {
-        self.segments.for_checkpoints =
-            footprint(self.checkpoints.bytes_to_come()).min(self.space_for_three(self.checkpoints.next_size()));
+        self.segments.for_checkpoints = footprint(self.checkpoints.bytes_to_come()) - self.replaced_by_checkpoint();
         let in_files = self.room_in(self.segments.ready());
         // Only half of a file counts as room.
         let claim = 2 * unflushed.saturating_sub(in_files) as u64;
@@ -68,12 +67,11 @@ impl Log {
         self.surplus.set((self.rest_of_segment() + self.segments.ready()) as i64 - self.space_kept(0, 0) as i64);
     }
 
-    /// The space in which three checkpoints of this size can follow each other, as the first two free retired segments. From
-    /// then on each replaces another. Without this, those that lie in the log would be paid for twice.
-    fn space_for_three(&self, size: u64) -> u64 {
-        let one = footprint(size);
-        let second = (2 * one).saturating_sub(self.freed_by_checkpoint());
-        (one + one / GROWTH_SHARE).max(second).max((3 * one).saturating_sub(self.retired_bytes()))
+    /// Bytes of an old checkpoint that the next one is sure to free, also after a kill. They are room for the one after it.
+    fn replaced_by_checkpoint(&self) -> u64 {
+        let Some(floor) = self.checkpoints.next_floor() else { return 0 };
+        let freed = self.bytes_of_retired(|it| it.segment < floor.segment() && !self.had_messages(it.segment));
+        freed.min(padded(self.checkpoints.size()))
     }
 
     /// What is not flushed, on its way or not, has the rest of the segment that is being written, and half of `space`
@@ -204,7 +202,8 @@ impl Log {
     fn space_kept(&self, record: u64, growth: u64) -> u64 {
         let size = self.checkpoints.size();
         let checkpoints = footprint(size) + footprint(size + record + 2 * growth) + self.checkpoints.excess();
-        let checkpoints = checkpoints.min(self.space_for_three(size + growth) + footprint(record));
+        // As much as messages leave is enough.
+        let checkpoints = checkpoints - self.replaced_by_checkpoint() / 3;
         checkpoints + self.quarters_of_segment(4) + self.unflushed() as u64
     }
 
