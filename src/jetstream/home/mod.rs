@@ -242,6 +242,8 @@ struct Widening {
 #[derive(Debug, Default)]
 struct Intake {
     backlog: Backlog,
+    /// Publishes have made the stream look through subjects, so they keep to the budget of work.
+    scans: bool,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,
@@ -580,9 +582,7 @@ impl Home {
         }
         self.resume_getters(context);
         self.pace(context);
-        for of in std::mem::take(&mut self.leader.undecided) {
-            self.decide(context, of);
-        }
+        self.decide_backlogs(context);
         self.yield_finished(context);
         self.leader.log_pressure.follow(&context.store, context.out);
         let mut undecided = self.leader.undecided.iter().filter_map(|of| self.streams.get(of));

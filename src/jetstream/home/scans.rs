@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
-use crate::base::work::{WorkMeter, WorkQueue};
+use crate::base::work::{STEP, WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::{Passed, RelayMessage};
@@ -41,6 +41,8 @@ pub(super) struct Scans {
     purges: VecDeque<(Incarnation, Weak<()>)>,
     creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<Behind>)>,
     behind_bytes: usize,
+    /// What publishes have spent since their backlogs were last taken up.
+    pub(super) publish_work: u64,
     /// A purge has ended its scan in the last turn.
     has_released: bool,
 }
@@ -51,7 +53,7 @@ type Behind = (u16, Source, Vec<u8>);
 impl Scans {
     /// Whether a turn is due at once.
     pub(super) fn goes_on(&self) -> bool {
-        !self.queue.is_empty() || self.has_released
+        !self.queue.is_empty() || self.publish_work >= STEP || self.has_released
     }
 
     pub(super) fn begin_purge(&mut self, of: Incarnation) -> Arc<()> {

@@ -17,6 +17,7 @@ use self::counters::{Counter, Counters};
 use self::decimal::Decimal;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
+use crate::base::work::{STEP, WorkMeter};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
@@ -152,11 +153,12 @@ impl Home {
                 return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        let is_in_line = !entry.intake.backlog.is_empty();
+        let is_in_line =
+            !entry.intake.backlog.is_empty() || entry.intake.scans && self.leader.scans.publish_work >= STEP;
         if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, &publish) {
             return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
-        if is_in_line || self.store_message(context, of, &publish).is_err() {
+        if is_in_line || self.store_metered(context, of, &publish).is_err() {
             self.keep_waiting(context, of, &publish, false);
         }
     }
@@ -222,12 +224,27 @@ impl Home {
         }
     }
 
-    /// Goes on with the publishes that have waited on a stream, unless that has been deleted.
-    pub(super) fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    /// Goes on with the publishes that have waited. Streams that the budget does not reach come first in the next turn.
+    pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
+        let mut unreached = Vec::new();
+        self.leader.scans.publish_work = 0;
+        for of in std::mem::take(&mut self.leader.undecided) {
+            if self.is_out_of_budget(of) { unreached.push(of) } else { self.decide(context, of) }
+        }
+        self.leader.undecided.splice(..0, unreached);
+    }
+
+    fn is_out_of_budget(&self, of: Incarnation) -> bool {
+        self.leader.scans.publish_work >= STEP && self.streams.get(&of).is_some_and(|entry| entry.intake.scans)
+    }
+
+    /// The same for one stream, unless that has been deleted.
+    fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
         while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
             let outcome = match waiting.is_copy {
+                _ if self.is_out_of_budget(of) => Err(Undecided),
                 true => self.copy_again(context, of, &waiting.mail()),
-                false => self.store_message(context, of, &waiting.publish()),
+                false => self.store_metered(context, of, &waiting.publish()),
             };
             if outcome.is_err() {
                 self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.put_back(waiting);
@@ -243,6 +260,23 @@ impl Home {
                 self.refuse_publish(context, of, &waiting.publish(), Pending::NONE, &errors::STREAM_NOT_FOUND);
             }
         }
+    }
+
+    /// [`Home::store_message`], at the expense of the turn's budget.
+    #[inline]
+    fn store_metered(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        publish: &Publish<'_>,
+    ) -> Result<(), Undecided> {
+        let meter = WorkMeter::start();
+        let outcome = self.store_message(context, of, publish);
+        if meter.spent() > 0 {
+            self.leader.scans.publish_work += meter.spent();
+            self.streams.get_mut(&of).expect("no publish deletes its stream").intake.scans = true;
+        }
+        outcome
     }
 
     /// Stores a message, and answers when it is flushed.

@@ -2,7 +2,6 @@
 
 use super::queue::Subject;
 use super::*;
-use crate::base::work::{STEP, WorkMeter};
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::dedup::DISTANCE_MAX;
 
@@ -70,7 +69,7 @@ impl Decider<'_> {
         messages: &[Inbound<'_>],
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, BatchRefused> {
-        if self.draft.expectations.spent >= STEP {
+        if !self.search_for_batch(messages) {
             return Err(BatchRefused { index: 0, refused: self.draft.refused(RefusalReason::Unsettled) });
         }
         let mut ahead = Ahead { last_id: self.draft.last_id, ..Ahead::default() };
@@ -184,14 +183,7 @@ impl Decider<'_> {
     ) -> Result<Passed, RefusalReason> {
         let checks = &message.checks;
         if let Some(expected) = &checks.last_subject_seq {
-            // A batch is checked in one piece.
-            if self.draft.expectations.spent >= STEP && ahead.is_none() {
-                return Err(RefusalReason::Unsettled);
-            }
-            let meter = WorkMeter::start();
-            let last = self.last_matching(expected.filter, ahead);
-            self.draft.expectations.spent += meter.spent();
-            let last = last?;
+            let last = self.last_matching(expected.filter, ahead)?;
             if last != expected.seq {
                 return Err(RefusalReason::LastSubjectSeq { last });
             }

@@ -4,8 +4,8 @@
 //! what is stored, so the next such publish finds it at once.
 
 use super::*;
-use crate::base::subject::matches;
-use crate::base::work::STEP;
+use crate::base::subject::{has_wildcard, matches};
+use crate::base::work::{STEP, WorkMeter};
 use crate::storage::stream::index::subjects::SubjectScan;
 
 /// Results that are kept, and for how many messages after their last use: each costs every publish a look.
@@ -16,8 +16,6 @@ const AGE_MAX: u32 = 1 << 16;
 #[derive(Debug, Default)]
 pub(super) struct Expectations {
     searches: Vec<Search>,
-    /// Work for wildcards since the stream has last settled.
-    pub(super) spent: u64,
 }
 
 #[derive(Debug)]
@@ -60,10 +58,29 @@ impl Expectations {
 }
 
 impl Decider<'_> {
+    /// Takes a step for the wildcards that a batch expects. Returns whether all can be checked in about one more.
+    pub(super) fn search_for_batch(&mut self, messages: &[Inbound<'_>]) -> bool {
+        let expected = messages.iter().filter_map(|message| Some(message.checks.last_subject_seq.as_ref()?.filter));
+        let meter = WorkMeter::start();
+        for filter in expected.filter(|filter| has_wildcard(filter)) {
+            self.follow_subjects();
+            let Draft { expectations, overlay, .. } = &*self.draft;
+            // The usual few subjects are not worth remembering, and need not be committed.
+            let is_cheap = meter.spent() < STEP
+                && !expectations.has(filter)
+                && overlay.visit(&self.stream.subjects, filter, None, |_, _, _| true) == Scanned::All;
+            let spent = meter.spent();
+            if !is_cheap && (self.search_last(filter).is_none() || meter.spent() > spent.max(4 * STEP)) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Takes a step of the search for the last message that `filter` matches. Returns its number, or zero, once that is known.
     #[cold]
     pub(super) fn search_last(&mut self, filter: &[u8]) -> Option<u64> {
-        let Draft { expectations: Expectations { searches, .. }, overlay, owed, last: upto, .. } = self.draft;
+        let Draft { expectations: Expectations { searches }, overlay, owed, last: upto, .. } = self.draft;
         let place = searches.iter().position(|search| *search.filter == *filter).unwrap_or_else(|| {
             let (scan, subject) = Default::default();
             searches.push(Search { filter: filter.into(), scan, upto: *upto, last: 0, subject, age: 0 });

@@ -173,7 +173,6 @@ impl Decider<'_> {
     fn settle(&mut self, now: &Clock, vague: Option<SubjectId>, recorder: &mut impl Recorder) -> Settled {
         let (mut budget, mut more_expire, mut unknown_age) = (SLICE, false, None);
         self.sweep_gathers(now);
-        self.draft.expectations.spent = 0;
         // What a subject had too many of goes first: what has expired since was still one of them.
         self.enforce_subjects(&mut budget);
         self.draft.note_lag(now.tick());
