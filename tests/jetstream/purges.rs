@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::{Worker, request, seq_of};
 use crate::support::js_api::JsApi;
+use crate::support::{Server, skip_on_peer};
 
 /// The messages of the filter have to be searched for, and another one is stored meanwhile.
 #[test]
@@ -65,4 +66,17 @@ fn fill(api: &mut JsApi) {
     let payload = "x".repeat(1000);
     api.0.send(format!("PUB s.a 1000\r\n{payload}\r\nPUB s.b 1000\r\n{payload}\r\n").repeat(5000));
     api.store("s.b", 1);
+}
+
+#[test]
+fn a_purge_that_keeps_some_waits_for_an_earlier_one_that_has_to_read() {
+    skip_on_peer("it runs requests side by side");
+    let server = Server::builder().shards(1).args(&["-js", "-sd", "data"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["good", "junk"]}));
+    ["good", "junk"].into_iter().for_each(|subject| api.store(subject, 100));
+    let purge = |body: &str| format!("PUB $JS.API.STREAM.PURGE.S _JS {}\r\n{body}\r\n", body.len());
+    api.0.send(purge(r#"{"filter":"junk"}"#) + &purge(r#"{"keep":10}"#));
+    api.0.next_msgs(2);
+    assert_eq!(api.messages("S"), 10);
 }

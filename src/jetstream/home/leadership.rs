@@ -115,6 +115,7 @@ impl Home {
                 _ => {}
             }
         }
+        self.leader.scans.purges.abandon(of, context.out);
         self.leader.undecided.retain(|other| *other != of);
         self.leader.marked.retain(|(other, _)| *other != of);
         self.leader.pacing.cut_off(of);
@@ -128,7 +129,7 @@ impl Home {
         let has_tasks = |of| {
             self.streams
                 .get(&of)
-                .is_some_and(|entry| tasks.iter().chain(scans.queue.iter()).any(|task| task.is_about(of, entry)))
+                .is_some_and(|entry| tasks.iter().chain(scans.tasks()).any(|task| task.is_about(of, entry)))
         };
         let is_finished = |of: &mut Incarnation| !undecided.contains(of) && !held.has(*of) && !has_tasks(*of);
         yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));

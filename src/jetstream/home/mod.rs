@@ -55,6 +55,7 @@ mod operations;
 mod pacing;
 mod positions;
 mod publish;
+mod purge_queues;
 mod quota;
 mod recover;
 mod relocation;

@@ -1,9 +1,10 @@
 //! Requests that may look at many subjects or messages. They advance in steps, within their account's share of the
 //! [budget of work](crate::base::work).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use super::purge_queues::PurgeQueues;
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::base::work::{STEP, WorkMeter, WorkQueue};
@@ -14,8 +15,8 @@ use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::Incarnation;
 
 /// A client is not read while so many bytes of requests like its own wait, until few are left.
-const WAITING_BYTES_MAX: usize = 1 << 20;
-const FEW: usize = 16;
+pub(super) const WAITING_BYTES_MAX: usize = 1 << 20;
+pub(super) const FEW: usize = 16;
 /// Another server cannot be suspended. Its requests for that account are refused after so many bytes more.
 const ALLOWANCE_BYTES: usize = 32 << 20;
 /// Requests wait behind the creations of their consumers up to so many bytes. Further ones find no consumer.
@@ -37,14 +38,12 @@ pub(super) enum Lane {
 pub(super) struct Scans {
     pub(super) queue: WorkQueue<Lane, Task>,
     pressure: BTreeMap<Lane, Backpressure>,
-    /// Changes that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
-    purges: VecDeque<(Incarnation, Weak<()>)>,
+    pub(super) purges: PurgeQueues,
+    /// Consumers that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
     creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<Behind>)>,
     behind_bytes: usize,
     /// What publishes have spent since their backlogs were last taken up.
     pub(super) publish_work: u64,
-    /// A purge has ended its scan in the last turn.
-    has_released: bool,
 }
 
 /// A request as it is relayed, with the shard of its home.
@@ -53,19 +52,11 @@ type Behind = (u16, Source, Vec<u8>);
 impl Scans {
     /// Whether a turn is due at once.
     pub(super) fn goes_on(&self) -> bool {
-        !self.queue.is_empty() || self.publish_work >= STEP || self.has_released
+        !self.queue.is_empty() || self.publish_work >= STEP || self.purges.goes_on()
     }
 
-    pub(super) fn begin_purge(&mut self, of: Incarnation) -> Arc<()> {
-        let token = Arc::default();
-        self.purges.push_back((of, Arc::downgrade(&token)));
-        token
-    }
-
-    /// The last purge of a stream that scans, or waits for one that does.
-    pub(super) fn last_purge(&self, of: Incarnation) -> Weak<()> {
-        let last = self.purges.iter().rfind(|(stream, token)| *stream == of && token.strong_count() > 0);
-        last.map(|(_, token)| token.clone()).unwrap_or_default()
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.queue.iter().chain(self.purges.tasks())
     }
 
     pub(super) fn begin_creation(&mut self, of: Incarnation, name: &str) -> Arc<()> {
@@ -80,9 +71,6 @@ impl Scans {
             suspended.resume_if(context.out, |_| self.queue.len_of(*lane) <= FEW);
             !suspended.is_empty()
         });
-        let before = self.purges.len();
-        self.purges.retain(|(_, token)| token.strong_count() > 0);
-        self.has_released = self.purges.len() < before;
         self.creations.retain(|_, (token, behind)| {
             if token.strong_count() > 0 {
                 return true;
@@ -147,13 +135,14 @@ impl Home {
 
     /// Takes a new request, whose body has so many bytes.
     pub(super) fn begin_task(&mut self, context: &mut Context<'_>, source: Source, body_bytes: usize, task: Task) {
-        let (Scans { queue, pressure, .. }, bytes) = (&mut self.leader.scans, REQUEST_BYTES + body_bytes);
-        let crowded =
-            queue.lane_to_wait_in(|| task.lane()).filter(|lane| queue.len_of(*lane) * bytes > WAITING_BYTES_MAX);
-        if crowded
-            .is_none_or(|lane| pressure.entry(lane).or_default().suspend(source, bytes, context.out) <= ALLOWANCE_BYTES)
-        {
-            return self.attempt_within_budget(context, task);
+        let (Scans { queue, pressure, purges, .. }, bytes) = (&mut self.leader.scans, REQUEST_BYTES + body_bytes);
+        let crowded = purges.crowded(&task, bytes).or_else(|| {
+            let lane =
+                queue.lane_to_wait_in(|| task.lane()).filter(|lane| queue.len_of(*lane) * bytes > WAITING_BYTES_MAX);
+            Some(pressure.entry(lane?).or_default())
+        });
+        if crowded.is_none_or(|pressure| pressure.suspend(source, bytes, context.out) <= ALLOWANCE_BYTES) {
+            return purges.admit(task).into_iter().for_each(|task| self.attempt_within_budget(context, task));
         }
         let asker = match task {
             Task::Get(get) => return self.too_many_gets(context, &get),
@@ -195,6 +184,9 @@ impl Home {
         self.leader.scans.queue.begin_turn();
         while let Some(task) = self.leader.scans.queue.pop() {
             if is_held(&task) { self.leader.tasks.push(task) } else { _ = self.take_step(context, task) }
+        }
+        for task in self.leader.scans.purges.release(context.out) {
+            self.attempt_within_budget(context, task);
         }
         self.leader.scans.release(context);
     }

@@ -1,10 +1,11 @@
 //! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
+use super::purge_queues::RunningPurge;
 use super::quota::Charge;
 use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task, Widening};
@@ -47,8 +48,6 @@ pub(super) struct InfoWish {
     barrier: Barrier,
     /// What the answer waits for beside the stream itself.
     after: Pending,
-    /// It waits while this purge scans.
-    purge: Weak<()>,
     /// The state at the moment when the subjects began to be listed.
     state: Option<State>,
     scan: SubjectScan,
@@ -92,15 +91,13 @@ pub(super) struct PurgeWish {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
-    /// It begins when this one has ended its scan.
-    earlier: Weak<()>,
-    /// Until then, and while it asks the subjects for a wildcard.
-    scanning: Option<Arc<()>>,
+    /// Of one with a filter or `keep`.
+    pub(super) running: Option<RunningPurge>,
 }
 
 impl PurgeWish {
     pub(super) fn is_scanning(&self) -> bool {
-        self.scanning.is_some()
+        has_wildcard(&self.filter) && self.running.as_ref().is_some_and(|running| !running.awaits_disk())
     }
 }
 
@@ -499,9 +496,6 @@ impl Home {
         of: Incarnation,
         mut wish: Box<InfoWish>,
     ) {
-        if wish.purge.strong_count() > 0 {
-            return self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
-        }
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
@@ -602,8 +596,7 @@ impl Home {
         };
         match self.find(asker.account, name.as_bytes()) {
             Some(of) => {
-                let wish =
-                    Box::new(InfoWish { request, purge: self.leader.scans.last_purge(of), ..InfoWish::default() });
+                let wish = Box::new(InfoWish { request, ..InfoWish::default() });
                 self.begin_task(context, source, body.len(), Task::StreamInfo(asker, of, wish));
             }
             None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
@@ -638,10 +631,9 @@ impl Home {
             self.begin_at_one(context, of);
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
-        let earlier = self.leader.scans.last_purge(of);
-        let may_wait = has_wildcard(request.filter.as_bytes()) || earlier.strong_count() > 0;
-        let scanning = may_wait.then(|| self.leader.scans.begin_purge(of));
-        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, earlier, scanning };
+        let is_for_all = matches!(&*request.filter, "" | ">");
+        let running = (!is_for_all || request.keep > 0).then(RunningPurge::default);
+        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, running };
         self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
@@ -666,15 +658,12 @@ impl Home {
         self.note_growth(of);
     }
 
-    pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, mut wish: Box<PurgeWish>) {
+    pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
         // The stream may have been sealed or deleted while the purge has waited for a read.
         if let Err(error) = self.check_purge(of) {
             return self.leader.answers.refuse(context, &asker, &error);
-        }
-        if wish.earlier.strong_count() > 0 {
-            return self.leader.tasks.push(Task::Purge(asker, of, wish));
         }
         let meter = WorkMeter::start();
         // A slice may go whatever the answer is.
@@ -685,8 +674,8 @@ impl Home {
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => {
-                // Nobody waits for one that waits for the disk. That is also tried in each turn, or its search would be given up.
-                wish.scanning.take_if(|_| !meter.is_step_done());
+                // From then on it is tried in each turn, or its search would be given up.
+                wish.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
                 self.leader.tasks.push(Task::Purge(asker, of, wish));
             }
             Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
