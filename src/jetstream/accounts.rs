@@ -281,6 +281,14 @@ impl Accounts {
         crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty())
     }
 
+    /// The most copies of a message that stream imports bring into one other account; at least 1.
+    pub(crate) fn most_ways(&self, from: AccountNo, subject: &[u8]) -> usize {
+        let crossings = self.access.iter().flat_map(|access| &access.account(from).crossings);
+        let mut importers = Vec::from_iter(crossings.flat_map(|it| it.streams.matching(subject)).map(|it| it.to.0));
+        importers.sort_unstable();
+        importers.chunk_by(u32::eq).map(<[_]>::len).max().unwrap_or(1)
+    }
+
     /// Whether an account has been removed, or is not in force.
     pub(crate) fn is_gone(&self, number: AccountNo) -> bool {
         self.access.as_ref().is_some_and(|access| !access.account(number).is_configured())

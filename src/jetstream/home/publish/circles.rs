@@ -17,6 +17,8 @@ use crate::storage::log::Incarnation;
 
 /// A message that has been republished so often may still be split into any number.
 const HOPS_MAX: usize = 2;
+/// Unless overlapping imports may have made more than so many copies of it by the next hop.
+const FREE_COPIES_MAX: usize = 256;
 /// Copies with the same subject and payload. Once a stream has had more, it is in a circle, and one is enough.
 const EQUAL_MAX: usize = 16;
 /// Copies of any kind, and their bytes. Subjects can change on the way.
@@ -37,8 +39,8 @@ pub(in crate::jetstream::home) struct CircleGuard {
 }
 
 impl CircleGuard {
-    /// Whether stream `of` may republish a message. If so, it counts.
-    pub(super) fn admits(&mut self, now: Tick, of: Incarnation, message: &Stored<'_>) -> bool {
+    /// Whether stream `of` may republish a message. If so, it counts for each of its `ways`.
+    pub(super) fn admits(&mut self, now: Tick, of: Incarnation, message: &Stored<'_>, ways: usize) -> bool {
         let Stored { subject, headers, payload, .. } = *message;
         if self.period_end <= now || self.spent[0].len() >= ENTRIES_MAX {
             let ended = std::mem::take(&mut self.spent[0]);
@@ -56,7 +58,7 @@ impl CircleGuard {
             self.spent[0].insert(stream, 0);
             return false;
         }
-        self.spend(original, (headers.len() + payload.len()).max(BYTES_MAX / COPIES_MAX))
+        self.spend(original, ways * (headers.len() + payload.len()).max(BYTES_MAX / COPIES_MAX))
     }
 
     fn spend(&mut self, hash: u64, share: usize) -> bool {
@@ -77,9 +79,14 @@ impl CircleGuard {
     }
 }
 
-/// Whether a message is subject to the [`CircleGuard`].
-pub(super) fn has_too_many_hops(headers: &[u8]) -> bool {
-    !headers.is_empty() && memmem::find_iter(headers, "Nats-Last-Sequence: ").count() > HOPS_MAX
+/// How often a message has been republished.
+pub(super) fn hops(headers: &[u8]) -> usize {
+    if headers.is_empty() { 0 } else { memmem::find_iter(headers, "Nats-Last-Sequence: ").count() }
+}
+
+/// Whether a message is subject to the [`CircleGuard`], if imports take it into one account on so many ways.
+pub(super) fn has_too_many_hops(hops: usize, ways: usize) -> bool {
+    hops > HOPS_MAX || ways.saturating_pow(hops as u32 + 1) > FREE_COPIES_MAX
 }
 
 /// Not by the parser of headers: republishing appends its lines also to a block that cannot be parsed.
@@ -92,10 +99,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_messages_that_were_republished_three_times_are_guarded() {
-        assert!(!has_too_many_hops(b"Nats-Sequence: 1\r\n"), "it has not been republished");
-        let is_guarded = |hops| has_too_many_hops(&b"Nats-Sequence: 1\r\nNats-Last-Sequence: 0\r\n".repeat(hops));
-        assert_eq!([0, 1, 2, 3].map(is_guarded), [false, false, false, true]);
+    fn messages_are_guarded_after_three_hops_or_earlier_where_they_multiply() {
+        assert_eq!(hops(b"Nats-Sequence: 1\r\n"), 0);
+        assert_eq!(hops(&b"Nats-Sequence: 1\r\nNats-Last-Sequence: 0\r\n".repeat(2)), 2);
+        let first_guarded = |ways| (1..4).find(|hops| has_too_many_hops(*hops, ways));
+        assert_eq!([1, 6, 7, 17].map(first_guarded), [3, 3, 2, 1].map(Some));
     }
 
     #[test]
@@ -110,6 +118,7 @@ mod tests {
                     now,
                     Incarnation::new(of).unwrap(),
                     &Stored { subject: &(n % subjects).to_le_bytes(), ..copy },
+                    1,
                 )
             };
             (0..if bytes == 0 { 5000 } else { 20 }).filter(admits).count()

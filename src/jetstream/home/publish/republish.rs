@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::circles::has_too_many_hops;
+use super::circles::{has_too_many_hops, hops};
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_subscription;
@@ -70,7 +70,9 @@ impl Home {
         let Some(to) = republisher.mappings.map(subject, &mut |below| context.random.u32(..below)) else { return };
         let (now, name, circles) = (context.now.tick(), &entry.config.name, &mut self.leader.circles);
         let is_valid = to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(&to);
-        if !is_valid || has_too_many_hops(headers) && !circles.admits(now, of, stored) {
+        let hops = hops(headers);
+        let ways = if hops > 0 { context.server.accounts.most_ways(account, &to) } else { 1 };
+        if !is_valid || has_too_many_hops(hops, ways) && !circles.admits(now, of, stored, ways) {
             context
                 .server
                 .accounts
