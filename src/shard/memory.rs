@@ -228,7 +228,12 @@ impl Budget {
     pub(crate) fn has_room_for_account(&self, charged_bytes: impl FnOnce() -> usize) -> bool {
         self.has_room_to_grow()
             || self.unaccounted.load(Relaxed).saturating_add(2 * charged_bytes())
-                < self.room_for_unaccounted() + self.limit / 4
+                < self.room_for_unaccounted() + self.reserve()
+    }
+
+    /// Beside large memory streams it lies beyond the limit, so it is no more than consumers get there.
+    fn reserve(&self) -> usize {
+        (self.limit / 4).saturating_sub(self.used(Use::Streams)).max(self.limit / 8)
     }
 
     /// Whether consumers may be made. They get more than indexes, because reading takes one.
