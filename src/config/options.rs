@@ -210,6 +210,8 @@ pub struct Options {
     pub drops_set_aside: bool,
     /// How fast accounts and users may publish.
     pub rates: Rates,
+    /// A message for a queue group stays on the server of its publisher if the group has a member there.
+    pub prefers_local_members: bool,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -360,6 +362,7 @@ impl Default for Options {
             commit_delay_us: 0,
             drops_set_aside: false,
             rates: Rates::default(),
+            prefers_local_members: false,
         }
     }
 }

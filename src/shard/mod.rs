@@ -177,6 +177,8 @@ pub struct Config {
     pub max_file_store: Option<i64>,
     /// How fast clients may publish.
     pub rates: Arc<Rates>,
+    /// See [`Options::prefers_local_members`].
+    pub prefers_local_members: bool,
 }
 
 impl Config {
@@ -204,6 +206,7 @@ impl Config {
             access,
             info,
             rates: Arc::new(options.rates.clone()),
+            prefers_local_members: options.prefers_local_members,
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),

@@ -116,6 +116,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .live()
     .example(),
     Key::boolean(
+        &["prefer_local_queue_members"],
+        "false",
+        "Give a message for a queue group to a member on this server, if there is one",
+        |options: &mut Options, on| options.prefers_local_members = on,
+    )
+    .compared(compare!(prefers_local_members))
+    .live(),
+    Key::boolean(
         &["drop_set_aside"],
         "false",
         "At the start, delete the copies of streams that were set aside",

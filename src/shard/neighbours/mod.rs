@@ -21,8 +21,8 @@
 //!
 //! What a neighbour wants stands in the accounts' indexes of all shards, together with the connection that it came by.
 //! So the publisher's shard decides alone which servers get a message: each once, with the queue groups that are to
-//! have it there, and only where it may go from where it came ([`crate::shard::neighbours::card::Side`]). A group with
-//! a member here needs none elsewhere; then come the own cluster, leafnodes and hubs, and the nearest other cluster.
+//! have it there, and only where it may go from where it came ([`crate::shard::neighbours::card::Side`]). The members
+//! of a group in the own cluster have equal chances; then come leafnodes and hubs, and the nearest other cluster.
 //! The shard that has the connection only writes.
 //!
 //! Each shard tells its own neighbours what is wanted here, from a journal of its indexes: at the end of a turn, or

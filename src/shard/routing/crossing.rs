@@ -443,7 +443,7 @@ impl Shard {
         passage: &Passage<'_>,
         status: Status,
     ) -> Spread {
-        let groups = self.assign_groups(legs, publisher, passage);
+        let groups = self.assign_groups(legs, publisher, message, passage);
         let mut spread = Spread::default();
         for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
             let (message, passage) = (message.redirected(&leg.subject), Passage { is_imported: n > 0, ..*passage });
@@ -487,12 +487,12 @@ impl Shard {
         spread
     }
 
-    /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message, on
-    /// this server if any here takes it, unless it is for the whole cluster.
+    /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message.
     fn assign_groups<'a>(
         &mut self,
         legs: &'a [Leg],
         publisher: &Publisher,
+        message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> SmallVec<[Groups<'a>; 2]> {
         let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
@@ -509,8 +509,7 @@ impl Shard {
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
             let rivals = legs[0].destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
-            let rivals =
-                rivals.filter(|_| passage.is_for_whole_cluster()).map_or(0, |group| group.members_in_cluster());
+            let rivals = rivals.map_or(0, |group| self.rivals(group, publisher, message, passage));
             let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
             if let Some(n) = pick(members, self.rng.u64(..all.max(1))) {
                 assigned[n].here.push(name);

@@ -1,10 +1,9 @@
 //! From a publish to the outbound buffers of its subscribers and the batches for other shards.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::account::abroad::{Abroad, GroupAbroad};
 use super::account::{Destinations, QueueMembers};
 use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::is_same;
@@ -14,10 +13,11 @@ use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags, NoTakersReply, Origin, Trail};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
-use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Purpose;
+use crate::shard::service::purpose::may_leave;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
 use crate::wire::message::{Message, Tail};
@@ -189,16 +189,26 @@ impl Shard {
             block = Bytes::copy_from_slice(message.body());
             message.tail = Tail::Shared { arguments, body: &block };
         }
-        let message = &message;
-        let mut spread = Spread::default();
-        let mut grown = SiblingMask::NONE;
-        if destinations.abroad.is_some() {
-            grown = self.siblings.all();
-            match self.publish_along_abroad(account, destinations, publisher, message, passage) {
-                ControlFlow::Continue(is_taken) => spread.taken = is_taken.into(),
-                ControlFlow::Break(()) => return Spread { taken: 1, sent: 0 },
+        match &destinations.abroad {
+            Some(abroad) => {
+                self.publish_along_abroad(io, (account, destinations, abroad), publisher, &message, passage, wants_503)
             }
+            None => self.publish_here(io, (account, destinations), publisher, &message, passage.queues, wants_503),
         }
+    }
+
+    /// The part of this server in [`Shard::publish_along`], for some of the queue groups or for all.
+    #[inline(always)]
+    fn publish_here<I: Io>(
+        &mut self,
+        io: &mut I,
+        (account, destinations): (AccountNo, &Destinations),
+        publisher: &Publisher,
+        message: &Message<'_>,
+        queues: Option<&[&[u8]]>,
+        wants_503: bool,
+    ) -> Spread {
+        let mut spread = Spread::default();
         spread.taken += match destinations.plain[..] {
             [] => 0,
             [only] => usize::from(self.local.deliver(only, message, publisher, None)),
@@ -211,37 +221,43 @@ impl Shard {
             let (others, mask) = if destinations.queues.is_empty() && (status == Status::Unwanted || mask.len() == 1) {
                 (self.publish_to_siblings(mask, publisher, message, account, status), mask)
             } else {
-                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, passage.queues)
+                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, queues)
             };
             spread += others;
-            grown |= mask;
-        }
-        if !grown.is_empty() {
-            self.commit_large(io, grown);
+            if !mask.is_empty() {
+                self.commit_large(io, mask);
+            }
         }
         spread
     }
 
-    /// The part of other servers in [`Shard::publish_along`]: whether any has got the message, or that nobody else is to
-    /// get it. Members of a queue group there get it if none here does.
+    /// [`Shard::publish_along`] where other servers want the subject too.
     #[inline(never)]
-    fn publish_along_abroad(
+    fn publish_along_abroad<I: Io>(
         &mut self,
-        account: AccountNo,
-        destinations: &Destinations,
+        io: &mut I,
+        (account, destinations, abroad): (AccountNo, &Destinations, &Abroad),
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
-    ) -> ControlFlow<(), bool> {
-        let Some(abroad) = &destinations.abroad else { return ControlFlow::Continue(false) };
+        wants_503: bool,
+    ) -> Spread {
         if self.send_back(abroad, account, publisher, message, passage) {
-            return ControlFlow::Break(());
+            return Spread { taken: 1, sent: 0 };
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
+        let mut left_here: Option<SmallVec<[&[u8]; 4]>> = None;
         for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
             let here = destinations.queue(&group.name);
-            if here.is_some_and(|queue| self.local.may_take(queue, message.subject, publisher)) {
-                continue;
+            if let Some(queue) = here.filter(|queue| self.local.may_take(queue, message.subject, publisher)) {
+                let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
+                let rivals = self.rivals(group, publisher, message, passage);
+                if rivals == 0 || self.rng.u64(..own + rivals) < own {
+                    continue;
+                }
+                let all =
+                    || destinations.queues.iter().map(|it| &*it.name).filter(|name| passage.is_for(name)).collect();
+                left_here.get_or_insert_with(all).retain(|name| **name != *group.name);
             }
             if let Some(recipient) = group.choose(passage, &mut self.rng) {
                 chosen.push(recipient);
@@ -249,7 +265,25 @@ impl Shard {
                 self.pass_on((account, destinations), &group.name, publisher, message, passage);
             }
         }
-        ControlFlow::Continue(self.publish_abroad(abroad, &chosen, account, publisher, message, passage))
+        let is_taken = self.publish_abroad(abroad, &chosen, account, publisher, message, passage);
+        let (queues, wants_503) = (left_here.as_deref().or(passage.queues), wants_503 && !is_taken);
+        let mut spread = self.publish_here(io, (account, destinations), publisher, message, queues, wants_503);
+        spread.taken += usize::from(is_taken);
+        self.commit_large(io, self.siblings.all());
+        spread
+    }
+
+    /// How many members of a queue group on other servers have the same chance of a message as each one here.
+    pub(crate) fn rivals(
+        &self,
+        group: &GroupAbroad,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        passage: &Passage<'_>,
+    ) -> u64 {
+        let is_own =
+            passage.from == Side::Own && !self.config.prefers_local_members && may_leave(publisher.origin, message);
+        if is_own || passage.is_for_whole_cluster() { group.members_in_cluster() } else { 0 }
     }
 
     /// As [`Shard::publish`], for a message that may go to other accounts, and has been counted.

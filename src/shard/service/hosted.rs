@@ -501,7 +501,9 @@ impl Shard {
         }
         let of_account = &mut self.accounts[account.index()];
         let destinations = of_account.destinations(message.destination());
-        let Some(queue) = destinations.queue(group).filter(|_| !of_account.crosses) else {
+        let is_only_here =
+            !of_account.crosses && destinations.abroad.as_ref().is_none_or(|abroad| abroad.group(group).is_none());
+        let Some(queue) = destinations.queue(group).filter(|_| is_only_here) else {
             let passage = Passage { queues: Some(&[group]), is_for_groups_only: true, ..Passage::OWN };
             return self.publish_for(io, account, &publisher, message, &passage);
         };
