@@ -10,6 +10,7 @@ mod bad_input;
 mod beyond_limits;
 mod cases;
 mod chosen_subjects;
+mod consumer_states;
 mod copiers;
 mod corner_cases;
 mod costly_requests;

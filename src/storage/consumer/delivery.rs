@@ -184,10 +184,8 @@ impl Consumer {
                 let time = found.time.unsigned_abs();
                 let numbers = [u64::from(deliveries), found.seq, self.next_consumer_seq, time, left];
                 let Some(requests) = &mut self.requests else { return Step::Again };
-                if self.config.pins {
-                    requests.pin(id);
-                }
-                if !requests.take(id, u64::from(found.bytes), || bytes_of(numbers), &mut self.events) {
+                if !requests.take(id, self.config.pins, u64::from(found.bytes), || bytes_of(numbers), &mut self.events)
+                {
                     return Step::Again;
                 }
                 NOBODY

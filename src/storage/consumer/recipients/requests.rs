@@ -181,10 +181,11 @@ impl Requests {
     }
 
     /// Takes `bytes` of a request for one message, and those of its `numbers` if they count. False if it is gone, or
-    /// is now because they do not fit.
+    /// is now because they do not fit. If the consumer `pins`, its client gets all messages from now on, unless another does.
     pub(crate) fn take(
         &mut self,
         id: RequestId,
+        pins: bool,
         bytes: u64,
         numbers: impl FnOnce() -> u64,
         events: &mut Vec<Event>,
@@ -199,6 +200,10 @@ impl Requests {
             events.push(waiting.ended(Ended::BytesExceeded));
             self.remove(place);
             return false;
+        }
+        if pins && self.pinned == 0 {
+            self.pins += 1;
+            (self.pinned, waiting.pin) = (self.pins, self.pins);
         }
         waiting.left -= 1;
         waiting.got_any = true;
@@ -218,17 +223,6 @@ impl Requests {
             self.insert(waiting);
         }
         true
-    }
-
-    /// The client of a request gets all messages from now on, if no other does.
-    pub(crate) fn pin(&mut self, id: RequestId) {
-        if self.pinned == 0
-            && let Some(place) = self.place(id)
-        {
-            self.pins += 1;
-            self.pinned = self.pins;
-            self.queue[place].pin = self.pinned;
-        }
     }
 
     /// No client gets all messages any longer: its requests end.

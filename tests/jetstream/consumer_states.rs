@@ -1,0 +1,33 @@
+//! What a consumer shows and does when its workers come, fail and go.
+
+use serde_json::{Value, json};
+
+use crate::support::Server;
+use crate::support::config::Config;
+use crate::support::js_api::JsApi;
+
+const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
+
+/// With a stream `S` that has one job, and its consumer `C`.
+fn start(more: &str, consumer: &Value) -> (Server, JsApi, Config) {
+    let config = Config::new(&format!("jetstream {{ store_dir: data }}, {more}"));
+    let server = config.server().shards(2).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({}));
+    api.ask("S", "job");
+    api.create_consumer("S", "C", consumer);
+    (server, api, config)
+}
+
+fn pull(api: &mut JsApi, request: &Value) -> String {
+    let request = request.to_string();
+    api.0.send(format!("PUB {NEXT} _JS {}\r\n{request}\r\n", request.len()));
+    api.0.next_msg().text().to_owned()
+}
+
+#[test]
+fn a_pull_that_is_too_small_holds_no_pin() {
+    let (_server, mut api, _config) = start("", &json!({"priority_groups": ["g"], "priority_policy": "pinned_client"}));
+    assert_eq!(pull(&mut api, &json!({"batch": 1, "group": "g", "max_bytes": 2})), "");
+    assert_eq!(pull(&mut api, &json!({"batch": 1, "group": "g"})), "job");
+}
