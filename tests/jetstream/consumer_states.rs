@@ -31,3 +31,13 @@ fn a_pull_that_is_too_small_holds_no_pin() {
     assert_eq!(pull(&mut api, &json!({"batch": 1, "group": "g", "max_bytes": 2})), "");
     assert_eq!(pull(&mut api, &json!({"batch": 1, "group": "g"})), "job");
 }
+
+#[test]
+fn a_dead_letter_is_announced_without_a_worker() {
+    let (_server, mut api, _config) =
+        start("", &json!({"ack_policy": "explicit", "max_deliver": 1, "ack_wait": 100_000_000}));
+    api.0.subscribe("$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.S.C", "dead");
+    let both = pull(&mut api, &json!({"batch": 1})) + api.0.next_msg().text();
+    assert!(both.contains("job") && both.contains(r#""stream_seq":1"#), "{both}");
+    assert_eq!(api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"], 0);
+}

@@ -331,9 +331,9 @@ impl Consumer {
         requests.choose(self.config.pins, self.num_pending, self.ledger.len() as u64).map(Target::Request)
     }
 
-    fn give_up(&mut self, place: usize) {
+    /// Its number may stay in the queue, which passes over such.
+    pub(super) fn give_up(&mut self, place: usize) {
         let entry = self.ledger.remove(place);
-        self.queue.pop_front();
         self.account_removed(&entry);
         self.exhausted.insert(entry.seq);
         self.changes.exhausted(entry.seq);

@@ -8,6 +8,9 @@ use super::config::{Config, RedeliveryOrder};
 use super::state::Consumer;
 use crate::base::clock::{Clock, Tick, Time};
 
+/// A server that has just started may not know yet who listens to advisories elsewhere.
+const GIVE_UP_DELAY_NS: i64 = 10_000_000_000;
+
 /// The delay of a NAK as it is recorded. Only a restart uses it: the ledger has the deadline on the monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Delay {
@@ -45,8 +48,26 @@ impl Consumer {
         });
     }
 
+    /// It has been opened.
+    pub(super) fn delay_giving_up(&mut self, now: Tick) {
+        self.gives_up_from = self.config.max_deliver.and(self.ledger.first()).map(|_| now + GIVE_UP_DELAY_NS);
+    }
+
+    /// A message that is due comes again, or is given up.
+    fn requeue(&mut self, seq: u64) {
+        let Some(place) = self.ledger.find(seq).filter(|place| self.ledger.get(*place).is_queued()) else { return };
+        if self.gives_up_from.is_none() && self.config.used_up(self.ledger.get(place).deliveries) {
+            self.give_up(place)
+        } else {
+            self.enqueue(seq)
+        }
+    }
+
     /// Carries out what is due. [`Consumer::next`] does so, too.
     pub(crate) fn expire(&mut self, now: Tick) {
+        if self.gives_up_from.take_if(|from| *from <= now).is_some() {
+            mem::take(&mut self.queue).into_iter().for_each(|seq| self.requeue(seq));
+        }
         if now >= self.ledger.earliest() {
             let mut due = Vec::new();
             self.ledger.queue_due(now + self.config.timer_slack_ns, &mut due);
@@ -55,9 +76,7 @@ impl Consumer {
                 RedeliveryOrder::Sequence => {} // As the ledger is.
                 RedeliveryOrder::Deadline => due.sort_unstable(),
             }
-            for (_, seq) in due {
-                self.enqueue(seq);
-            }
+            due.into_iter().for_each(|(_, seq)| self.requeue(seq));
         }
         self.paused_until = self.paused_until.filter(|until| now < *until);
         if !self.is_idle() {

@@ -97,6 +97,8 @@ pub struct Consumer {
     pub(super) reserved_durable: u64,
     /// Of a watcher, from its opening to its next delivery: no later message can have got a number without a record.
     pub(super) last_at_opening: Option<u64>,
+    /// Until then, a message is given up only for somebody who would take it.
+    pub(super) gives_up_from: Option<Tick>,
     pub(super) num_pending: u64,
     pub(super) ledger: Ledger,
     /// What comes again, in order. Contains numbers that are not queued any longer; they are passed over.
@@ -161,6 +163,7 @@ impl Consumer {
             reserved: 0,
             reserved_durable: 0,
             last_at_opening: None,
+            gives_up_from: None,
             num_pending: 0,
             ledger: Ledger::default(),
             queue: VecDeque::new(),
@@ -363,7 +366,13 @@ impl Consumer {
     /// The same for [`Consumer::expire`], while it may not deliver.
     pub(crate) fn next_expiry(&self) -> Option<Tick> {
         let expires = self.requests.as_ref().map_or(NEVER, |requests| requests.earliest());
-        Some(expires.min(self.inactive_at())).filter(|deadline| *deadline != NEVER)
+        // A message is given up in time also when all workers are dead.
+        let given_up = self
+            .config
+            .max_deliver
+            .and(self.ledger.first())
+            .map_or(NEVER, |_| self.gives_up_from.unwrap_or(self.ledger.earliest()));
+        Some(expires.min(given_up).min(self.inactive_at())).filter(|deadline| *deadline != NEVER)
     }
 
     /// What is true of the accounts whenever something is recorded.

@@ -437,6 +437,7 @@ impl Consumer {
             Some(from.min(now.tick()) + config.wait_ns(entry.deliveries))
         });
         self.repeated = repeated;
+        self.delay_giving_up(now.tick());
         self.start(now);
     }
 

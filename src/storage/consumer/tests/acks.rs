@@ -89,17 +89,14 @@ fn waits_follow_the_backoff_and_end_with_the_last_delivery() {
 }
 
 #[test]
-fn a_message_used_up_waits_for_somebody_before_it_is_given_up() {
+fn a_message_used_up_is_given_up_although_nobody_pulls() {
     let mut rig = Rig::new(Config { max_deliver: NonZeroU32::new(1), ..Config::default() });
     rig.store(1);
     rig.pull(1);
     assert_eq!(rig.seqs(), [1]);
     rig.events();
     rig.pass(60 * SECOND);
-    assert_eq!(rig.events(), []);
-    assert_eq!(rig.consumer.info().num_ack_pending, 1);
-    rig.pull(1);
-    assert_eq!(rig.seqs(), [0; 0]);
+    assert_eq!(rig.consumer.info().num_ack_pending, 0);
     assert!(matches!(rig.events()[..], [Event::MaxDeliveries { seq: 1, .. }]));
     assert_eq!(rig.consumer.info().num_redelivered, 0, "one delivery is none too many");
 }
