@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use crate::support::Server;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
+use crate::support::{Server, skip_on_peer};
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
 
@@ -40,4 +40,14 @@ fn a_dead_letter_is_announced_without_a_worker() {
     let both = pull(&mut api, &json!({"batch": 1})) + api.0.next_msg().text();
     assert!(both.contains("job") && both.contains(r#""stream_seq":1"#), "{both}");
     assert_eq!(api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"], 0);
+}
+
+#[test]
+fn push_bound_follows_a_subscription_at_once() {
+    skip_on_peer("it needs a flush in between");
+    let (_server, mut api, _config) = start("", &json!({"deliver_subject": "to", "deliver_policy": "new"}));
+    for (command, is_bound) in [("SUB to 7", true), ("UNSUB 7", false)].repeat(20) {
+        api.0.send(format!("{command}\r\nPUB $JS.API.CONSUMER.INFO.S.C _JS 0\r\n\r\n"));
+        assert_eq!(api.0.next_msg().text().contains("push_bound"), is_bound);
+    }
 }

@@ -695,6 +695,10 @@ impl Home {
                 self.leader.crowded.push(key);
                 self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
             }
+            // The next turn finds out who listens, and libraries refuse to bind to a consumer that shows as bound.
+            Some(key) if self.leader.touched.contains(&key) && !self.streams[&of].is_writing_definition(name) => {
+                self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
+            }
             _ => self.answer_read(context, (of, name), asker),
         }
     }
