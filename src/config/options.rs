@@ -212,6 +212,8 @@ pub struct Options {
     pub rates: Rates,
     /// A message for a queue group stays on the server of its publisher if the group has a member there.
     pub prefers_local_members: bool,
+    /// Those that are switched on.
+    pub feature_flags: Vec<String>,
 }
 
 /// Kernel interface by which a shard waits for sockets and uses files.
@@ -363,11 +365,19 @@ impl Default for Options {
             drops_set_aside: false,
             rates: Rates::default(),
             prefers_local_members: false,
+            feature_flags: Vec::new(),
         }
     }
 }
 
+/// The only feature flag that has an effect.
+const SCOPED_ACKS: &str = "js_ack_fc_v2";
+
 impl Options {
+    pub(crate) fn has_scoped_acks(&self) -> bool {
+        self.feature_flags.iter().any(|flag| flag == SCOPED_ACKS)
+    }
+
     /// Whether there are other servers to accept or to dial.
     pub(crate) fn has_links(&self) -> bool {
         self.is_clustered() || self.leafnodes.is_on()
@@ -629,6 +639,8 @@ impl Options {
             lines.push("data_dirs has no effect: neither JetStream nor NATS Streaming stores files".to_owned());
         }
         lines.extend(self.advise_on_streaming_elsewhere());
+        let ignored = self.feature_flags.iter().filter(|flag| *flag != SCOPED_ACKS);
+        lines.extend(ignored.map(|flag| format!("The feature flag {flag:?} has no effect")));
         lines.extend(self.rates.advice(&self.access, self.user.as_deref()));
         lines.extend(self.access.operators.advice(&self.access));
         lines.extend(super::access::overridden::warnings(self));

@@ -106,17 +106,26 @@ fn requests(server: &Server, call: &str) -> impl Iterator<Item = Pattern> + use<
     api_subjects(server, call).map(|pattern| (REQUESTS, pattern))
 }
 
+/// The domain and the hash of an account, each with a dot, as the long subjects of acknowledgements and flow control have them.
+pub(super) fn ack_scope(server: &Server, account: &str) -> String {
+    format!(
+        "{}.{}.",
+        server.options.domain.as_deref().unwrap_or("_"),
+        String::from_utf8_lossy(&name_hash::<8>(account))
+    )
+}
+
 /// What the leader of a stream in a cluster takes beside the stream's subjects.
 pub(super) fn of_leader(server: &Server, account: &str, config: &StreamConfig) -> Vec<Pattern> {
     let (stream, domain) = (&config.name, server.options.domain.as_deref());
-    let (scope, hash) = (domain.unwrap_or("_"), name_hash::<8>(account));
-    // The long form has the domain where the short form has the stream.
-    let short = if stream == scope { "*.*.*.*.*.*" } else { ">" };
-    let long = format!("$JS.ACK.{scope}.{}.{stream}.*.*.*.*.*.>", String::from_utf8_lossy(&hash));
+    let scope = ack_scope(server, account);
+    // The long forms have the domain where the short ones have the stream.
+    let (ack, flow) = if stream == domain.unwrap_or("_") { ("*.*.*.*.*.*", "*.*") } else { (">", ">") };
     let mut patterns = vec![
-        (ACKS, format!("$JS.ACK.{stream}.{short}").into_bytes()),
-        (ACKS, long.into_bytes()),
-        (FLOW_CONTROLS, format!("$JS.FC.{stream}.>").into_bytes()),
+        (ACKS, format!("$JS.ACK.{stream}.{ack}").into_bytes()),
+        (ACKS, format!("$JS.ACK.{scope}{stream}.*.*.*.*.*.>").into_bytes()),
+        (FLOW_CONTROLS, format!("$JS.FC.{stream}.{flow}").into_bytes()),
+        (FLOW_CONTROLS, format!("$JS.FC.{scope}{stream}.*.*").into_bytes()),
     ];
     patterns.extend(requests(server, &format!("CONSUMER.MSG.NEXT.{stream}.>")));
     if config.allow_direct {

@@ -103,6 +103,7 @@ struct Server {
     name: String,
     /// The largest message that clients may publish.
     max_payload: usize,
+    has_scoped_acks: bool,
     accounts: Accounts,
     budget: Arc<Budget>,
     /// The clients of NATS Streaming are served too.

@@ -179,6 +179,7 @@ impl JetStream {
     pub(crate) fn configured(&mut self, now: &Clock, logs: &mut [SharedLog], config: &shard::Config, out: &mut Outbox) {
         self.server.name.clone_from(&config.info.server_name);
         self.server.max_payload = config.max_payload;
+        self.server.has_scoped_acks = config.has_scoped_acks;
         self.server.budget = config.budget.clone();
         self.raise_limits(logs, config);
         logs.iter_mut().for_each(|log| log.groups.announce_handovers());

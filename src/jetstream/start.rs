@@ -164,6 +164,7 @@ impl<'a> Instances<'a> {
             options: self.options.clone(),
             name: String::new(),
             max_payload: 0,
+            has_scoped_acks: false,
             budget: Arc::default(),
             accounts: Accounts::new(self.ledger.clone()),
             serves_streaming: self.serves_streaming,

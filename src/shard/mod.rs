@@ -179,6 +179,8 @@ pub struct Config {
     pub rates: Arc<Rates>,
     /// See [`Options::prefers_local_members`].
     pub prefers_local_members: bool,
+    /// Subjects for the acknowledgements of JetStream name domain and account.
+    pub has_scoped_acks: bool,
 }
 
 impl Config {
@@ -207,6 +209,7 @@ impl Config {
             info,
             rates: Arc::new(options.rates.clone()),
             prefers_local_members: options.prefers_local_members,
+            has_scoped_acks: options.has_scoped_acks(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),

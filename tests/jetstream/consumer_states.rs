@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Server, skip_on_peer};
+use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
 
@@ -50,4 +50,25 @@ fn push_bound_follows_a_subscription_at_once() {
         api.0.send(format!("{command}\r\nPUB $JS.API.CONSUMER.INFO.S.C _JS 0\r\n\r\n"));
         assert_eq!(api.0.next_msg().text().contains("push_bound"), is_bound);
     }
+}
+
+#[test]
+fn a_feature_flag_puts_domain_and_account_into_acknowledgements_and_flow_control() {
+    const LARGE: usize = 40;
+    let push = json!({"deliver_subject": "to", "ack_policy": "explicit", "flow_control": true, "idle_heartbeat": 3_600_000_000_000_u64});
+    let (server, mut api, _config) = start("feature_flags { js_ack_fc_v2: true }", &push);
+    (0..LARGE).for_each(|_| drop(api.ask("S", &"x".repeat(200_000))));
+    let (mut worker, mut jobs, mut questions) = (server.requester(), 0, 0);
+    worker.subscribe("to", "1");
+    while jobs <= LARGE {
+        let reply = worker.next_msg().reply.expect("it asks for an answer");
+        let tokens = Vec::from_iter(reply.split('.'));
+        assert_eq!([tokens[2], tokens[4], tokens[5]], ["_", "S", "C"]);
+        *(if tokens[1] == "FC" { &mut questions } else { &mut jobs }) += 1;
+        worker.publish(&reply, "");
+    }
+    assert!(questions > 0);
+    wait_until("all are acknowledged", PATIENCE, || {
+        api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"] == 0
+    });
 }

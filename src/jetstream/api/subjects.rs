@@ -283,19 +283,25 @@ impl<'a> AckSubject<'a> {
     /// domain and the hash of the account behind `ACK`.
     #[inline]
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
-        let mut rest = subject.strip_prefix(ACK)?;
+        let (names, rest) = Self::names(subject.strip_prefix(ACK)?, 9)?;
+        let head_bytes = subject.len() - rest.len();
+        // The long form may have further tokens.
+        let end = names.scope.and_then(|_| memchr::memchr_iter(b'.', rest).nth(4)).unwrap_or(rest.len());
+        Some(Self { seq: Self::seq_behind_consumer(&rest[..end])?, head_bytes, ..names })
+    }
+
+    /// Reads the tokens behind the prefix up to the consumer, and returns the rest. The long form has at least so many.
+    #[inline]
+    fn names(mut rest: &'a [u8], long_tokens: usize) -> Option<(Self, &'a [u8])> {
         let mut scope = None;
-        if memchr::memchr_iter(b'.', rest).nth(7).is_some() {
+        if memchr::memchr_iter(b'.', rest).nth(long_tokens - 2).is_some() {
             let (domain, behind_domain) = split(rest)?;
             let (account, behind_account) = split(behind_domain)?;
             (scope, rest) = (Some((domain, account)), behind_account);
         }
         let (stream, rest) = split(rest)?;
         let (consumer, rest) = split(rest)?;
-        let head_bytes = subject.len() - rest.len();
-        // The long form may have further tokens.
-        let end = scope.and_then(|_| memchr::memchr_iter(b'.', rest).nth(4)).unwrap_or(rest.len());
-        Some(Self { scope, stream, consumer, seq: Self::seq_behind_consumer(&rest[..end])?, head_bytes })
+        Some((Self { scope, stream, consumer, seq: 0, head_bytes: 0 }, rest))
     }
 
     /// Whether the subject addresses this domain and account. The long form has these two where the short form has
@@ -318,11 +324,9 @@ impl<'a> AckSubject<'a> {
         number(rest.split(|byte| *byte == b'.').nth(3)?)?.try_into().ok()
     }
 
-    /// `$JS.FC.<stream>.<consumer>.<token>`
+    /// `$JS.FC.<stream>.<consumer>.<token>`, or its longer form.
     pub(crate) fn parse_flow_control(subject: &'a [u8]) -> Option<Self> {
-        let (stream, rest) = split(subject.strip_prefix(FLOW_CONTROL)?)?;
-        let (consumer, _) = split(rest)?;
-        Some(Self { scope: None, stream, consumer, seq: 0, head_bytes: 0 })
+        Some(Self::names(subject.strip_prefix(FLOW_CONTROL)?, 5)?.0)
     }
 }
 

@@ -45,6 +45,7 @@ use crate::jetstream::cluster::Mode;
 use crate::jetstream::config_growth::Allowance;
 use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
+use crate::jetstream::listening::ack_scope;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::{Letter, Source};
@@ -113,8 +114,10 @@ impl Creation {
 }
 
 impl ConsumerEntry {
+    /// `scope` stands before the stream in the subjects of acknowledgements and flow control.
     pub(super) fn new(
         account: AccountNo,
+        scope: &str,
         stream: &StreamConfig,
         name: &str,
         config: ConsumerConfig,
@@ -130,7 +133,7 @@ impl ConsumerEntry {
             config: Arc::new(config),
             created,
             first_seq: 0,
-            ack_head: format!("$JS.ACK.{}.{name}.", stream.name).into_bytes().into(),
+            ack_head: format!("$JS.ACK.{scope}{}.{name}.", stream.name).into_bytes().into(),
             flow,
             held_until: None,
             receivers: Receivers::default(),
@@ -447,7 +450,9 @@ impl Home {
         if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
             account.usage.add_consumers(of.config.replicas(), 1);
         }
-        let mut entry = ConsumerEntry::new(account, &of.config, name, config, created, flow);
+        let scope =
+            if context.server.has_scoped_acks { ack_scope(context.server, &of.account_name) } else { String::new() };
+        let mut entry = ConsumerEntry::new(account, &scope, &of.config, name, config, created, flow);
         // With the policy `all`, a later acknowledgement would cover a delivery that a crash has kept from leaving.
         let has_jobs = entry.config.ack_policy == AckPolicy::Explicit && !entry.config.copies();
         // Who chooses early acknowledgements wants no wait for the disk.

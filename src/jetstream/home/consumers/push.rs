@@ -12,6 +12,7 @@ use super::pull::{last_delivery, status};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::subjects::number;
+use crate::jetstream::api::subjects::{ACK, FLOW_CONTROL};
 use crate::jetstream::home::{Context, Home, Task, Timer};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
@@ -107,7 +108,7 @@ impl ConsumerEntry {
     pub(super) fn ask_for_flow(&mut self, out: &mut Outbox, random: &mut fastrand::Rng) {
         const HEADERS: &[u8] = b"NATS/1.0 100 FlowControl Request\r\n\r\n";
         let Some(flow) = self.push.as_mut().and_then(|push| push.flow_control.as_mut()) else { return };
-        let mut subject = format!("$JS.FC.{}.{}.", self.stream, self.name).into_bytes();
+        let mut subject = [FLOW_CONTROL, &self.ack_head[ACK.len()..]].concat();
         subject.extend(std::iter::repeat_with(|| random.alphanumeric() as u8).take(TOKEN_CHARS));
         let letter = Letter {
             group: self.config.deliver_group.as_bytes(),
