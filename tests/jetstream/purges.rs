@@ -80,3 +80,17 @@ fn a_purge_that_keeps_some_waits_for_an_earlier_one_that_has_to_read() {
     api.0.next_msgs(2);
     assert_eq!(api.messages("S"), 10);
 }
+
+#[test]
+fn a_purge_beyond_the_last_message_sets_the_next_number() {
+    let server = Server::builder().shards(1).args(&["-js", "-sd", "data"]).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({}));
+    api.create_consumer("S", "C", &json!({}));
+    for (purged, next) in [(0, 5000), (1, 1_u64 << 60)] {
+        assert_eq!(api.expect("STREAM.PURGE.S", &json!({"seq": next}))["purged"], purged);
+        assert_eq!(api.stream_state("S")["first_seq"], next);
+        assert_eq!(api.ask("S", &next.to_string())["seq"], next);
+        assert_eq!(api.ask("$JS.API.CONSUMER.MSG.NEXT.S.C", ""), next);
+    }
+}

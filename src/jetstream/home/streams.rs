@@ -30,12 +30,14 @@ use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::shard::service::{Source, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Barrier, ConsumerKey};
-use crate::storage::stream::{Purge, RefusalReason, Scanned, State, Stream, SubjectScan};
+use crate::storage::stream::{Purge, RefusalReason, Scanned, Stamp, State, Stream, SubjectScan};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
 /// Deleted sequence numbers that one answer lists: a gap in a stream may be of any length.
 const DELETED_MAX: usize = 1_000_000;
+/// A purge makes a stream go on with no higher number than it could have begun with.
+const NEXT_SEQ_MAX: u64 = (1 << 62) - 1;
 
 /// What is to be told of a stream.
 #[derive(Debug, Default)]
@@ -91,6 +93,8 @@ pub(super) struct PurgeWish {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
+    /// The number with which the stream is to go on, if that is a later one.
+    next_seq: Option<u64>,
     /// Of one with a filter or `keep`.
     pub(super) running: Option<RunningPurge>,
 }
@@ -633,7 +637,10 @@ impl Home {
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let is_for_all = matches!(&*request.filter, "" | ">");
         let running = (!is_for_all || request.keep > 0).then(RunningPurge::default);
-        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, running };
+        // The numbers of a mirror are those of its origin.
+        let may_skip = is_for_all && self.streams[&of].config.mirror.is_none();
+        let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
+        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
         self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
@@ -669,7 +676,11 @@ impl Home {
         // A slice may go whatever the answer is.
         self.note_growth(of);
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
-            Ok(Applied { after, result: Outcome::Purged(purged) }) => {
+            Ok(Applied { mut after, result: Outcome::Purged(purged) }) => {
+                if let Some(next) = wish.next_seq.filter(|_| context.draft(of).messages() == 0) {
+                    let last = Stamp { seq: next - 1, time: context.now.time() };
+                    after = self.skip_to(context, of, last).unwrap_or(after);
+                }
                 self.sweep_schedules(context, of);
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }

@@ -127,12 +127,17 @@ impl Home {
         Ok(admitted)
     }
 
-    /// Uses up the numbers up to `last`, if the stream has not given them yet.
-    pub(in crate::jetstream::home) fn skip_to(&mut self, context: &mut Context<'_>, of: Incarnation, last: Stamp) {
-        if context.draft(of).last_seq() < last.seq {
+    /// Uses up the numbers up to `last`, if the stream has not given them yet. Returns what commits that.
+    pub(in crate::jetstream::home) fn skip_to(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        last: Stamp,
+    ) -> Option<Pending> {
+        (context.draft(of).last_seq() < last.seq).then(|| {
             let gap = Inbound { unwanted: true, numbering: Numbering::Restored(last), ..Inbound::default() };
-            self.append(context, of, Messages::One(&gap), Origin::Gap).expect("a later number is always taken");
-        }
+            self.append(context, of, Messages::One(&gap), Origin::Gap).expect("a later number is always taken").after
+        })
     }
 }
 
