@@ -65,7 +65,10 @@ impl Pattern {
     pub(crate) fn next(&self, after: Time) -> Option<Time> {
         match self {
             Self::Once(time) => (*time > after).then_some(*time),
-            Self::Every(interval) => Some((after - after.rem_euclid(SECOND)).saturating_add(*interval)),
+            Self::Every(interval) => {
+                let nearest_second = after.saturating_add(SECOND / 2).div_euclid(SECOND).saturating_mul(SECOND);
+                Some(nearest_second.saturating_add(*interval))
+            }
             Self::Cron(cron, zone) => Some(cron.next(zone, after.div_euclid(SECOND))?.saturating_mul(SECOND)),
         }
     }
@@ -150,7 +153,7 @@ mod tests {
     fn times_of_patterns() {
         let after = "2026-07-01T10:20:30.5Z";
         for (text, expected) in [
-            ("@every 90s", "2026-07-01T10:22:00Z"),
+            ("@every 90s", "2026-07-01T10:22:01Z"),
             ("@hourly", "2026-07-01T11:00:00Z"),
             ("*/20 * * * * *", "2026-07-01T10:20:40Z"),
             ("0 0 12 * JAN ?", "2027-01-01T12:00:00Z"),
