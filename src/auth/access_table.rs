@@ -248,7 +248,7 @@ impl AccessTable {
     /// The doors for clients and for WebSocket. The listener for WebSocket asks for what all clients are asked for,
     /// unless it has credentials or a user for those without them; certificates name users where its own TLS says so.
     fn doors(&self, options: &Options) -> (Door, Door) {
-        let user = |name: &Option<String>| name.as_ref().and_then(|name| self.users.get(name)).cloned();
+        let user = |name: &Option<String>| name.as_ref().and_then(|name| self.user_or_nkey(name)).cloned();
         let shared = SharedSecret::of(&options.auth_token, &options.user, &options.pass);
         let is_open = shared.is_none() && options.access.has_only_system_account();
         let clients = Door {
@@ -265,6 +265,11 @@ impl AccessTable {
         };
         let websocket = if listener.has_own_credentials() { own } else { clients.clone() };
         (clients, Door { by_subject: self.by_subject(listener.tls.as_ref()), ..websocket })
+    }
+
+    /// What a `no_auth_user` names.
+    pub(super) fn user_or_nkey(&self, name: &str) -> Option<&Arc<User>> {
+        self.users.get(name).or(self.nkeys.get(name))
     }
 
     /// Users named after distinguished names, where TLS lets certificates name users.

@@ -247,3 +247,12 @@ fn numbers_of_accounts_last() {
     assert_eq!(names(&third), ["$G", "A", "B", "$SYS", "C", "D"]);
     assert_eq!(third.version(), 2);
 }
+
+#[test]
+fn an_nkey_can_be_the_user_of_clients_without_credentials() {
+    let key = nkeys::KeyPair::new_user().public_key();
+    let options =
+        crate::sim::options(&format!("accounts {{ A {{ users: [{{ nkey: {key} }}] }} }}, no_auth_user: {key}"));
+    let table = AccessTable::new(&options);
+    assert_eq!([None, Some(&*key)].map(|user| verdict(&table, &connect(user, None, None))), ["A", "denied"]);
+}

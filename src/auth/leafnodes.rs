@@ -48,7 +48,8 @@ impl AccessTable {
     fn leafnode_doors(&self, options: &Options) -> LeafnodeAccess {
         let by_subject = self.by_subject(options.leafnodes.link.tls.as_ref());
         let door = Door { by_subject, ..self.door(ConnectionType::Standard).clone() };
-        let stranger = options.websocket.as_ref().and_then(|listener| self.users.get(listener.no_auth_user.as_ref()?));
+        let stranger =
+            options.websocket.as_ref().and_then(|listener| self.user_or_nkey(listener.no_auth_user.as_ref()?));
         let websocket_door = Door { no_auth_user: stranger.or(door.no_auth_user.as_ref()).cloned(), ..door.clone() };
         LeafnodeAccess { door, websocket_door, ..LeafnodeAccess::default() }
     }

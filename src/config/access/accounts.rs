@@ -300,10 +300,12 @@ impl Access {
         !self.users.is_empty() || self.accounts.iter().any(|account| !account.users.is_empty())
     }
 
-    /// True if a user with a password has this name, in any account.
+    /// True if a user has this name or nkey, in any account.
     pub(crate) fn has_user(&self, name: &str) -> bool {
         let mut users = self.accounts.iter().flat_map(|account| &account.users).chain(&self.users);
-        users.any(|user| matches!(&user.identity, Identity::Password { user, .. } if user == name))
+        users.any(
+            |user| matches!(&user.identity, Identity::Password { user, .. } | Identity::Nkey(user) if user == name),
+        )
     }
 
     /// Checks that `name` can be the user of connections without credentials.

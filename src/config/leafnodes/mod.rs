@@ -220,7 +220,7 @@ pub(super) const KEYS: &[BlockKey] = &[
         block.dial_timeout = given(time).unwrap_or(DEFAULT_TIME);
     })
     .live(),
-    BlockKey::text(&["min_version"], "\"2.8.0\"", "Oldest version of a leafnode", |block, text| {
+    BlockKey::text(&["min_version", "minimum_version"], "\"2.8.0\"", "Oldest version of a leafnode", |block, text| {
         let version = Version::parse(text).ok_or_else(|| format!("invalid leafnode's minimum version {text:?}"))?;
         if version < Version([2, 8, 0]) {
             return Err("the minimum version should be at least 2.8.0".to_owned());

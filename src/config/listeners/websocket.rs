@@ -197,7 +197,9 @@ const KEYS: &[Key<WebsocketOptions>] = &[
             ws.handshake_timeout = Some(time).filter(|time| !time.is_zero());
         },
     ),
-    Key::<WebsocketOptions>::boolean(&["compression"], "false", "Compress messages", |ws, on| ws.compression = on),
+    Key::<WebsocketOptions>::boolean(&["compression", "compress"], "false", "Compress messages", |ws, on| {
+        ws.compression = on
+    }),
     name!(&["jwt_cookie"], "jwt", "Cookie with a user JWT", jwt_cookie),
     name!(&["user_cookie"], "user", "Cookie with a user name", user_cookie),
     name!(&["pass_cookie"], "pass", "Cookie with a password", pass_cookie),
