@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::clock::{Tick, Time};
-use crate::storage::consumer::{AckPolicy, Config, Counts, MemberId, Pair, RestartDeadline, Sharing};
+use crate::storage::consumer::{AckPolicy, Config, Counts, MemberId, OnReturn, Pair, RestartDeadline, Sharing};
 
 #[derive(Clone, Debug)]
 pub(super) struct Held {
@@ -169,7 +169,10 @@ impl Model {
                 _ if held.delayed_until.is_some() => held.delayed_until,
                 RestartDeadline::FromDelivery => restored(*seq).inspect(|restored| {
                     let Config { sharing, counts, timer_slack_ns, .. } = model.config;
-                    let is_exact = sharing == Sharing::Single && counts == Counts::Kept;
+                    // An earlier restart may have read a snapshot in which a returning member had made it due.
+                    let is_moved =
+                        model.config.on_return == OnReturn::ResendAll && held.deadline < Some(Tick::default());
+                    let is_exact = sharing == Sharing::Single && counts == Counts::Kept && !is_moved;
                     let due = |deadline: Tick| deadline.max(now + timer_slack_ns);
                     assert!(*restored <= now + wait, "{seq} waits until {restored:?}");
                     assert!(
