@@ -428,7 +428,7 @@ struct Leader {
     batching: BTreeSet<Incarnation>,
     /// Publishers that wait for room in the log, and those that wait until backlogs are short.
     log_pressure: Backpressure,
-    backlog_pressure: Backpressure,
+    backlog_pressure: BTreeMap<Incarnation, Backpressure>,
     /// Those that wait for one replicated stream, for either reason.
     throttles: BTreeMap<Incarnation, Throttle>,
     /// Clients that wait until few gets do.
@@ -586,10 +586,11 @@ impl Home {
         self.decide_backlogs(context);
         self.yield_finished(context);
         self.leader.log_pressure.follow(&context.store, context.out);
-        let mut undecided = self.leader.undecided.iter().filter_map(|of| self.streams.get(of));
-        if !undecided.any(|entry| !entry.is_replica && entry.intake.backlog.is_long()) {
-            self.leader.backlog_pressure.resume(context.out);
-        }
+        self.leader.backlog_pressure.retain(|of, suspended| {
+            let is_long = self.streams.get(of).is_some_and(|entry| !entry.is_replica && entry.intake.backlog.is_long());
+            suspended.resume_if(context.out, |_| !is_long);
+            is_long
+        });
         self.review_throttles(context);
         self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
         self.leader.answers.turn(context);

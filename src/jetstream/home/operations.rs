@@ -273,6 +273,8 @@ forward! {
     fn is_current(of: Incarnation, barrier: &mut Barrier) -> bool;
     fn has_acknowledged(of: Incarnation, barrier: &mut Barrier) -> bool;
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
+    fn advance_searches(of: Incarnation) -> bool;
+    fn forget_old_searches(of: Incarnation);
     fn wake_stream(of: Incarnation);
     fn confirmation(now: &Clock, of: Incarnation, pending: Pending) -> Pending;
 }

@@ -109,3 +109,22 @@ fn publishes_that_expect_the_last_of_a_wildcard_keep_to_the_budget() {
     assert_eq!(stored("S.b.alarm", "S.*.alarm", KEYS + 1), KEYS + 3);
     assert_eq!(stored("S.c.new", "*.*.new", 0), KEYS + 4);
 }
+
+#[test]
+fn a_batch_with_more_searches_than_are_kept_gets_its_answer() {
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    world.done(0, "STREAM.CREATE.S", &json!({"name": "S", "subjects": ["S.>"], "allow_atomic": true}));
+    (1..5000).for_each(|key| world.publish(0, &format!("S.{key}"), "", b""));
+    world.settle();
+    let name = "Nats-Expected-Last-Subject-Sequence";
+    let expects = |key: u64, seq: u64| format!("NATS/1.0\r\n{name}: {seq}\r\n{name}-Subject: *.{key}\r\n");
+    // These are remembered. The batch begins the others in one turn.
+    (1..=12).for_each(|key| world.publish_with(0, "S.x", "", format!("{}\r\n", expects(key, 0)).as_bytes(), b""));
+    for key in 1..=20 {
+        let (seq, end, reply) = if key < 20 { (key, "", "") } else { (0, "Nats-Batch-Commit: 1\r\n", "end") };
+        let headers = format!("{}Nats-Batch-Id: b\r\nNats-Batch-Sequence: {key}\r\n{end}\r\n", expects(key, seq));
+        world.publish_with(0, &format!("S.{key}"), reply, headers.as_bytes(), b"");
+    }
+    world.settle();
+    assert_eq!(error_of(&serde_json::from_slice(&world.take("end")[0].payload).unwrap()), 10071);
+}

@@ -5,6 +5,7 @@ use super::key_values::Values;
 use super::recording::{Destination, StreamObserver, StreamRecorder};
 use super::{Access, NO_STREAM, NotFound, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
+use crate::base::work::WorkMeter;
 use crate::storage::log::{Control, Durable, Incarnation, Kind, Pending, Urgency};
 use crate::storage::stream::{
     self, Admitted, BatchRefused, Draft, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
@@ -216,6 +217,22 @@ impl Store {
     /// Whether storing a message would make the indexes of its stream take more memory.
     pub(crate) fn grows_indexes(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
+    }
+
+    /// Takes a step of what waiting publishes have a stream search for. Returns whether they can be tried again.
+    pub(crate) fn advance_searches(&mut self, of: Incarnation) -> bool {
+        let meter = WorkMeter::start();
+        let is_done = self.streams.get_mut(&of).is_none_or(|slot| slot.draft.on(&slot.stream).advance_searches());
+        if !is_done {
+            self.expedite(of);
+            self.has_found |= meter.spent() > 0;
+        }
+        is_done
+    }
+
+    /// Such a publish has been decided.
+    pub(crate) fn forget_old_searches(&mut self, of: Incarnation) {
+        self.streams.get_mut(&of).into_iter().for_each(|slot| slot.draft.on(&slot.stream).forget_old_searches());
     }
 
     /// The bytes at which a stream discards its oldest messages, if it does.

@@ -17,6 +17,7 @@ use self::counters::{Counter, Counters};
 use self::decimal::Decimal;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
+use crate::base::subject::has_wildcard;
 use crate::base::work::{STEP, WorkMeter};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -94,6 +95,14 @@ impl<'a> From<&ServiceMessage<'a>> for Publish<'a> {
     }
 }
 
+impl Publish<'_> {
+    /// Whether it may have a wildcard to look for, or complete a batch that has.
+    fn may_scan(&self) -> bool {
+        let names = ["Nats-Expected-Last-Subject-Sequence-Subject", "Nats-Batch-Commit"];
+        has_wildcard(self.subject) || names.iter().any(|name| header_value(self.headers, name).is_some())
+    }
+}
+
 impl WaitingPublish {
     fn new(publish: &Publish<'_>, is_copy: bool) -> Self {
         let Publish { account, source, subject, reply, headers, payload } = *publish;
@@ -153,8 +162,8 @@ impl Home {
                 return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        let is_in_line =
-            !entry.intake.backlog.is_empty() || entry.intake.scans && self.leader.scans.publish_work >= STEP;
+        let is_in_line = !entry.intake.backlog.is_empty()
+            || entry.intake.scans && self.leader.scans.publish_work >= STEP && publish.may_scan();
         if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, &publish) {
             return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
@@ -209,7 +218,7 @@ impl Home {
             if entry.is_replica {
                 self.throttle(context, of, publish);
             } else {
-                self.leader.backlog_pressure.suspend(publish.source, 0, context.out);
+                self.leader.backlog_pressure.entry(of).or_default().suspend(publish.source, 0, context.out);
             }
         }
         let backlog = &mut self.streams.get_mut(&of).expect("the message has found its stream").intake.backlog;
@@ -240,9 +249,14 @@ impl Home {
 
     /// The same for one stream, unless that has been deleted.
     fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let meter = WorkMeter::start();
+        if !context.store.advance_searches(of) {
+            self.leader.scans.publish_work += meter.spent();
+            return self.leader.undecided.push(of);
+        }
         while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
             let outcome = match waiting.is_copy {
-                _ if self.is_out_of_budget(of) => Err(Undecided),
+                _ if self.is_out_of_budget(of) && waiting.publish().may_scan() => Err(Undecided),
                 true => self.copy_again(context, of, &waiting.mail()),
                 false => self.store_metered(context, of, &waiting.publish()),
             };
@@ -250,6 +264,7 @@ impl Home {
                 self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.put_back(waiting);
                 return self.leader.undecided.push(of);
             }
+            context.store.forget_old_searches(of);
         }
     }
 

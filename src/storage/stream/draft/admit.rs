@@ -69,7 +69,7 @@ impl Decider<'_> {
         messages: &[Inbound<'_>],
         recorder: &mut impl Recorder,
     ) -> Result<Admitted, BatchRefused> {
-        if !self.search_for_batch(messages) {
+        if self.begin_searches(messages) {
             return Err(BatchRefused { index: 0, refused: self.draft.refused(RefusalReason::Unsettled) });
         }
         let mut ahead = Ahead { last_id: self.draft.last_id, ..Ahead::default() };
@@ -83,12 +83,8 @@ impl Decider<'_> {
                 Ok(Passed::Duplicate { seq }) => RefusalReason::DuplicateInBatch { original: Some(seq) },
                 Err(why) => why,
             };
-            if why != RefusalReason::Unsettled {
-                self.draft.expectations.trim();
-            }
             return Err(BatchRefused { index, refused: self.draft.refused(why) });
         }
-        self.draft.expectations.trim();
         let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
         let outcome = self.append(stamp, messages, None, recorder);
         outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
@@ -385,10 +381,7 @@ impl Decider<'_> {
         if self.draft.expectations.has(filter)
             || self.draft.overlay.visit(&self.stream.subjects, filter, None, note) != Scanned::All
         {
-            if ahead.is_none() {
-                self.draft.expectations.trim();
-            }
-            return self.search_last(filter).ok_or(RefusalReason::Unsettled);
+            return self.searched_last(filter).ok_or(RefusalReason::Unsettled);
         }
         if bound > last { Err(RefusalReason::Unsettled) } else { Ok(last) }
     }

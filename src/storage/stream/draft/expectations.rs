@@ -5,8 +5,8 @@
 
 use super::*;
 use crate::base::subject::{has_wildcard, matches};
-use crate::base::work::{STEP, WorkMeter};
-use crate::storage::stream::index::subjects::SubjectScan;
+use crate::base::work::STEP;
+use crate::storage::stream::index::subjects::{Subject, SubjectScan};
 
 /// Results that are kept, and for how many messages after their last use: each costs every publish a look.
 const KEPT_MAX: usize = 16;
@@ -21,7 +21,8 @@ pub(super) struct Expectations {
 #[derive(Debug)]
 struct Search {
     filter: Box<[u8]>,
-    scan: SubjectScan,
+    /// Until it has ended.
+    scan: Option<SubjectScan>,
     /// The scan is for the messages up to this one. Later ones are followed.
     upto: u64,
     /// The last match so far, or zero, and its subject.
@@ -51,62 +52,70 @@ impl Expectations {
         }
     }
 
-    /// Not while a batch waits, which needs the results for all its messages at once.
-    pub(super) fn trim(&mut self) {
-        self.searches.drain(..self.searches.len().saturating_sub(KEPT_MAX));
+    fn begin(&mut self, filter: &[u8], upto: u64) {
+        let scan = Some(SubjectScan::default());
+        self.searches.push(Search { filter: filter.into(), scan, upto, last: 0, subject: Vec::new(), age: 0 });
     }
 }
 
 impl Decider<'_> {
-    /// Takes a step for the wildcards that a batch expects. Returns whether all can be checked in about one more.
-    pub(super) fn search_for_batch(&mut self, messages: &[Inbound<'_>]) -> bool {
+    /// Begins all searches that a batch needs, so that it is not checked again for each. Returns whether there are any.
+    pub(super) fn begin_searches(&mut self, messages: &[Inbound<'_>]) -> bool {
         let expected = messages.iter().filter_map(|message| Some(message.checks.last_subject_seq.as_ref()?.filter));
-        let meter = WorkMeter::start();
+        let Draft { expectations, last, .. } = self.draft;
+        let before = expectations.searches.len();
         for filter in expected.filter(|filter| has_wildcard(filter)) {
-            self.follow_subjects();
-            let Draft { expectations, overlay, .. } = &*self.draft;
-            // The usual few subjects are not worth remembering, and need not be committed.
-            let is_cheap = meter.spent() < STEP
-                && !expectations.has(filter)
-                && overlay.visit(&self.stream.subjects, filter, None, |_, _, _| true) == Scanned::All;
-            let spent = meter.spent();
-            if !is_cheap && (self.search_last(filter).is_none() || meter.spent() > spent.max(4 * STEP)) {
-                return false;
+            if !expectations.has(filter) && !self.stream.subjects.visit(filter, STEP, |_, _| true) {
+                expectations.begin(filter, *last);
             }
         }
-        true
+        expectations.searches.len() > before
     }
 
-    /// Takes a step of the search for the last message that `filter` matches. Returns its number, or zero, once that is known.
+    /// Takes a step of the searches. Returns whether all have ended.
+    pub(crate) fn advance_searches(&mut self) -> bool {
+        let mut searches = self.draft.expectations.searches.iter_mut().filter(|search| search.scan.is_some());
+        searches.next().is_none_or(|search| search.advance(self.stream) && searches.next().is_none())
+    }
+
+    /// Not while a batch waits, which needs the results for all its messages at once.
+    pub(crate) fn forget_old_searches(&mut self) {
+        let searches = &mut self.draft.expectations.searches;
+        searches.drain(..searches.len().saturating_sub(KEPT_MAX));
+    }
+
+    /// The last message that `filter` matches, or zero, if its search has ended. Otherwise that begins or takes a step.
     #[cold]
-    pub(super) fn search_last(&mut self, filter: &[u8]) -> Option<u64> {
-        let Draft { expectations: Expectations { searches }, overlay, owed, last: upto, .. } = self.draft;
-        let place = searches.iter().position(|search| *search.filter == *filter).unwrap_or_else(|| {
-            let (scan, subject) = Default::default();
-            searches.push(Search { filter: filter.into(), scan, upto: *upto, last: 0, subject, age: 0 });
-            searches.len() - 1
-        });
-        let (subjects, Search { scan, upto, last, subject, age, .. }) = (&self.stream.subjects, &mut searches[place]);
-        *age = 0;
-        // Only committed messages have their subjects there.
-        if self.stream.last < *upto {
-            return None;
+    pub(super) fn searched_last(&mut self, filter: &[u8]) -> Option<u64> {
+        let Draft { expectations, overlay, owed, last: upto, .. } = self.draft;
+        if let Some(place) = expectations.searches.iter().position(|search| *search.filter == *filter) {
+            let search = &mut expectations.searches[place];
+            let last = search.advance(self.stream).then_some(search.last)?;
+            let is_there = |view: SubjectView<'_>| view.last().is_some_and(|it| it.seq == last && !owed.contains(last));
+            if last == 0 || overlay.get(&self.stream.subjects, &search.subject).is_some_and(is_there) {
+                return Some(last);
+            }
+            expectations.searches.remove(place);
         }
-        let scanned = subjects.scan(scan, &[filter], STEP, |id, found| {
+        expectations.begin(filter, *upto);
+        None
+    }
+}
+
+impl Search {
+    /// Takes a step. Returns whether it has ended.
+    fn advance(&mut self, stream: &Stream) -> bool {
+        let Self { filter, scan, upto, last, subject, age } = self;
+        *age = 0;
+        let note = |id, found: Subject| {
             if found.last > *last {
                 *last = found.last;
-                subjects.text(id).clone_into(subject);
+                stream.subjects.text(id).clone_into(subject);
             }
             true
-        });
-        if scanned != Scanned::All {
-            return None;
-        }
-        let is_there = |view: SubjectView<'_>| view.last().is_some_and(|it| it.seq == *last && !owed.contains(it.seq));
-        if *last == 0 || overlay.get(subjects, subject).is_some_and(is_there) {
-            return Some(*last);
-        }
-        searches.remove(place);
-        None
+        };
+        // Only committed messages have their subjects there.
+        scan.take_if(|scan| stream.last >= *upto && stream.subjects.scan(scan, &[filter], STEP, note) == Scanned::All);
+        scan.is_none()
     }
 }
