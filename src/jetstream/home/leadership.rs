@@ -107,15 +107,16 @@ impl Home {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         (entry.intake.backlog, entry.intake.batches) = Default::default();
         let scans = self.leader.scans.queue.extract(|task| task.is_about(of, entry));
-        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans) {
+        let queued = self.leader.scans.purges.abandon(of, context.out);
+        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued) {
             match task {
+                Task::Purge(asker, ..) => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
                 Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
                 Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
                 Task::Describe { gather, index, .. } => catalog::described(context.out, gather, index, b""),
                 _ => {}
             }
         }
-        self.leader.scans.purges.abandon(of, context.out);
         self.leader.undecided.retain(|other| *other != of);
         self.leader.marked.retain(|(other, _)| *other != of);
         self.leader.pacing.cut_off(of);

@@ -118,8 +118,10 @@ impl PurgeQueues {
         self.0.values().flat_map(|queue| queue.purges.iter().chain(&queue.others)).map(|(_, task)| task)
     }
 
-    /// Drops those of a stream that is led here no longer.
-    pub(super) fn abandon(&mut self, of: Incarnation, out: &mut Outbox) {
-        self.0.remove(&of).into_iter().for_each(|mut queue| queue.pressure.resume(out));
+    /// Takes out those of a stream that is led here no longer.
+    pub(super) fn abandon(&mut self, of: Incarnation, out: &mut Outbox) -> impl Iterator<Item = Task> + use<> {
+        let mut queue = self.0.remove(&of).unwrap_or_default();
+        queue.pressure.resume(out);
+        queue.purges.into_iter().chain(queue.others).map(|(_, task)| task)
     }
 }
