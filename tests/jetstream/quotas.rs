@@ -208,7 +208,10 @@ fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
 
     // A kill wastes the checkpoint that a purge has begun.
     wait_until("there is room", PATIENCE, || error_of(&api.request("STREAM.CREATE.A", &json!({"name": "A"}))) == 0);
-    while error_of(&api.ask("A", &"x".repeat(100_000))) == 0 {}
+    // Each segment keeps a few keys.
+    while let Some(seq @ 1..) = api.ask("A", &"x".repeat(100_000))["seq"].as_u64() {
+        api.ask(&format!("K.{seq}"), "");
+    }
     api.expect("STREAM.PURGE.A", &Value::Null);
     server.kill();
     let server = start();

@@ -51,6 +51,11 @@ impl Log {
         self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
     }
 
+    /// Whether it is full, and cleaning should retire more before the room for two checkpoints is spent.
+    pub(crate) fn wants_more_retired(&self) -> bool {
+        self.is_full() && !self.checkpoints.pays_for(self.retired_bytes())
+    }
+
     /// Has a checkpoint begun as soon as there is room, so that no start depends on the records that are flushed now.
     pub(crate) fn request_checkpoint(&mut self) {
         self.checkpoints.request();
@@ -188,8 +193,9 @@ impl Log {
     #[must_use]
     pub(crate) fn movable(&self) -> u64 {
         // Large checkpoints fill segments of their own, so that some of those are always retired.
-        let reserve =
-            if self.retired.iter().any(|it| self.had_messages(it.segment)) { 0 } else { self.segments.usable() / 2 };
+        let is_reserve_used = self.retired.iter().any(|it| self.had_messages(it.segment));
+        // Segments that are nearly empty go on: one alone would not pay for two checkpoints.
+        let reserve = if is_reserve_used { self.segments.reserve() / 16 } else { self.segments.usable() / 2 };
         let reserve = reserve.min(self.space_for_moves());
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)

@@ -80,7 +80,7 @@ impl Store {
         self.mark_stop(now);
         if self.checkpoint.is_none() {
             let wanted = match self.stopping {
-                Stopping::No => self.log.checkpoint_due(),
+                Stopping::No => self.log.checkpoint_due() && !(self.is_reclaiming() && self.log.wants_more_retired()),
                 stopping => stopping == Stopping::Checkpoint,
             };
             // Where the beginning of a transaction lies is not told to its stream before its end.

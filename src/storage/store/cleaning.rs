@@ -200,6 +200,7 @@ impl Store {
     ///    meanwhile. A full disk does not wait for them.
     /// 4. The segment is retired. The log uses its file again when what was appended before that is flushed.
     pub(super) fn clean(&mut self, now: &Clock) {
+        let was_reclaiming = self.cleaner.is_reclaiming;
         self.clean_step(now);
         // A full disk may have room for two checkpoints only, and those free what was retired before them.
         for _ in 1..RETIRED_AT_ONCE {
@@ -208,9 +209,14 @@ impl Store {
             }
             self.clean_step(now);
         }
-        // Nobody is left waiting for a read that keeps failing.
-        let goes_on = self.stopping == Stopping::No && self.next_retry().is_none();
-        self.log.pace_publishers(now, self.cleaner.is_reclaiming && goes_on);
+        // A checkpoint may have waited, and gets its turn.
+        self.cleaner.awake |= was_reclaiming && !self.cleaner.is_reclaiming && self.log.is_full();
+        self.log.pace_publishers(now, self.is_reclaiming());
+    }
+
+    /// Whether cleaning gains space. Nobody is left waiting for a read that keeps failing.
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.cleaner.is_reclaiming && self.stopping == Stopping::No && self.next_retry().is_none()
     }
 
     fn clean_step(&mut self, now: &Clock) {
@@ -278,7 +284,7 @@ impl Store {
 
     fn retire(&mut self, work: &mut Work, load: Load) {
         if !self.is_flushed(work.moved) {
-            if load == Load::Idle || self.log.awaits_cleaning() {
+            if load == Load::Idle || self.log.awaits_cleaning() || self.log.is_full() {
                 // There is no commit to ride along with.
                 self.log.expedite(work.moved);
             }
