@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::card::{Card, Passage, Side};
-use super::delivery::GROUPS_ONLY;
+use super::delivery::{GROUPS_ONLY, is_returned};
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
@@ -229,7 +229,9 @@ impl Shard {
     ) {
         self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
-        let origin = Origin { shard: self.siblings.shard(), conn, cid: passage.id };
+        // A returned message has no sender to go back to, on whichever shard it is refused.
+        let cid = if passage.is_for_groups_only && passage.queues.is_some_and(is_returned) { 0 } else { passage.id };
+        let origin = Origin { shard: self.siblings.shard(), conn, cid };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.

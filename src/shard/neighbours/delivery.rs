@@ -7,6 +7,7 @@
 use smallvec::SmallVec;
 
 use super::card::{Address, Card, Passage, Side, Stake};
+use super::handover::Role;
 use super::hearing::is_optimistic;
 use super::log_oversized;
 use crate::auth::AccountNo;
@@ -32,6 +33,7 @@ pub(crate) const FLUSH_BYTES: usize = 4 * crate::shard::routing::deliver::FLUSH_
 const NAMES_MAX: usize = 1 << 14;
 
 /// Stands among the queue groups of a message that is for them alone. To the reference it is a group without members.
+/// A message that is [returned](Shard::give_back) has it twice.
 pub(crate) const GROUPS_ONLY: &[u8] = b"_groups_only_";
 
 type Names<'a> = SmallVec<[&'a [u8]; 4]>;
@@ -83,6 +85,24 @@ impl Shard {
         self.tell_neighbours();
         let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
         self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
+    }
+
+    /// No member of a group on this server may have a message. If another Leat has routed it here and has members, it gets it
+    /// back, once. nats-server would not know a returned message, and might send it here again and again.
+    #[cold]
+    pub(crate) fn give_back(
+        &mut self,
+        (account, destinations): (AccountNo, &Destinations),
+        name: &[u8],
+        publisher: &Publisher,
+        message: &Message<'_>,
+    ) {
+        let group = destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
+        let is_leat = |card: &&Card| matches!(&card.settings.role, Role::Route(route) if route.has_purposes);
+        if let Some(sender) = group.and_then(|group| group.behind(publisher.origin.cid)).filter(is_leat) {
+            let recipients = [name, GROUPS_ONLY, GROUPS_ONLY].map(|name| (sender, Some(name)));
+            self.send_to_neighbours(account, publisher, message, &Passage::OWN, recipients.into_iter());
+        }
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
@@ -266,18 +286,21 @@ impl Shard {
     }
 }
 
+pub(super) fn is_returned(queues: &[&[u8]]) -> bool {
+    queues.iter().filter(|queue| **queue == GROUPS_ONLY).count() > 1
+}
+
 /// Spreads the queue groups of a message whose line is too long over lines that fit. Only the first of them is for
 /// subscribers outside of groups too. There are none if the subjects alone are too long.
 #[cold]
 fn split_queues<'a>(queues: &[&'a [u8]], line_bytes: usize, subject: &[u8]) -> Vec<Vec<&'a [u8]>> {
     let bytes_of = |queue: &&[u8]| 1 + queue.len();
     let fixed_bytes = line_bytes - queues.iter().map(bytes_of).sum::<usize>() + bytes_of(&GROUPS_ONLY);
-    let Some(room) = LINE_BYTES_MAX.checked_sub(fixed_bytes) else {
+    let Some(room) = LINE_BYTES_MAX.checked_sub(fixed_bytes).filter(|_| !is_returned(queues)) else {
         log_oversized("A message", subject);
         return Vec::new();
     };
     let (mut line, groups): (Vec<_>, Vec<_>) = queues.iter().copied().partition(|queue| *queue == GROUPS_ONLY);
-    line.dedup();
     let (mut lines, mut left) = (Vec::new(), room);
     for group in groups {
         let bytes = bytes_of(&group);

@@ -263,6 +263,8 @@ impl Shard {
                 chosen.push(recipient);
             } else if here.is_none() && passage.queues.is_some() {
                 self.pass_on((account, destinations), &group.name, publisher, message, passage);
+            } else {
+                self.give_back((account, destinations), &group.name, publisher, message);
             }
         }
         let is_taken = self.publish_abroad(abroad, &chosen, account, publisher, message, passage);

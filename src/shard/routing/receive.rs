@@ -124,11 +124,13 @@ impl Shard {
                 left.push((group, flags.trail.refused_by(self.siblings.shard())));
             }
         }
-        let onward: SmallVec<[(&QueueMembers, Trail, SiblingPos); 2]> = left
-            .into_iter()
-            .filter(|(_, trail)| may_go_on(*trail))
-            .filter_map(|(group, trail)| Some((group, trail, self.pick_other(group, trail)?)))
-            .collect();
+        let mut onward: SmallVec<[(&QueueMembers, Trail, SiblingPos); 2]> = SmallVec::new();
+        for (group, trail) in left.into_iter().filter(|(_, trail)| may_go_on(*trail)) {
+            match self.pick_other(group, trail) {
+                Some(pos) => onward.push((group, trail, pos)),
+                None => self.give_back((account, destinations), &group.name, publisher, message),
+            }
+        }
         // The publisher may wait for a 503. A taker here settles that. Otherwise the shards that the message goes on to
         // answer in place of this one, each for a part of its share; if there are none, this shard refuses.
         let no_takers =

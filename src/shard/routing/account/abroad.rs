@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
-use crate::shard::neighbours::card::{Holder, Passage, Side, Stake};
+use crate::shard::neighbours::card::{Card, Holder, Passage, Side, Stake};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
@@ -71,6 +71,11 @@ impl GroupAbroad {
             |holder: &Holder| plain.binary_search_by_key(&holder.card.address, |plain| plain.card.address).is_ok();
         self.choose_among(|holder| is_near(holder) && !has_plain(holder), rng)
             .or_else(|| self.choose_among(is_near, rng))
+    }
+
+    /// The connection of this id, if it leads to members.
+    pub(crate) fn behind(&self, id: u64) -> Option<&Card> {
+        self.holders.iter().map(|(holder, _)| &*holder.card).find(|card| card.address.id() == id)
     }
 
     /// Members on the other servers of this cluster.
