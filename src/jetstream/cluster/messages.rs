@@ -50,6 +50,8 @@ pub(super) enum Message {
     Opening(u64),
     /// From the leader of a stream to its servers.
     Pulls(PullChanges),
+    /// From a former leader to a server whose link has come up.
+    LeftPulls(PullChanges),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
     /// See [`super::calendar`].

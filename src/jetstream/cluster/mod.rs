@@ -562,6 +562,7 @@ impl Cluster {
                 }
             }
             _ if !self.peers.is_online(from) => {}
+            Message::LeftPulls(left) => self.pulls.take_left(desk.now.tick(), &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
                 self.replicas.asked(desk, (from, ticket), assignment, question);
             }

@@ -49,13 +49,20 @@ pub(in crate::jetstream) struct PullChanges {
     pub(in crate::jetstream) adopted: Option<u64>,
 }
 
+#[derive(Debug)]
+struct Orphans {
+    leader: ServerId,
+    kept_until: Tick,
+    pulls: BTreeMap<PullId, WaitingPull>,
+}
+
 /// See the module. Streams go by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct WaitingPulls {
     /// With the leader's term.
     by_leader: BTreeMap<(u64, ServerId), (u64, BTreeMap<PullId, WaitingPull>)>,
-    /// Those whose leader has gone, by stream and term, and how long they are kept.
-    orphans: BTreeMap<(u64, u64), (Tick, Vec<WaitingPull>)>,
+    /// Those whose leader has gone, by stream and term.
+    orphans: BTreeMap<(u64, u64), Orphans>,
     /// The last term whose requests a leader has adopted. That news may overtake the requests, which another server tells.
     adopted: BTreeMap<u64, u64>,
     /// When the orphans are looked at next.
@@ -85,19 +92,42 @@ impl WaitingPulls {
 
     /// Repeats this server's own to one whose link has come up.
     pub(super) fn brief(&self, at: Tick, directory: &Directory, peers: &Peers, to: ServerId, out: &mut Outbox) {
-        for (&(number, leader), &(term, ref known)) in &self.by_leader {
-            if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
-                let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
-                let adopted = self.adopted.get(&number).copied();
-                peers.send(to, &Message::Pulls(PullChanges { number, term, at, pulls, adopted }), out);
-            }
+        let mut tell =
+            |message: fn(PullChanges) -> Message, (number, leader, term), known: &BTreeMap<PullId, WaitingPull>| {
+                if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
+                    let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
+                    let adopted = self.adopted.get(&number).copied();
+                    peers.send(to, &message(PullChanges { number, term, at, pulls, adopted }), out);
+                }
+            };
+        for (&(number, term), orphans) in &self.orphans {
+            tell(Message::LeftPulls, (number, orphans.leader, term), &orphans.pulls);
+        }
+        for (&(number, leader), (term, known)) in &self.by_leader {
+            tell(Message::Pulls, (number, leader, *term), known);
+        }
+    }
+
+    /// A server has handed these over. This one may have been restarted since, and be elected next.
+    pub(super) fn take_left(
+        &mut self,
+        now: Tick,
+        directory: &Directory,
+        peers: &Peers,
+        from: ServerId,
+        left: PullChanges,
+    ) {
+        let number = left.number;
+        if directory.assignment(number).is_none_or(|it| peers.leaders(it).all(|leader| leader == peers.me)) {
+            self.update(now, from, left);
+            self.resigned(now, from, number);
         }
     }
 
     /// A server has ceased to lead a stream, or is lost.
     pub(super) fn resigned(&mut self, now: Tick, leader: ServerId, number: u64) {
         if let Some((term, known)) = self.by_leader.remove(&(number, leader)) {
-            self.orphans.insert((number, term), (now + ORPHANED_NS, known.into_values().collect()));
+            self.orphans.insert((number, term), Orphans { leader, kept_until: now + ORPHANED_NS, pulls: known });
             self.review_at = Some(now);
         }
     }
@@ -135,14 +165,17 @@ impl WaitingPulls {
         if self.review_at.is_some_and(|due| due <= now) {
             let orphans = std::mem::take(&mut self.orphans)
                 .into_iter()
-                .filter(|((number, term), (end, _))| now < *end && self.adopted.get(number) < Some(term));
+                .filter(|((number, term), it)| now < it.kept_until && self.adopted.get(number) < Some(term));
             let (adopted, kept) = orphans.partition(|((number, _), _)| is_led_here(*number));
             self.orphans = kept;
-            for ((number, term), (_, pulls)) in adopted {
+            for ((number, term), orphans) in adopted {
                 let (account, name) = directory.record(number).expect("it has a leader").name();
-                desk.command(None, Command::AdoptPulls { account, name, number, term, pulls });
+                desk.command(
+                    None,
+                    Command::AdoptPulls { account, name, number, term, pulls: orphans.pulls.into_values().collect() },
+                );
             }
-            self.review_at = self.orphans.values().map(|(end, _)| *end).max();
+            self.review_at = self.orphans.values().map(|it| it.kept_until).max();
         }
         self.awaited.front().map(|(due, ..)| *due).into_iter().chain(self.review_at).min()
     }
