@@ -243,8 +243,6 @@ struct Widening {
 #[derive(Debug, Default)]
 struct Intake {
     backlog: Backlog,
-    /// Publishes have made the stream look through subjects, so they keep to the budget of work.
-    scans: bool,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,

@@ -118,8 +118,6 @@ fn a_batch_with_more_searches_than_are_kept_gets_its_answer() {
     world.settle();
     let name = "Nats-Expected-Last-Subject-Sequence";
     let expects = |key: u64, seq: u64| format!("NATS/1.0\r\n{name}: {seq}\r\n{name}-Subject: *.{key}\r\n");
-    // These are remembered. The batch begins the others in one turn.
-    (1..=12).for_each(|key| world.publish_with(0, "S.x", "", format!("{}\r\n", expects(key, 0)).as_bytes(), b""));
     for key in 1..=20 {
         let (seq, end, reply) = if key < 20 { (key, "", "") } else { (0, "Nats-Batch-Commit: 1\r\n", "end") };
         let headers = format!("{}Nats-Batch-Id: b\r\nNats-Batch-Sequence: {key}\r\n{end}\r\n", expects(key, seq));

@@ -44,6 +44,10 @@ impl Backlog {
         self.waiting.pop_front().inspect(|publish| self.bytes -= publish.bytes())
     }
 
+    pub(super) fn first(&self) -> Option<&WaitingPublish> {
+        self.waiting.front()
+    }
+
     /// Undoes [`Backlog::pop`].
     pub(super) fn put_back(&mut self, publish: WaitingPublish) {
         self.bytes += publish.bytes();

@@ -162,8 +162,7 @@ impl Home {
                 return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        let is_in_line = !entry.intake.backlog.is_empty()
-            || entry.intake.scans && self.leader.scans.publish_work >= STEP && publish.may_scan();
+        let is_in_line = !entry.intake.backlog.is_empty() || self.is_out_of_budget(&publish);
         if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, &publish) {
             return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
@@ -238,16 +237,22 @@ impl Home {
         let mut unreached = Vec::new();
         self.leader.scans.publish_work = 0;
         for of in std::mem::take(&mut self.leader.undecided) {
-            if self.is_out_of_budget(of) { unreached.push(of) } else { self.decide(context, of) }
+            let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.first());
+            if first.is_some_and(|first| self.is_out_of_budget(&first.publish())) {
+                unreached.push(of)
+            } else {
+                self.decide(context, of)
+            }
         }
         self.leader.undecided.splice(..0, unreached);
     }
 
-    fn is_out_of_budget(&self, of: Incarnation) -> bool {
-        self.leader.scans.publish_work >= STEP && self.streams.get(&of).is_some_and(|entry| entry.intake.scans)
+    #[inline]
+    fn is_out_of_budget(&self, publish: &Publish<'_>) -> bool {
+        self.leader.scans.publish_work >= STEP && publish.may_scan()
     }
 
-    /// The same for one stream, unless that has been deleted.
+    /// Goes on with those of one stream, unless that has been deleted.
     fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let meter = WorkMeter::start();
         if !context.store.advance_searches(of) {
@@ -256,7 +261,7 @@ impl Home {
         }
         while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
             let outcome = match waiting.is_copy {
-                _ if self.is_out_of_budget(of) && waiting.publish().may_scan() => Err(Undecided),
+                _ if self.is_out_of_budget(&waiting.publish()) => Err(Undecided),
                 true => self.copy_again(context, of, &waiting.mail()),
                 false => self.store_metered(context, of, &waiting.publish()),
             };
@@ -287,10 +292,7 @@ impl Home {
     ) -> Result<(), Undecided> {
         let meter = WorkMeter::start();
         let outcome = self.store_message(context, of, publish);
-        if meter.spent() > 0 {
-            self.leader.scans.publish_work += meter.spent();
-            self.streams.get_mut(&of).expect("no publish deletes its stream").intake.scans = true;
-        }
+        self.leader.scans.publish_work += meter.spent();
         outcome
     }
 

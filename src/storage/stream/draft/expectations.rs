@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::base::subject::{has_wildcard, matches};
-use crate::base::work::STEP;
+use crate::base::work::{STEP, WorkMeter};
 use crate::storage::stream::index::subjects::{Subject, SubjectScan};
 
 /// Results that are kept, and for how many messages after their last use: each costs every publish a look.
@@ -63,9 +63,11 @@ impl Decider<'_> {
     pub(super) fn begin_searches(&mut self, messages: &[Inbound<'_>]) -> bool {
         let expected = messages.iter().filter_map(|message| Some(message.checks.last_subject_seq.as_ref()?.filter));
         let Draft { expectations, last, .. } = self.draft;
-        let before = expectations.searches.len();
+        let (before, meter) = (expectations.searches.len(), WorkMeter::start());
         for filter in expected.filter(|filter| has_wildcard(filter)) {
-            if !expectations.has(filter) && !self.stream.subjects.visit(filter, STEP, |_, _| true) {
+            if !expectations.has(filter)
+                && (meter.is_step_done() || !self.stream.subjects.visit(filter, STEP, |_, _| true))
+            {
                 expectations.begin(filter, *last);
             }
         }
@@ -75,7 +77,8 @@ impl Decider<'_> {
     /// Takes a step of the searches. Returns whether all have ended.
     pub(crate) fn advance_searches(&mut self) -> bool {
         let mut searches = self.draft.expectations.searches.iter_mut().filter(|search| search.scan.is_some());
-        searches.next().is_none_or(|search| search.advance(self.stream) && searches.next().is_none())
+        let meter = WorkMeter::start();
+        searches.all(|search| !meter.is_step_done() && search.advance(self.stream))
     }
 
     /// Not while a batch waits, which needs the results for all its messages at once.
