@@ -169,6 +169,7 @@ pub(super) enum Command {
         name: String,
         number: u64,
         term: u64,
+        is_late: bool,
         pulls: Vec<super::cluster::WaitingPull>,
     },
     /// In a cluster: the clients of that stream are paused, and all that they had sent has come.

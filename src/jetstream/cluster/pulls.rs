@@ -53,6 +53,8 @@ pub(in crate::jetstream) struct PullChanges {
 struct Orphans {
     leader: ServerId,
     kept_until: Tick,
+    /// They were told after their leader had gone.
+    is_late: bool,
     pulls: BTreeMap<PullId, WaitingPull>,
 }
 
@@ -117,17 +119,21 @@ impl WaitingPulls {
         from: ServerId,
         left: PullChanges,
     ) {
-        let number = left.number;
+        let (number, term) = (left.number, left.term);
         if directory.assignment(number).is_none_or(|it| peers.leaders(it).all(|leader| leader == peers.me)) {
             self.update(now, from, left);
             self.resigned(now, from, number);
+            self.orphans.get_mut(&(number, term)).into_iter().for_each(|orphans| orphans.is_late = true);
         }
     }
 
     /// A server has ceased to lead a stream, or is lost.
     pub(super) fn resigned(&mut self, now: Tick, leader: ServerId, number: u64) {
         if let Some((term, known)) = self.by_leader.remove(&(number, leader)) {
-            self.orphans.insert((number, term), Orphans { leader, kept_until: now + ORPHANED_NS, pulls: known });
+            self.orphans.insert(
+                (number, term),
+                Orphans { leader, kept_until: now + ORPHANED_NS, is_late: false, pulls: known },
+            );
             self.review_at = Some(now);
         }
     }
@@ -172,7 +178,14 @@ impl WaitingPulls {
                 let (account, name) = directory.record(number).expect("it has a leader").name();
                 desk.command(
                     None,
-                    Command::AdoptPulls { account, name, number, term, pulls: orphans.pulls.into_values().collect() },
+                    Command::AdoptPulls {
+                        account,
+                        name,
+                        number,
+                        term,
+                        is_late: orphans.is_late,
+                        pulls: orphans.pulls.into_values().collect(),
+                    },
                 );
             }
             self.review_at = self.orphans.values().map(|it| it.kept_until).max();

@@ -234,8 +234,8 @@ impl Home {
                     self.hand_over(context, number, successor);
                     Pending::NONE
                 }
-                Command::AdoptPulls { account, number, term, pulls, .. } => {
-                    self.adopt_pulls(context, &account, (number, term), pulls);
+                Command::AdoptPulls { account, number, term, is_late, pulls, .. } => {
+                    self.adopt_pulls(context, &account, (number, term), is_late, pulls);
                     Pending::NONE
                 }
                 Command::Yield { number, .. } => {

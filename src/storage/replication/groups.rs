@@ -343,8 +343,9 @@ impl Groups {
         self.group(of).filter(|_| self.common.has_histories()).map(Group::history)
     }
 
-    pub(crate) fn term(&self, of: Incarnation) -> Option<u64> {
-        self.group(of).map(Group::term)
+    /// The last earlier term in which anything was committed, and the present one.
+    pub(crate) fn terms(&self, of: Incarnation) -> Option<(Option<u64>, u64)> {
+        self.group(of).map(Group::terms)
     }
 
     /// Whether a history is known to have all that a replica has committed.

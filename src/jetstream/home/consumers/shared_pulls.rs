@@ -120,7 +120,7 @@ impl Home {
     }
 
     fn tell_pulls(&self, context: &mut Context<'_>, of: Incarnation, pulls: Vec<PullChange>, adopted: Option<u64>) {
-        if let Some((assigned, term)) = self.assigned.get(&of).zip(context.groups.term(of)) {
+        if let Some((assigned, (_, term))) = self.assigned.get(&of).zip(context.groups.terms(of)) {
             cluster::share_pulls(
                 context.out,
                 PullChanges { number: assigned.number, term, at: context.now.tick(), pulls, adopted },
@@ -128,15 +128,18 @@ impl Home {
         }
     }
 
-    /// Serves the requests that a former leader has left.
+    /// Serves the requests that a former leader has left. If their news `is_late`, that of their adoption may have been missed,
+    /// so there must have been no leader in between.
     pub(in crate::jetstream::home) fn adopt_pulls(
         &mut self,
         context: &mut Context<'_>,
         account: &str,
         (number, term): (u64, u64),
+        is_late: bool,
         pulls: Vec<WaitingPull>,
     ) {
-        let of = self.numbers.get(&number).copied();
+        let is_next = |of: &Incarnation| context.groups.terms(*of).is_some_and(|(former, _)| former == Some(term));
+        let of = self.numbers.get(&number).copied().filter(|of| !is_late || is_next(of));
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
