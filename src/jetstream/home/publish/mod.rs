@@ -255,8 +255,9 @@ impl Home {
     /// Goes on with those of one stream, unless that has been deleted.
     fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let meter = WorkMeter::start();
-        if !context.store.advance_searches(of) {
-            self.leader.scans.publish_work += meter.spent();
+        let has_found = context.store.advance_searches(of);
+        self.leader.scans.publish_work += meter.spent();
+        if !has_found {
             return self.leader.undecided.push(of);
         }
         while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {

@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::base::subject::{has_wildcard, matches};
-use crate::base::work::{STEP, WorkMeter};
+use crate::base::work::{self, STEP, WorkMeter};
 use crate::storage::stream::index::subjects::{Subject, SubjectScan};
 
 /// Results that are kept, and for how many messages after their last use: each costs every publish a look.
@@ -64,13 +64,16 @@ impl Decider<'_> {
         let expected = messages.iter().filter_map(|message| Some(message.checks.last_subject_seq.as_ref()?.filter));
         let Draft { expectations, last, .. } = self.draft;
         let (before, meter) = (expectations.searches.len(), WorkMeter::start());
-        for filter in expected.filter(|filter| has_wildcard(filter)) {
+        let wildcards = expected.filter(|filter| has_wildcard(filter));
+        for filter in wildcards.clone() {
             if !expectations.has(filter)
                 && (meter.is_step_done() || !self.stream.subjects.visit(filter, STEP, |_, _| true))
             {
                 expectations.begin(filter, *last);
             }
         }
+        // Each is compared with the other messages, which cannot be divided, but ends the turn's work.
+        work::count(((wildcards.count() * messages.len()) as u64).min(STEP));
         expectations.searches.len() > before
     }
 
