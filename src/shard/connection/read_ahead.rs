@@ -199,6 +199,6 @@ mod tests {
     fn a_paused_leafnode_is_read_up_to_max_pending() {
         assert_eq!([false, true].map(|is_replaced| unread_in_pause(&Options::default(), is_replaced)), [0, 0]);
         let unread = unread_in_pause(&Options { max_pending: 2_000_000, ..Options::default() }, true);
-        assert!((3_700_000..4_000_000).contains(&unread), "{unread}");
+        assert!((3_800_000..4_000_000).contains(&unread), "{unread}");
     }
 }
