@@ -32,6 +32,8 @@ pub(in crate::jetstream) type PullChange = (PullId, Option<WaitingPull>);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::jetstream) struct WaitingPull {
     pub(in crate::jetstream) consumer: String,
+    /// That of the consumer's last delivery when this was told.
+    pub(in crate::jetstream) consumer_seq: u64,
     pub(in crate::jetstream) reply: String,
     pub(in crate::jetstream) heartbeat_ns: i64,
     pub(in crate::jetstream) request: PullRequest,

@@ -343,9 +343,8 @@ impl Groups {
         self.group(of).filter(|_| self.common.has_histories()).map(Group::history)
     }
 
-    /// The last earlier term in which anything was committed, and the present one.
-    pub(crate) fn terms(&self, of: Incarnation) -> Option<(Option<u64>, u64)> {
-        self.group(of).map(Group::terms)
+    pub(crate) fn term(&self, of: Incarnation) -> Option<u64> {
+        self.group(of).map(Group::term)
     }
 
     /// Whether a history is known to have all that a replica has committed.

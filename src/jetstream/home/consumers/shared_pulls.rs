@@ -49,6 +49,10 @@ impl SharedPulls {
     }
 }
 
+fn consumer_seq_of(context: &Context<'_>, key: ConsumerKey) -> u64 {
+    context.store.consumer(key).map_or(0, |consumer| consumer.info().delivered.consumer_seq)
+}
+
 impl Home {
     /// When [`Home::share_changed_pulls`] has something to do.
     pub(in crate::jetstream) fn pulls_due(&self) -> Option<Tick> {
@@ -100,6 +104,7 @@ impl Home {
         let is_understood = context.server.membership.version >= ClusterVersion::PAUSES;
         for key in keys {
             let mut former = self.leader.pulls.told.remove(key).unwrap_or_default();
+            let consumer_seq = consumer_seq_of(context, *key);
             for (id, request) in context.store.consumer(*key).into_iter().flat_map(Consumer::waiting_requests) {
                 let Some(entry) = self.consumers.get(key) else { break };
                 let told = self.leader.pulls.told.entry(*key).or_default();
@@ -111,7 +116,8 @@ impl Home {
                 told.insert(id.0, request.batch);
                 if former.remove(&id.0) != Some(request.batch) {
                     let (consumer, reply, heartbeat_ns) = (entry.name.to_string(), reply.to_owned(), inbox.beat);
-                    pulls.push(((key.number, id.0), Some(WaitingPull { consumer, reply, heartbeat_ns, request })));
+                    let pull = WaitingPull { consumer, consumer_seq, reply, heartbeat_ns, request };
+                    pulls.push(((key.number, id.0), Some(pull)));
                 }
             }
             pulls.extend(former.into_keys().map(|id| ((key.number, id), None)));
@@ -120,7 +126,7 @@ impl Home {
     }
 
     fn tell_pulls(&self, context: &mut Context<'_>, of: Incarnation, pulls: Vec<PullChange>, adopted: Option<u64>) {
-        if let Some((assigned, (_, term))) = self.assigned.get(&of).zip(context.groups.terms(of)) {
+        if let Some((assigned, term)) = self.assigned.get(&of).zip(context.groups.term(of)) {
             cluster::share_pulls(
                 context.out,
                 PullChanges { number: assigned.number, term, at: context.now.tick(), pulls, adopted },
@@ -128,8 +134,8 @@ impl Home {
         }
     }
 
-    /// Serves the requests that a former leader has left. If their news `is_late`, that of their adoption may have been missed,
-    /// so there must have been no leader in between.
+    /// Serves the requests that a former leader has left. If their news `is_late`, that of their adoption may have been missed.
+    /// Then only the log can show that they still wait: their consumer has delivered nothing since. The others are ended.
     pub(in crate::jetstream::home) fn adopt_pulls(
         &mut self,
         context: &mut Context<'_>,
@@ -138,15 +144,15 @@ impl Home {
         is_late: bool,
         pulls: Vec<WaitingPull>,
     ) {
-        let is_next = |of: &Incarnation| context.groups.terms(*of).is_some_and(|(former, _)| former == Some(term));
-        let of = self.numbers.get(&number).copied().filter(|of| !is_late || is_next(of));
+        let of = self.numbers.get(&number).copied();
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
-        for WaitingPull { consumer, reply, heartbeat_ns, request } in pulls {
+        for WaitingPull { consumer, consumer_seq, reply, heartbeat_ns, request } in pulls {
             let key = self.find_consumer(of, consumer.as_bytes());
             if key.is_some_and(|key| self.leader.pull_totals.is_resumed(key, reply.as_bytes())) {
                 continue;
             }
             key.into_iter().for_each(|key| self.leader.pull_totals.count(key, reply.as_bytes(), request));
+            let key = key.filter(|key| !is_late || consumer_seq_of(context, *key) == consumer_seq);
             // A pinned client is chosen anew.
             let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {

@@ -101,9 +101,8 @@ impl Group {
         History::new(&self.state.lineage, self.commit_id())
     }
 
-    pub(in crate::storage::replication) fn terms(&self) -> (Option<u64>, u64) {
-        let present = self.node.term();
-        (self.state.lineage.ids().map(|id| id.term).filter(|term| *term < present).last(), present)
+    pub(in crate::storage::replication) fn term(&self) -> u64 {
+        self.node.term()
     }
 
     pub(in crate::storage::replication) fn is_part_of(&self, history: &History) -> bool {
