@@ -431,7 +431,8 @@ impl Disk {
                         // Never made, or made anew in part; an old file keeps the rest of its bytes.
                         0 => {}
                         _ => {
-                            let file = self.files.entry(slot).or_default();
+                            let (free, file) = (self.free() as usize, self.files.entry(slot).or_default());
+                            let share = share.min(file.len().saturating_add(free) / BLOCK_BYTES * BLOCK_BYTES);
                             let zeros = share.min(file.flushed.len());
                             file.flushed[..zeros].fill(0);
                             file.flushed_len = file.flushed_len.max(share);
