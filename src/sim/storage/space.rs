@@ -274,6 +274,34 @@ fn stops_leave_room_for_the_checkpoints_that_free_a_stream() {
     filler.assert_recovers_by_deletion();
 }
 
+/// Each kill wastes a part of a checkpoint. The purged messages have segments of their own, or lie among the keys.
+#[test]
+fn a_purge_frees_a_disk_full_of_keys_whatever_kills_follow() {
+    for seed in seeds(4) {
+        let (mut rng, mut filler) = (fastrand::Rng::with_seed(seed), Filler::new(CAPACITY, u64::MAX));
+        let other = filler.create(Config::default());
+        for _ in 0..80 {
+            filler.publish_large([(other, 0); 4]);
+            assert!((0..seed % 2 * 8).all(|_| filler.publish()));
+        }
+        filler.fill();
+        let (keys, now) = (filler.messages(), Clock::at(filler.world.now));
+        let purged =
+            filler.world.store.purge(&now, other, &Purge::default()).expect("has room").expect("reads nothing");
+        while !filler.world.face.is_proven(purged.after) {
+            filler.world.step();
+        }
+        for _ in 0..12 {
+            (0..rng.usize(..40)).for_each(|_| filler.world.step());
+            filler.world.restart(false);
+            filler.publish();
+        }
+        assert!((0..5).any(|_| filler.soon(Filler::publish)), "seed {seed}: {:?}", filler.world.store.log());
+        filler.world.restart(false);
+        assert!((1..=keys).all(|seq| filler.world.get(filler.of, seq).is_some()), "seed {seed}");
+    }
+}
+
 /// Somebody else fills the disk of an idle log, which learns of that only after its stop has begun.
 #[test]
 fn a_stop_gives_up_a_checkpoint_that_finds_no_files() {

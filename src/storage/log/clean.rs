@@ -4,6 +4,10 @@
 //! stream, exactly, when it is moved. Live messages are appended again ([`Log::moved`]); when they are flushed,
 //! the streams point to the new places, nothing points into the segment any more, and it is recycled. Segments with
 //! what the two latest checkpoints need are left alone.
+//!
+//! As a rule a segment also waits for two checkpoints that know it to be empty, so that no single damaged record makes a start
+//! miss it. A full log may have lost the room for those, as each kill wastes what it has written of one. So it relies on replay,
+//! which repeats the removals and moves, for all segments that lie before both checkpoints.
 
 use super::durable::Pending;
 use super::format::run::{Kind, Urgency};
@@ -191,7 +195,7 @@ impl Log {
     /// half, and the rest of the segment that is being written, is for removals and checkpoints: without two more of
     /// these nothing that was moved gives space back.
     #[must_use]
-    pub(crate) fn movable(&self) -> u64 {
+    fn movable(&self) -> u64 {
         // Large checkpoints fill segments of their own, so that some of those are always retired.
         let is_reserve_used = self.retired.iter().any(|it| self.had_messages(it.segment));
         // Segments that are nearly empty go on: one alone would not pay for two checkpoints.
@@ -199,6 +203,39 @@ impl Log {
         let reserve = reserve.min(self.space_for_moves());
         let room = if self.is_full() { 0 } else { self.room() as u64 };
         reserve.max(room).saturating_sub(self.unflushed() as u64)
+    }
+
+    /// The same for those of one segment. If that comes back at once, they may borrow the room of checkpoints.
+    pub(crate) fn movable_from(&self) -> impl Fn(SegmentNo) -> u64 + Copy {
+        let usual = self.movable();
+        let is_lent = self.is_checkpointing()
+            || self.retired.iter().any(|it| self.skips_checkpoints(it.segment) && self.had_messages(it.segment));
+        let borrowed = if is_lent { 0 } else { self.space_to_lend() };
+        move |no| if self.skips_checkpoints(no) { usual.max(borrowed) } else { usual }
+    }
+
+    /// Whether a segment is recycled as soon as all that has emptied it is flushed. Not one with erased messages: their
+    /// subjects have to leave the checkpoints too.
+    fn skips_checkpoints(&self, no: SegmentNo) -> bool {
+        self.is_full()
+            && self.checkpoints.floor().is_some_and(|floor| no < floor.segment())
+            && !self.is_to_be_erased(no)
+    }
+
+    /// Has such segments recycled by the next flush, which also proves the records about them to a start.
+    pub(super) fn hurry_retired(&mut self, now: &Clock) {
+        if !self.is_full() || self.fault().is_some() {
+            return;
+        }
+        let (mut retired, mut is_any) = (std::mem::take(&mut self.retired), false);
+        for it in retired.iter_mut().filter(|it| it.at.is_some() && self.skips_checkpoints(it.segment)) {
+            let beginning = Position::new(it.segment, BLOCK_BYTES as u32);
+            is_any |= it.at.replace(beginning) != Some(beginning);
+        }
+        self.retired = retired;
+        if is_any {
+            self.control(now, None, Kind::Mark, &[], Urgency::Now);
+        }
     }
 
     pub(super) fn had_messages(&self, no: SegmentNo) -> bool {
@@ -264,10 +301,10 @@ impl Log {
         let may_be_cleaned = self.may_be_cleaned();
         let sealed =
             self.segments.in_use.iter().filter(|(no, segment)| may_be_cleaned(**no, segment) && !is_held(**no));
-        let movable = self.movable();
+        let movable = self.movable_from();
         // Moving comes before recycling: a segment with more live bytes than there is room for could be moved in part
         // only, and would give nothing back.
-        let sealed = sealed.filter(|(_, segment)| segment.records.saturating_sub(segment.dead) <= movable);
+        let sealed = sealed.filter(|(no, segment)| segment.records.saturating_sub(segment.dead) <= movable(**no));
         // Erased messages must leave the disk soon, whatever that gains.
         let to_erase = sealed.clone().find(|(_, segment)| segment.erase);
         if let Some((no, segment)) = to_erase {

@@ -228,7 +228,7 @@ impl Store {
         let load = self.cleaner.meter.load(now, &self.log);
         let Some(mut work) = self.next_work(now, load) else { return };
         // Copies take space before they give any back.
-        if work.phase != Phase::Retire && self.log.movable() < work.live.min(STEP_ROOM_BYTES) {
+        if work.phase != Phase::Retire && self.log.movable_from()(work.segment) < work.live.min(STEP_ROOM_BYTES) {
             // Another segment may need less, or nothing at all.
             return;
         }

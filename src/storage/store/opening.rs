@@ -125,6 +125,10 @@ impl Store {
         opened.key_values = opening.key_values;
         opened.streams = opening.streams;
         opened.stranded = opening.replicas.stranded;
+        // A full log may have been writing over the file.
+        let is_given_up =
+            |no| !opened.log.is_replayed(no) && opened.log.segments().any(|it| it.segment == no && it.live == 0);
+        report.repairs.retain(|repair| !matches!(repair, Repair::DamagedHead { segment, .. } if is_given_up(*segment)));
         report.repairs.extend(opened.missing_segments(&report.repairs));
         if report.repairs.iter().any(|repair| matches!(repair, Repair::MissingSegments { .. })) {
             opened.log.expect_files_back(&recovered.empty);

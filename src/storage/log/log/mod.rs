@@ -444,6 +444,7 @@ impl Log {
     /// Asks for what is to be done now: the last step of a turn.
     pub(crate) fn end_turn(&mut self, now: &Clock, requests: &mut Vec<Request>) {
         self.measure_usage();
+        self.hurry_retired(now);
         self.ask(now, requests);
         self.measure_room();
     }

@@ -1,6 +1,6 @@
 //! How the space that is left is shared between messages and checkpoints.
 //!
-//! A segment is used again only after two more checkpoints, so a log that cannot write those never gets space back.
+//! A segment that a start would read is used again only after two more checkpoints, and a log that cannot write those loses it.
 //! Messages therefore leave room for them. Should that room be lost all the same, to another user of the disk, no
 //! checkpoint is written that would use up the reserve: deletes are still recorded, and make the next one smaller.
 //!
@@ -17,6 +17,7 @@
 //! | the end of a transfer that makes checkpoints smaller | two of those, and half a segment |
 //! | removals by limits and by large purges | one checkpoint, and three quarters of a segment |
 //! | cleaning | one checkpoint, what two more take beyond the space that they free, and half a segment |
+//! | cleaning of a full log, for a segment before both checkpoints | half a segment |
 //! | consumers | half a segment |
 //! | checkpoints that free less than they take | two more, and a quarter of a segment |
 //! | other checkpoints | a quarter of a segment, or half of what is left |
@@ -159,6 +160,12 @@ impl Log {
         let under_way = if self.is_checkpointing() { footprint(self.checkpoints.bytes_left()) } else { 0 };
         let first = padded(self.checkpoints.next_size()).saturating_sub(self.freed_by_checkpoint());
         self.space_beside_checkpoint(2).saturating_sub(under_way + first.max(2 * self.net_checkpoint_bytes()))
+    }
+
+    /// Bytes that cleaning may take if it gives more back without a checkpoint.
+    pub(in crate::storage::log) fn space_to_lend(&self) -> u64 {
+        // Only half of a file counts as room.
+        (self.space().saturating_sub(self.quarters_of_segment(2)) / 2).saturating_sub(self.unflushed() as u64)
     }
 
     /// Whether the rest of the space is for deletes and checkpoints alone.
