@@ -17,6 +17,7 @@ mod index;
 mod matched;
 mod overlap_set;
 mod pattern_map;
+mod signature;
 pub(crate) mod table;
 mod targets;
 mod trie;
@@ -43,6 +44,7 @@ pub use index::Index;
 pub use matched::{Matches, QueueMatch};
 pub(crate) use overlap_set::OverlapSet;
 pub(crate) use pattern_map::PatternMap;
+pub(crate) use signature::{Signature, SubjectList};
 
 /// The byte between two tokens.
 pub(crate) const SEPARATOR: u8 = b'.';

@@ -7,7 +7,7 @@
 use super::append::{Origin, Rejection};
 use super::counters::Counters;
 use super::{Altered, Objection, Publish, WaitingPublish, checks_of, hash};
-use crate::base::subject::{has_wildcard, selects};
+use crate::base::subject::{SubjectList, has_wildcard};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
@@ -32,6 +32,24 @@ impl From<ApiError> for Flaw<'_> {
     }
 }
 
+/// The messages of a batch that have passed their checks.
+#[derive(Default)]
+struct Checked<'a> {
+    messages: Vec<Inbound<'a>>,
+    subjects: SubjectList<'a>,
+}
+
+impl<'a> Checked<'a> {
+    fn push(&mut self, message: Inbound<'a>) {
+        self.subjects.push(message.subject);
+        self.messages.push(message);
+    }
+
+    fn writes(&self, filter: &[u8]) -> bool {
+        self.subjects.last_selected(filter).is_some()
+    }
+}
+
 impl Home {
     /// Stores the messages of a complete batch.
     pub(super) fn store_batch(
@@ -52,7 +70,7 @@ impl Home {
                 Err(other) => return Err(other),
             }
         }
-        let (mut inbound, mut steps) = (Vec::with_capacity(messages.len()), COMPARISONS_MAX);
+        let (mut inbound, mut steps) = (Checked::default(), COMPARISONS_MAX);
         for (message, altered) in messages.iter().zip(&altered) {
             let publish = Altered::apply(message.publish(), altered);
             match entry.inbound_part(context, of, &publish, &inbound, &mut steps) {
@@ -63,7 +81,7 @@ impl Home {
                 }
             }
         }
-        let admitted = self.append_batch(context, of, inbound, flaw)?;
+        let admitted = self.append_batch(context, of, inbound.messages, flaw)?;
         let first = admitted.seq + 1 - messages.len() as u64;
         for ((seq, message), altered) in (first..).zip(messages).zip(altered) {
             self.note_counter(context, of, message.publish().subject, seq, altered.and_then(|altered| altered.counter));
@@ -140,7 +158,7 @@ impl StreamEntry {
         context: &mut Context<'_>,
         of: Incarnation,
         publish: &Publish<'a>,
-        before: &[Inbound<'_>],
+        before: &Checked<'_>,
         steps: &mut usize,
     ) -> Result<Inbound<'a>, Box<Flaw<'a>>> {
         let said = PublishHeaders::parse(publish.headers);
@@ -168,41 +186,32 @@ impl StreamEntry {
 }
 
 /// Nothing may be expected of what the batch itself changes. `last` is the stream's last number.
-fn check_expectations(
-    before: &[Inbound<'_>],
-    checks: &Checks<'_>,
-    last: u64,
-    steps: &mut usize,
-) -> Result<(), ApiError> {
-    let so_far = last + before.len() as u64;
-    match checks.last_seq.filter(|_| !before.is_empty()) {
+fn check_expectations(before: &Checked<'_>, checks: &Checks<'_>, last: u64, steps: &mut usize) -> Result<(), ApiError> {
+    let so_far = last + before.messages.len() as u64;
+    match checks.last_seq.filter(|_| !before.messages.is_empty()) {
         Some(expected) if expected == so_far => return Err(errors::WRONG_LAST_SEQUENCE),
         Some(_) => return Err(ApiError::wrong_last_sequence(so_far)),
         None => {}
     }
     let Some(expected) = checks.last_subject_seq else { return Ok(()) };
     if has_wildcard(expected.filter) {
-        before.iter().try_for_each(|message| spend_comparison(steps, message.subject.len()))?;
+        before.messages.iter().try_for_each(|message| spend_comparison(steps, message.subject.len()))?;
     }
-    if writes(before, expected.filter) { Err(errors::WRONG_LAST_SEQUENCE) } else { Ok(()) }
+    if before.writes(expected.filter) { Err(errors::WRONG_LAST_SEQUENCE) } else { Ok(()) }
 }
 
 /// A rollup may not replace messages of its own batch.
-fn check_rollup(before: &[Inbound<'_>], said: &PublishHeaders<'_>, subject: &[u8]) -> Result<(), ApiError> {
+fn check_rollup(before: &Checked<'_>, said: &PublishHeaders<'_>, subject: &[u8]) -> Result<(), ApiError> {
     let is_wide = |message: &&Inbound<'_>| message.rollup == Rollup::Subject && has_wildcard(message.subject);
     match said.rollup() {
         Ok(Some(RollupWish::Subject))
-            if has_wildcard(subject) && before.iter().filter(is_wide).count() >= WILDCARD_ROLLUPS_MAX =>
+            if has_wildcard(subject) && before.messages.iter().filter(is_wide).count() >= WILDCARD_ROLLUPS_MAX =>
         {
             let text = format!("too many rollups with wildcards in a batch, maximum allowed is {WILDCARD_ROLLUPS_MAX}");
             Err(ApiError::rollup(text))
         }
-        Ok(Some(RollupWish::Subject)) if writes(before, subject) => Err(ApiError::rollup("batch rollup sub invalid")),
-        Ok(Some(RollupWish::All)) if !before.is_empty() => Err(ApiError::rollup("batch rollup all invalid")),
+        Ok(Some(RollupWish::Subject)) if before.writes(subject) => Err(ApiError::rollup("batch rollup sub invalid")),
+        Ok(Some(RollupWish::All)) if !before.messages.is_empty() => Err(ApiError::rollup("batch rollup all invalid")),
         _ => Ok(()),
     }
-}
-
-fn writes(messages: &[Inbound<'_>], filter: &[u8]) -> bool {
-    messages.iter().any(|message| selects(filter, message.subject))
 }

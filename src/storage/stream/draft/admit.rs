@@ -2,6 +2,7 @@
 
 use super::queue::Subject;
 use super::*;
+use crate::base::subject::SubjectList;
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::dedup::DISTANCE_MAX;
 
@@ -12,8 +13,9 @@ struct Ahead<'a> {
     bytes: u64,
     last_id: Option<u128>,
     ids: hashbrown::HashSet<u128, RandomState>,
-    /// Messages and last number by subject.
-    subjects: HashMap<&'a [u8], (u64, u64), RandomState>,
+    /// Messages by subject.
+    subjects: HashMap<&'a [u8], u64, RandomState>,
+    written: SubjectList<'a>,
     /// Messages and bytes of them that give way.
     replaced: (u64, u64),
 }
@@ -338,8 +340,7 @@ impl Decider<'_> {
 
     fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
         let Some(max) = self.draft.config.max_per_subject else { return false };
-        self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).map_or(0, |(count, _)| *count)
-            >= max
+        self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).unwrap_or(&0) >= max
     }
 
     /// Messages of a subject that live, as far as that is known.
@@ -365,10 +366,8 @@ impl Decider<'_> {
 
     /// Number of the last message that `filter` matches; zero if there is none.
     fn last_matching(&mut self, filter: &[u8], ahead: Option<&Ahead<'_>>) -> Result<u64, RefusalReason> {
-        let in_batch = ahead.into_iter().flat_map(|ahead| &ahead.subjects);
-        let in_batch = in_batch.filter(|(subject, _)| crate::base::subject::selects(filter, subject));
-        if let Some(last) = in_batch.map(|(_, (_, last))| *last).max() {
-            return Ok(last);
+        if let Some(place) = ahead.and_then(|ahead| ahead.written.last_selected(filter)) {
+            return Ok(self.draft.last + 1 + place as u64);
         }
         self.follow_subjects();
         let (mut last, mut bound) = (0, 0);
@@ -402,8 +401,8 @@ impl Decider<'_> {
         ahead.bytes += u64::from(size);
         ahead.last_id = message.id;
         ahead.ids.extend(message.id);
-        let of_subject = ahead.subjects.entry(message.subject).or_default();
-        *of_subject = (of_subject.0 + 1, self.draft.last + ahead.count);
+        *ahead.subjects.entry(message.subject).or_default() += 1;
+        ahead.written.push(message.subject);
     }
 }
 

@@ -4,7 +4,7 @@
 //! what is stored, so the next such publish finds it at once.
 
 use super::*;
-use crate::base::subject::{has_wildcard, matches};
+use crate::base::subject::{Signature, has_wildcard, matches};
 use crate::base::work::{self, STEP, WorkMeter};
 use crate::storage::stream::index::subjects::{Subject, SubjectScan};
 
@@ -21,6 +21,7 @@ pub(super) struct Expectations {
 #[derive(Debug)]
 struct Search {
     filter: Box<[u8]>,
+    signature: Signature,
     /// Until it has ended.
     scan: Option<SubjectScan>,
     /// The scan is for the messages up to this one. Later ones are followed.
@@ -34,15 +35,21 @@ struct Search {
 impl Expectations {
     #[inline]
     pub(super) fn has(&self, filter: &[u8]) -> bool {
-        self.searches.iter().any(|search| *search.filter == *filter)
+        !self.searches.is_empty() && self.place_of(filter).is_some()
+    }
+
+    fn place_of(&self, filter: &[u8]) -> Option<usize> {
+        let signature = Signature::of_filter(filter);
+        self.searches.iter().position(|search| search.signature == signature && *search.filter == *filter)
     }
 
     /// A message is stored.
     #[inline]
     pub(super) fn follow(&mut self, seq: u64, subject: &[u8]) {
         if !self.searches.is_empty() {
+            let signature = Signature::of_subject(subject);
             self.searches.retain_mut(|search| {
-                if matches(&search.filter, subject) {
+                if search.signature.may_select(signature) && matches(&search.filter, subject) {
                     search.last = seq;
                     subject.clone_into(&mut search.subject);
                 }
@@ -53,8 +60,16 @@ impl Expectations {
     }
 
     fn begin(&mut self, filter: &[u8], upto: u64) {
-        let scan = Some(SubjectScan::default());
-        self.searches.push(Search { filter: filter.into(), scan, upto, last: 0, subject: Vec::new(), age: 0 });
+        let (signature, scan) = (Signature::of_filter(filter), Some(SubjectScan::default()));
+        self.searches.push(Search {
+            filter: filter.into(),
+            signature,
+            scan,
+            upto,
+            last: 0,
+            subject: Vec::new(),
+            age: 0,
+        });
     }
 }
 
@@ -94,7 +109,7 @@ impl Decider<'_> {
     #[cold]
     pub(super) fn searched_last(&mut self, filter: &[u8]) -> Option<u64> {
         let Draft { expectations, overlay, owed, last: upto, .. } = self.draft;
-        if let Some(place) = expectations.searches.iter().position(|search| *search.filter == *filter) {
+        if let Some(place) = expectations.place_of(filter) {
             let search = &mut expectations.searches[place];
             let last = search.advance(self.stream).then_some(search.last)?;
             let is_there = |view: SubjectView<'_>| view.last().is_some_and(|it| it.seq == last && !owed.contains(last));
@@ -111,7 +126,7 @@ impl Decider<'_> {
 impl Search {
     /// Takes a step. Returns whether it has ended.
     fn advance(&mut self, stream: &Stream) -> bool {
-        let Self { filter, scan, upto, last, subject, age } = self;
+        let Self { filter, scan, upto, last, subject, age, .. } = self;
         *age = 0;
         let note = |id, found: Subject| {
             if found.last > *last {
