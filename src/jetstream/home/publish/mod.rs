@@ -232,19 +232,25 @@ impl Home {
         }
     }
 
-    /// Goes on with the publishes that have waited. Streams that the budget does not reach come first in the next turn.
+    /// Goes on with the publishes that have waited. Streams that the budget does not reach come first in the next turn,
+    /// and those of the account that has used it up come last.
     pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
-        let mut unreached = Vec::new();
+        let (mut unreached, mut spender) = (Vec::new(), None);
         self.leader.scans.publish_work = 0;
         for of in std::mem::take(&mut self.leader.undecided) {
             let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.first());
             if first.is_some_and(|first| self.is_out_of_budget(&first.publish())) {
                 unreached.push(of)
             } else {
+                spender = if self.leader.scans.publish_work < STEP { Some(of) } else { spender };
                 self.decide(context, of)
             }
         }
-        self.leader.undecided.splice(..0, unreached);
+        if let Some(spender) = spender.filter(|_| !unreached.is_empty()) {
+            let account = |of: &Incarnation| self.streams.get(of).and_then(|entry| entry.account);
+            self.leader.undecided.splice(..0, unreached);
+            self.leader.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
+        }
     }
 
     #[inline]
