@@ -186,15 +186,15 @@ impl Resolver {
     }
 
     /// The JWT of an account.
-    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+    pub(crate) fn get(&self, key: &str) -> Option<String> {
         self.store.text(key)
     }
 
-    /// Keys and JWTs of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
-    pub(crate) fn all(&self, with_expired: bool) -> impl Iterator<Item = (&str, &str)> {
+    /// Keys of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
+    pub(crate) fn all(&self, with_expired: bool) -> impl Iterator<Item = &str> {
         let now = unix_seconds(SystemTime::now());
         let listed = self.store.all().filter(move |(.., expires)| with_expired || expires.is_none_or(|end| now < end));
-        listed.map(|(key, jwt, _)| (key, jwt))
+        listed.map(|(key, _)| key)
     }
 
     /// Of all JWTs.
@@ -266,7 +266,7 @@ impl Resolver {
         let logins = self.lookups.end(key);
         self.settle(logins, Instant::now());
         // It stays in use, or a push that brings it back would be passed over.
-        if self.store.all_in_use().any(|token| token.claims.imports.iter().any(|import| import.account == key)) {
+        if self.store.all_in_use().any(|token| store::exporters(&token).any(|exporter| exporter == key)) {
             self.lookups.need(key, Reason::Import, Instant::now());
         }
         outcome
@@ -322,8 +322,7 @@ impl Resolver {
         let outcome = self.store.put(token.clone(), origin);
         if matches!(outcome, Ok(_) | Err(Rejection::Outdated | Rejection::Ahead | Rejection::Unsaved(_))) {
             let in_force = if outcome.is_ok() { Some(token.clone()) } else { self.store.get(&token.subject) };
-            let in_force = in_force.expect("it was taken, or a later one is there");
-            self.keep(&in_force, Instant::now());
+            in_force.into_iter().for_each(|in_force| self.keep(&in_force, Instant::now()));
         }
         if outcome == Err(Rejection::Ahead) && self.fetcher.is_some() {
             // Nothing else would ask the web server again.
@@ -342,8 +341,8 @@ impl Resolver {
         if let Some(pause) = self.pause_until_renewal(token) {
             self.lookups.need(&token.subject, Reason::Needed, now + pause);
         }
-        for import in token.claims.imports.iter().filter(|import| !self.store.has(&import.account)) {
-            self.lookups.need(&import.account, Reason::Import, now);
+        for exporter in store::exporters(token).filter(|exporter| !self.store.has(exporter)) {
+            self.lookups.need(exporter, Reason::Import, now);
         }
         self.settle(logins, now);
     }
@@ -379,7 +378,7 @@ impl Resolver {
     /// from, lest their first requests find no service, and then until all is in force.
     fn settle(&mut self, logins: Vec<Login>, now: Instant) {
         for login in logins {
-            if !self.store.has(&login.account) {
+            if !self.store.find(&login.account) {
                 (login.waiter)(false);
                 continue;
             }
@@ -398,7 +397,7 @@ impl Resolver {
         while let Some(key) = open.pop() {
             match self.store.get(&key) {
                 Some(token) => {
-                    let exporters = token.claims.imports.iter().map(|import| import.account.clone());
+                    let exporters = store::exporters(&token).map(str::to_owned);
                     open.extend(exporters.filter(|exporter| seen.insert(exporter.clone())));
                 }
                 None if self.lookups.is_first_attempt(&key) => return Some(key),
@@ -461,7 +460,7 @@ impl Resolver {
             }
             let deadline = now + self.timeout;
             let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter, deadline });
-            if self.store.has(&key) {
+            if self.store.find(&key) {
                 self.settle(logins.collect(), now);
                 continue;
             }

@@ -2,17 +2,19 @@
 //!
 //! The directory is nats-server's: `<public key>.jwt` holds a JWT, and `<public key>.jwt.deleted` one that was deleted.
 //!
-//! A full resolver may have very many accounts. It keeps only the text of those that are not in use, and no access table has them.
+//! A full resolver may have very many accounts. Of those that are not in use it keeps a hash, and reads their files when it needs
+//! more. No access table has them.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use nkeys::KeyPairType;
 use sha2::{Digest as _, Sha256};
 
 use crate::auth::accounts::trust::AccountTokens;
@@ -20,7 +22,7 @@ use crate::config::access::claims;
 use crate::config::access::operators::AccountToken;
 use crate::config::access::resolver::{Deletion, Directory, INTERVAL, Kind};
 use crate::io::disk::regular_file;
-use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token, unix_seconds};
+use crate::wire::jwt::{self, TOKEN_BYTES_MAX, Token, is_key, unix_seconds};
 
 const SUFFIX: &str = ".jwt";
 const DELETED: &str = ".jwt.deleted";
@@ -78,30 +80,9 @@ impl std::fmt::Display for Rejection {
     }
 }
 
-/// A JWT whose signature has been checked.
-enum Jwt {
-    Loaded(AccountToken),
-    Idle(Box<str>),
-}
-
-impl Jwt {
-    fn text(&self) -> &str {
-        match self {
-            Self::Loaded(token) => token.text(),
-            Self::Idle(text) => text,
-        }
-    }
-
-    fn token(&self) -> AccountToken {
-        match self {
-            Self::Loaded(token) => token.clone(),
-            Self::Idle(text) => Arc::new(Token::decode(text).expect("it was decoded before")),
-        }
-    }
-}
-
 struct Entry {
-    jwt: Jwt,
+    /// `None` while it is saved and not in use.
+    token: Option<AccountToken>,
     issued_at: i64,
     expires: Option<i64>,
     hash: Hash,
@@ -122,9 +103,8 @@ impl Entry {
     /// Pushes count in the order in which they come, and a server that has missed the last must not undo it. But two that
     /// race may come in different orders: so more revocations always win, and if the other server sticks to its JWT for
     /// longer than it needs to fetch this one, the hashes decide.
-    fn yields_to(&mut self, other: &AccountToken, hash: &Hash, kind: Option<Kind>) -> bool {
-        let own = self.jwt.token();
-        match revokes_all_of(other, &own).cmp(&revokes_all_of(&own, other)) {
+    fn yields_to(&mut self, own: &AccountToken, other: &AccountToken, hash: &Hash, kind: Option<Kind>) -> bool {
+        match revokes_all_of(other, own).cmp(&revokes_all_of(own, other)) {
             Ordering::Equal if self.superseded.contains(hash) => {
                 let disputed_for = self.disputed_since.get_or_insert_with(Instant::now).elapsed();
                 match kind {
@@ -208,38 +188,67 @@ impl Store {
         self.entries.contains_key(key)
     }
 
-    pub(super) fn text(&self, key: &str) -> Option<&str> {
-        Some(self.entries.get(key)?.jwt.text())
+    /// `None` also if it is not in use, and its file is unreadable or has changed.
+    pub(super) fn text(&self, key: &str) -> Option<String> {
+        let entry = self.entries.get(key)?;
+        let read = || read_text(&self.file_of(key)?).ok().filter(|text| hash_of(text) == entry.hash);
+        entry.token.as_ref().map(|token| token.text().to_owned()).or_else(read)
     }
 
-    /// Decodes one that is not in use.
+    /// The same, decoded.
     pub(super) fn get(&self, key: &str) -> Option<AccountToken> {
-        Some(self.entries.get(key)?.jwt.token())
+        self.entries.get(key)?.token.clone().or_else(|| decode(key, &self.text(key)?).ok())
     }
 
-    /// Key, JWT and expiry of each account, in the order of the keys.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&str, &str, Option<i64>)> {
-        self.entries.iter().map(|(key, entry)| (&**key, entry.jwt.text(), entry.expires))
+    fn file_of(&self, key: &str) -> Option<PathBuf> {
+        Some(self.directory.as_ref()?.path.join(format!("{key}{SUFFIX}")))
+    }
+
+    /// Key and expiry of each account, in the order of the keys.
+    pub(super) fn all(&self) -> impl Iterator<Item = (&str, Option<i64>)> {
+        self.entries.iter().map(|(key, entry)| (&**key, entry.expires))
     }
 
     pub(super) fn all_in_use(&self) -> impl Iterator<Item = AccountToken> {
         self.wanted.iter().filter_map(|key| self.get(key))
     }
 
+    /// Whether an account is here, and can be put in use. If it is not in use, its file decides: somebody may have added,
+    /// replaced or removed that.
+    pub(super) fn find(&mut self, key: &str) -> bool {
+        let is_full = matches!(self.kind(), Some(Kind::Full { .. }));
+        if is_full && self.text(key).is_none() && is_key(key, &KeyPairType::Account) {
+            self.entries.get_mut(key).into_iter().for_each(|entry| entry.is_saved = false);
+            // The file of a deleted one may have been left.
+            if self.has_file(key) && (self.has(key) || !self.deleted.contains_key(key)) {
+                let file = self.file_of(key).expect("a full resolver has a directory");
+                self.read_file(&file, key)
+                    .unwrap_or_else(|what| tracing::debug!("The resolver leaves out {file:?}: {what}"));
+            }
+        }
+        self.text(key).is_some()
+    }
+
     /// An account is in use from now on.
     pub(super) fn want(&mut self, key: &str) {
-        let has_room = self.has(key) || self.wanted.len() < self.entries.len() + MISSING_MAX;
-        if !has_room || !self.wanted.insert(key.to_owned()) {
+        if !self.has(key) && self.wanted.len() >= self.entries.len() + MISSING_MAX {
             return;
         }
-        let Some(entry) = self.entries.get_mut(key) else { return };
-        let token = entry.jwt.token();
-        entry.jwt = Jwt::Loaded(token.clone());
+        let is_new = self.wanted.insert(key.to_owned());
+        if !is_new && self.is_in_use(key) || !self.find(key) {
+            return;
+        }
+        let Some((token, entry)) = self.get(key).zip(self.entries.get_mut(key)) else { return };
+        entry.token = Some(token.clone());
         self.changed.insert(key.to_owned());
         if let Err(what) = claims::account(&token) {
             tracing::warn!("The resolver leaves out account [{key}]: {}", Rejection::Invalid(what));
             self.remove_entry(key);
         }
+    }
+
+    fn is_in_use(&self, key: &str) -> bool {
+        self.wanted.contains(key) && self.entries.get(key).is_some_and(|entry| entry.token.is_some())
     }
 
     pub(super) fn hash(&self) -> Hash {
@@ -261,7 +270,7 @@ impl Store {
                 let Some(token) = self.get(&key) else { continue };
                 for exporter in exporters(&token) {
                     // Its clients log in without asking from now on, so it has to stay when nobody imports from it any more.
-                    if self.has(exporter) {
+                    if self.has(exporter) || self.find(exporter) {
                         self.want(exporter)
                     } else {
                         _ = self.missing_exporters.insert(exporter.to_owned())
@@ -279,7 +288,7 @@ impl Store {
 
     /// Whether the directory has a file for an account, or may have one.
     pub(super) fn has_file(&self, key: &str) -> bool {
-        self.directory.iter().any(|it| !matches!(it.path.join(format!("{key}{SUFFIX}")).try_exists(), Ok(false)))
+        self.file_of(key).is_some_and(|file| !matches!(file.try_exists(), Ok(false)))
     }
 
     /// Whether an account is gone, with this JWT or a later one.
@@ -333,7 +342,7 @@ impl Store {
 
     /// Whether the file of an account has this very text. That spares checking the signatures of a whole pack or directory.
     pub(super) fn has_saved(&self, key: &str, text: &str) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.is_saved && entry.jwt.text() == text)
+        self.entries.get(key).is_some_and(|entry| entry.is_saved && entry.hash == hash_of(text))
     }
 
     /// Takes a JWT unless a later one is here, and gives whether the account has changed. The file is flushed on return.
@@ -341,7 +350,7 @@ impl Store {
     /// # Errors
     /// See [`Rejection`].
     pub(super) fn put(&mut self, token: AccountToken, origin: Origin) -> Result<bool, Rejection> {
-        let (key, hash) = (token.subject.clone(), Hash::from(Sha256::digest(token.text())));
+        let (key, hash) = (token.subject.clone(), hash_of(token.text()));
         let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
         if is_new {
             self.admit(&token, &hash, origin)?;
@@ -367,7 +376,7 @@ impl Store {
             let entry = Entry {
                 issued_at: token.issued_at,
                 expires: token.expires,
-                jwt: if is_in_use { Jwt::Loaded(token) } else { Jwt::Idle(token.text().into()) },
+                token: None,
                 hash,
                 superseded,
                 overruled,
@@ -378,13 +387,21 @@ impl Store {
             self.entries.insert(key.clone(), entry);
         }
         let entry = self.entries.get_mut(&key).expect("it was there, or has just been put there");
+        if entry.token.is_none() {
+            entry.token = Some(token);
+            self.changed.extend(self.wanted.get(&key).cloned());
+        }
         match origin {
             Origin::File => entry.is_saved = true,
             Origin::Copy => entry.confirmed_at = Instant::now(),
             // Somebody may have changed the file.
             Origin::Push => (entry.confirmed_at, entry.is_saved) = (Instant::now(), false),
         }
-        self.save(&key).map(|()| is_new).map_err(|error| Rejection::Unsaved(error.to_string()))
+        self.save(&key).map_err(|error| Rejection::Unsaved(error.to_string()))?;
+        if !self.wanted.contains(&key) {
+            self.entries.entry(key).and_modify(|entry| entry.token = None);
+        }
+        Ok(is_new)
     }
 
     fn admit(&mut self, token: &AccountToken, hash: &Hash, origin: Origin) -> Result<(), Rejection> {
@@ -401,14 +418,20 @@ impl Store {
         let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());
         let is_full = matches!(kind, Some(Kind::Full { .. }));
+        // Without the JWT that it would replace, a copy cannot show that it undoes no revocation.
+        let own = (origin == Origin::Copy).then(|| self.get(&token.subject)).flatten();
         match (self.entries.get_mut(&token.subject), self.deleted.get(&token.subject)) {
             (Some(known), _) if origin == Origin::Copy && known.overruled.contains(hash) => {
                 return Err(Rejection::Outdated);
             }
-            (Some(known), _) if is_ahead && !revokes_all_of(token, &known.jwt.token()) => return Err(Rejection::Ahead),
+            (Some(_), _) if is_ahead && !own.as_ref().is_some_and(|own| revokes_all_of(token, own)) => {
+                return Err(Rejection::Ahead);
+            }
             (Some(known), _) => {
                 let is_tie = known.issued_at == token.issued_at && origin == Origin::Copy;
-                if precedes(known.issued_at) || (is_tie && !known.yields_to(token, hash, kind)) {
+                if precedes(known.issued_at)
+                    || (is_tie && !own.is_some_and(|own| known.yields_to(&own, token, hash, kind)))
+                {
                     return Err(Rejection::Outdated);
                 }
             }
@@ -427,7 +450,8 @@ impl Store {
     fn save(&mut self, key: &str) -> io::Result<()> {
         let entry = self.entries.get_mut(key).filter(|entry| !entry.is_saved);
         let Some((entry, directory)) = entry.zip(self.directory.as_ref()) else { return Ok(()) };
-        regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), entry.jwt.text().as_bytes())?;
+        let token = entry.token.as_ref().expect("it is kept until it is saved");
+        regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), token.text().as_bytes())?;
         entry.is_saved = true;
         self.files.retain(|known| known != key);
         self.note_file(key);
@@ -504,6 +528,10 @@ pub(super) fn decode(key: &str, text: &str) -> Result<AccountToken, String> {
         Ok(_) => Err("subject does not match jwt content".to_owned()),
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn hash_of(text: &str) -> Hash {
+    Sha256::digest(text).into()
 }
 
 fn read_text(path: &Path) -> Result<String, String> {

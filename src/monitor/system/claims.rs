@@ -104,17 +104,17 @@ impl System {
             Claims::PackAnswer => resolver.hear_pack(&mail.payload),
             _ if mail.reply.is_empty() => {}
             Claims::List => {
-                let keys = json!({"data": Vec::from_iter(resolver.all(false).map(|(key, _)| key))});
+                let keys = json!({"data": Vec::from_iter(resolver.all(false))});
                 self.answer_change(&mail.reply, keys, false);
             }
             Claims::Lookup => {
-                let found = resolver.get(&token(&mail.subject, 3)).unwrap_or_default().to_owned();
+                let found = resolver.get(&token(&mail.subject, 3)).unwrap_or_default();
                 self.send(&mail.reply, b"", b"", found.as_bytes());
             }
             Claims::Pack | Claims::PackOfServer => {
                 let differs = mail.payload != resolver.hash();
                 let all = resolver.all(!mail.payload.is_empty()).filter(|_| differs);
-                for line in Vec::from_iter(all.map(|(key, jwt)| format!("{key}|{jwt}"))) {
+                for line in Vec::from_iter(all.filter_map(|key| Some(format!("{key}|{}", resolver.get(key)?)))) {
                     self.send(&mail.reply, b"", b"", line.as_bytes());
                 }
                 self.send(&mail.reply, b"", b"", b"");

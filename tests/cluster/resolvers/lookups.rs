@@ -334,3 +334,21 @@ fn the_account_of_a_leafnode_with_a_password_is_looked_up() {
     let _leaf = Site::start(Leat(1), &format!("leafnodes {{ remotes: [{{ url: \"nats://l:l@127.0.0.1:{port}\" }}] }}"));
     wait_until("the leafnode is in", PATIENCE, || hub.server.get_json("/leafz")["leafnodes"] == 1);
 }
+
+#[test]
+fn the_file_decides_about_an_account_that_is_not_in_use() {
+    let (realm, [added, revoked, removed]) = (Realm::new(), [(); 3].map(|()| KeyPair::new_account()));
+    let site = Site::start(Leat(1), &realm.text("type: full, timeout: \"100ms\"", ""));
+    let (mut admin, jwt) = (realm.admin(&site.server), realm.account(&removed, &json!({})));
+    realm.push(&mut admin, &realm.account(&revoked, &json!({})));
+    realm.push(&mut admin, &jwt);
+    let file = |account: &KeyPair| site.server.dir().join(format!("jwt/{}.jwt", account.public_key()));
+    std::fs::write(file(&added), realm.account(&added, &json!({}))).unwrap();
+    std::fs::write(file(&revoked), realm.revoking(&revoked)).unwrap();
+    std::fs::remove_file(file(&removed)).unwrap();
+    realm.log_in(&site.server, &added);
+    realm.expect_refused(&site.server, &revoked);
+    realm.expect_refused(&site.server, &removed);
+    realm.push(&mut admin, &jwt);
+    realm.log_in(&site.server, &removed);
+}
