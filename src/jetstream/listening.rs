@@ -86,7 +86,10 @@ impl Scope {
                 let answers = [(ACKS, ACK), (FLOW_CONTROLS, FLOW_CONTROL)];
                 requests(server, ">").chain(answers.map(|(tag, prefix)| (tag, [prefix, b">"].concat()))).collect()
             }
-            Self::Shared => CALLS_OF_ALL.iter().flat_map(|call| requests(server, call)).collect(),
+            Self::Shared => {
+                let patterns = Vec::from_iter(CALLS_OF_ALL.iter().flat_map(|call| api_subjects(server, call)));
+                vec![(REQUESTS, patterns.join(&b' '))]
+            }
         }
     }
 }

@@ -49,7 +49,7 @@ impl Instance {
         let apart = self.service.joined().and_then(|joined| joined.split(subject.as_bytes()));
         let subjects = [Some(subject.as_bytes().to_vec()), apart];
         let is_on = move |pattern: &[u8]| subjects.iter().flatten().any(|subject| matches(pattern, subject));
-        self.subscriptions.iter().filter(move |one| is_on(&one.pattern))
+        self.subscriptions.iter().filter(move |one| crate::shard::service::each_pattern(&one.pattern).any(&is_on))
     }
 }
 

@@ -13,6 +13,7 @@ use super::replies;
 use super::{log_oversized, sort_if_simulated};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
+use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
 use crate::shard::Shard;
 use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
@@ -312,6 +313,7 @@ impl Shard {
             audience.tally.is_being_filled = true;
             self.count_all(&mut audience, account);
             audience.tally.is_being_filled = false;
+            audiences.reserve_first();
             audiences.push(audience);
             audiences.len() - 1
         })

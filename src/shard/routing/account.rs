@@ -5,6 +5,7 @@
 //! that subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
 
 pub(crate) mod abroad;
+mod interest_index;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,7 +17,7 @@ use smallvec::SmallVec;
 use crate::auth::access_table::AccountFacts;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccountNo, PermissionsId};
-use crate::base::subject::{self, Index, Matches};
+use crate::base::subject::{self, Matches};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::slots::SubSlot;
 use crate::shard::snapshot::IndexSnapshot;
@@ -28,6 +29,7 @@ use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
 use crate::shard::neighbours::card::{Holder, Passage, Stake};
 use abroad::{Abroad, JournalEntry, Journalled};
+use interest_index::InterestIndex;
 
 /// A receiver of the messages of a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -142,7 +144,7 @@ pub(crate) struct Account {
     memory: MemoryCharge,
     number: AccountNo,
     changed: Rc<ChangedAccounts>,
-    index: Index<Target>,
+    index: InterestIndex,
     generation: u64,
     memo: DestinationMemo,
     /// The destinations looked up last, good while nothing has changed since.
@@ -224,7 +226,7 @@ impl Account {
             memory: MemoryCharge::default(),
             number: AccountNo::at(accounts.len()),
             changed: accounts.first().map(|first| Rc::clone(&first.changed)).unwrap_or_default(),
-            index: Index::new(),
+            index: accounts.first().map(|first| first.index.for_next_account()).unwrap_or_default(),
             generation: 1,
             memo: DestinationMemo::default(),
             last: None,
@@ -452,6 +454,11 @@ impl Account {
                 self.changed.for_service.insert(self.number);
             }
         }
+    }
+
+    /// Most accounts are going to have this pattern.
+    pub(crate) fn share_pattern(&self, pattern: &[u8]) {
+        self.index.share(pattern);
     }
 
     /// Adds a subscription of this shard.

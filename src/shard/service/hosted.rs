@@ -16,7 +16,9 @@ use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
-use super::{Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES};
+use super::{
+    Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES, each_pattern,
+};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
@@ -139,12 +141,15 @@ impl Shard {
     /// Subscribes the service.
     fn listen(&mut self, subscription: &Subscription) -> SubSlot {
         let Subscription { account, pattern, of_own_shard, .. } = subscription;
-        let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, pattern));
+        let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, b""));
         self.local.intake.listen(self.id(), slot, subscription);
         know_account(&mut self.accounts, *account, !self.siblings.is_empty());
         let account = &mut self.accounts[account.index()];
         if *of_own_shard {
-            account.subscribe_here(pattern, None, slot);
+            for pattern in each_pattern(pattern) {
+                account.share_pattern(pattern);
+                account.subscribe_here(pattern, None, slot);
+            }
         } else {
             account.subscribe(pattern, None, slot);
         }
@@ -435,7 +440,7 @@ impl Shard {
                     if is_told {
                         index.unsubscribe(pattern, None, slot);
                     } else {
-                        index.unsubscribe_here(pattern, None, slot);
+                        each_pattern(pattern).for_each(|pattern| index.unsubscribe_here(pattern, None, slot));
                     }
                     self.local.intake.ignore(slot);
                     self.local.subs.remove(slot);

@@ -159,13 +159,18 @@ pub struct StreamOutcome {
 pub struct Subscription {
     /// Where.
     pub account: AccountNo,
-    /// The subject, perhaps with wildcards.
+    /// The subject, perhaps with wildcards. If `of_own_shard`, there may be several with blanks between them, which saves memory.
     pub pattern: Vec<u8>,
     /// Comes back with each message.
     pub tag: u64,
     /// Whether each shard's instance takes what comes from the connections and the instance of its own shard, and no
     /// other shard hears of the subscription. Otherwise messages come from all shards.
     pub of_own_shard: bool,
+}
+
+/// The parts of [`Subscription::pattern`].
+pub(crate) fn each_pattern(patterns: &[u8]) -> impl Iterator<Item = &[u8]> {
+    patterns.split(|byte| *byte == b' ')
 }
 
 /// Subjects whose last two tokens may be written as one: `a.bc` for `a.b.c`.
