@@ -1,12 +1,13 @@
 //! First step: which segment each file holds, and which files are spare or not to be touched.
 
-use super::{Files, Opening, Refusal, Repair, SegmentFile, Visitor};
+use super::scan::Step;
+use super::{Files, Opening, Refusal, Repair, SegmentFile, Visitor, scan};
 use crate::storage::log::format::batch::{Expect, Next, parse_index};
 use crate::storage::log::format::field::u32_at;
 use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::note::Note;
 use crate::storage::log::format::segment::SegmentHead;
-use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, Slot};
+use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, Time};
 use crate::storage::log::segments::Spare;
 
 impl<F: Files, V: Visitor> Opening<'_, F, V> {
@@ -64,17 +65,25 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
 
     fn found(&mut self, slot: Slot, file_bytes: u32, head: SegmentHead, flaw: Option<Flaw>) {
         let found = SegmentFile { slot, file_bytes, head, flaw };
-        let age = |found: &SegmentFile| (found.head.first.epoch, found.head.created);
         let Some(other) = self.segments.insert(head.segment, found) else { return };
-        let (kept, other) = if age(&other) > age(&found) { (other, found) } else { (found, other) };
+        let order = self.rank(&other).cmp(&self.rank(&found));
+        let (kept, other) = if order.is_gt() { (other, found) } else { (found, other) };
         self.segments.insert(head.segment, kept);
-        if age(&kept) > age(&other) {
+        if order.is_ne() {
             // An earlier opening has begun it, and a crash has cut it off.
             self.spare.push(Spare { slot: other.slot, bytes: other.file_bytes });
         } else {
             // One is a copy; neither is known to be the right one, and both say the same.
             self.aside.push(other.slot);
         }
+    }
+
+    /// Of two files with one segment, the log has gone on in the higher one. Two openings have the same epoch if the first has
+    /// flushed nothing, and the clock may have been set back between them, so the content comes before the time.
+    fn rank(&mut self, found: &SegmentFile) -> (u32, bool, bool, Time) {
+        let (plan, mut has_batch) = (self.plan_alone(found), false);
+        scan(self.files, found.slot, &plan, |step| has_batch |= matches!(step, Step::Batch(_)));
+        (found.head.first.epoch, has_batch, found.flaw.is_none(), found.head.created)
     }
 
     /// A file whose first block is not the head of a segment: spare, damaged, or not ours.
