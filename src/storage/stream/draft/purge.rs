@@ -25,8 +25,10 @@ const KNOWN_BYTES_MAX: usize = if cfg!(test) { 512 } else { 512 << 10 };
 const KNOWN_MAX: usize = 1 << 16;
 /// Messages that one entry of a purge with a filter removes at most.
 const PURGE_SLICE: usize = 8192;
-/// The same while more follow, and the bytes of their accounts.
-const SLICE_MESSAGES: usize = STEP as usize;
+/// Deciding and applying a removal takes at least as long as so many looks at a subject.
+const REMOVAL_WORK: u64 = 4;
+/// Messages of each entry if there are more, and the bytes of their accounts.
+const SLICE_MESSAGES: usize = (STEP / REMOVAL_WORK) as usize;
 const SLICE_BYTES: usize = 512 << 10;
 /// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
 const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;
@@ -84,7 +86,8 @@ impl Gather {
     /// Whether it has found more to remove than a slice. It reads no further then.
     pub(super) fn has_slice(&self) -> bool {
         let Purpose::Purge { keep } = self.purpose else { return false };
-        !self.is_at_once && self.found.len().saturating_sub(keep) > PURGE_SLICE as u64
+        let at_once = if self.removed == 0 { PURGE_SLICE } else { SLICE_MESSAGES };
+        !self.is_at_once && self.found.len().saturating_sub(keep) > at_once as u64
     }
 
     fn is_for(&self, filter: &[u8], purpose: Purpose, upto: u64) -> bool {
@@ -180,7 +183,7 @@ impl Decider<'_> {
         }
         self.draft.owed_filters.note(&gather.filter, &victims);
         let count = victims.len() as u64;
-        work::count(count);
+        work::count(count * REMOVAL_WORK);
         self.evict_all(victims);
         self.record_request(recorder);
         let gather = &mut self.draft.gathers[place];
