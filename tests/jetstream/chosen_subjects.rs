@@ -5,8 +5,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::replicated::replicas;
-use crate::support::replicated::{LEAF_PORT, lead_here};
+use crate::support::replicated::{LEAF_PORT, lead_here, replicas};
 use crate::support::{Client, PATIENCE, Server, free_port, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {

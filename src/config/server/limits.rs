@@ -104,12 +104,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["feature_flags"],
         "map of booleans",
         "{}",
-        "Behaviour that is switched on early: `js_ack_fc_v2` puts domain and account into the subjects of acknowledgements",
+        "Early behaviour: `js_ack_fc_v2` puts domain and account into the subjects of acknowledgements",
         |options, item, _| match &item.node.value {
-            Value::Map(map) => map.entries().try_for_each(|(flag, entry)| read::boolean(&entry.node).map(|is_on| options.feature_flags.extend(is_on.then(|| flag.to_string())))),
+            Value::Map(map) => map.entries().try_for_each(|(flag, entry)| {
+                read::boolean(&entry.node).map(|is_on| options.feature_flags.extend(is_on.then(|| flag.to_string())))
+            }),
             other => Err(format!("expected feature_flags to be a map, got {}", other.kind())),
         },
     )
     .compared(compare!(feature_flags))
-.live(),
+    .live(),
 ];
