@@ -186,8 +186,8 @@ impl Resolver {
     }
 
     /// The JWT of an account.
-    pub(crate) fn get(&self, key: &str) -> Option<String> {
-        self.store.text(key)
+    pub(crate) fn get(&mut self, key: &str) -> Option<String> {
+        self.store.find(key)
     }
 
     /// Keys of all accounts. Tools are not told of those that have expired; servers are, or they would keep earlier ones.
@@ -378,7 +378,7 @@ impl Resolver {
     /// from, lest their first requests find no service, and then until all is in force.
     fn settle(&mut self, logins: Vec<Login>, now: Instant) {
         for login in logins {
-            if !self.store.find(&login.account) {
+            if self.store.find(&login.account).is_none() {
                 (login.waiter)(false);
                 continue;
             }
@@ -460,7 +460,7 @@ impl Resolver {
             }
             let deadline = now + self.timeout;
             let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter, deadline });
-            if self.store.find(&key) {
+            if self.store.find(&key).is_some() {
                 self.settle(logins.collect(), now);
                 continue;
             }

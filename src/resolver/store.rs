@@ -2,8 +2,8 @@
 //!
 //! The directory is nats-server's: `<public key>.jwt` holds a JWT, and `<public key>.jwt.deleted` one that was deleted.
 //!
-//! A full resolver may have very many accounts. Of those that are not in use it keeps a hash, and reads their files when it needs
-//! more. No access table has them.
+//! A full resolver may have very many accounts. No access table has those that are not in use. Of these it keeps the text if
+//! that has come while it runs, and else only a hash of the file.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -80,9 +80,16 @@ impl std::fmt::Display for Rejection {
     }
 }
 
+/// A JWT whose signature has been checked.
+enum Jwt {
+    Loaded(AccountToken),
+    /// Other servers may not have it yet, so it must outlast damage to its file.
+    Idle(Box<str>),
+    InFile,
+}
+
 struct Entry {
-    /// `None` while it is saved and not in use.
-    token: Option<AccountToken>,
+    jwt: Jwt,
     issued_at: i64,
     expires: Option<i64>,
     hash: Hash,
@@ -188,16 +195,22 @@ impl Store {
         self.entries.contains_key(key)
     }
 
-    /// `None` also if it is not in use, and its file is unreadable or has changed.
-    pub(super) fn text(&self, key: &str) -> Option<String> {
+    /// `None` also if only its file has it, and that is unreadable or has changed.
+    fn text(&self, key: &str) -> Option<String> {
         let entry = self.entries.get(key)?;
-        let read = || read_text(&self.file_of(key)?).ok().filter(|text| hash_of(text) == entry.hash);
-        entry.token.as_ref().map(|token| token.text().to_owned()).or_else(read)
+        match &entry.jwt {
+            Jwt::Loaded(token) => Some(token.text().to_owned()),
+            Jwt::Idle(text) => Some(text.to_string()),
+            Jwt::InFile => read_text(&self.file_of(key)?).ok().filter(|text| hash_of(text) == entry.hash),
+        }
     }
 
     /// The same, decoded.
     pub(super) fn get(&self, key: &str) -> Option<AccountToken> {
-        self.entries.get(key)?.token.clone().or_else(|| decode(key, &self.text(key)?).ok())
+        match &self.entries.get(key)?.jwt {
+            Jwt::Loaded(token) => Some(token.clone()),
+            Jwt::Idle(_) | Jwt::InFile => decode(key, &self.text(key)?).ok(),
+        }
     }
 
     fn file_of(&self, key: &str) -> Option<PathBuf> {
@@ -213,20 +226,32 @@ impl Store {
         self.wanted.iter().filter_map(|key| self.get(key))
     }
 
-    /// Whether an account is here, and can be put in use. If it is not in use, its file decides: somebody may have added,
-    /// replaced or removed that.
-    pub(super) fn find(&mut self, key: &str) -> bool {
-        let is_full = matches!(self.kind(), Some(Kind::Full { .. }));
-        if is_full && self.text(key).is_none() && is_key(key, &KeyPairType::Account) {
-            self.entries.get_mut(key).into_iter().for_each(|entry| entry.is_saved = false);
+    /// The JWT of an account. If it is not in memory, the file decides as at a start: somebody may have added, replaced or
+    /// removed that.
+    pub(super) fn find(&mut self, key: &str) -> Option<String> {
+        self.text(key).or_else(|| {
             // The file of a deleted one may have been left.
-            if self.has_file(key) && (self.has(key) || !self.deleted.contains_key(key)) {
-                let file = self.file_of(key).expect("a full resolver has a directory");
-                self.read_file(&file, key)
-                    .unwrap_or_else(|what| tracing::debug!("The resolver leaves out {file:?}: {what}"));
+            let is_deleted = !self.has(key) && self.deleted.contains_key(key);
+            if matches!(self.kind()?, Kind::Full { .. }) && is_key(key, &KeyPairType::Account) && !is_deleted {
+                self.read_again(&self.file_of(key)?, key);
             }
+            self.text(key)
+        })
+    }
+
+    /// An account whose file cannot be read stays known, so that no earlier JWT of another server takes its place.
+    fn read_again(&mut self, file: &Path, key: &str) {
+        if !self.has_file(key) {
+            return drop(self.remove_entry(key));
         }
-        self.text(key).is_some()
+        let is_news = self.entries.get_mut(key).is_some_and(|entry| std::mem::take(&mut entry.is_saved));
+        let outcome = read_text(file).and_then(|text| decode(key, &text)).and_then(|token| {
+            self.remove_entry(key);
+            self.put(token, Origin::File).map_err(|rejection| rejection.to_string())
+        });
+        if let Some(what) = outcome.err().filter(|_| is_news) {
+            tracing::warn!("The resolver leaves out {file:?}: {what}");
+        }
     }
 
     /// An account is in use from now on.
@@ -235,11 +260,11 @@ impl Store {
             return;
         }
         let is_new = self.wanted.insert(key.to_owned());
-        if !is_new && self.is_in_use(key) || !self.find(key) {
+        if !is_new && self.is_in_use(key) || self.find(key).is_none() {
             return;
         }
         let Some((token, entry)) = self.get(key).zip(self.entries.get_mut(key)) else { return };
-        entry.token = Some(token.clone());
+        entry.jwt = Jwt::Loaded(token.clone());
         self.changed.insert(key.to_owned());
         if let Err(what) = claims::account(&token) {
             tracing::warn!("The resolver leaves out account [{key}]: {}", Rejection::Invalid(what));
@@ -248,7 +273,7 @@ impl Store {
     }
 
     fn is_in_use(&self, key: &str) -> bool {
-        self.wanted.contains(key) && self.entries.get(key).is_some_and(|entry| entry.token.is_some())
+        self.wanted.contains(key) && self.entries.get(key).is_some_and(|entry| matches!(entry.jwt, Jwt::Loaded(_)))
     }
 
     pub(super) fn hash(&self) -> Hash {
@@ -270,7 +295,7 @@ impl Store {
                 let Some(token) = self.get(&key) else { continue };
                 for exporter in exporters(&token) {
                     // Its clients log in without asking from now on, so it has to stay when nobody imports from it any more.
-                    if self.has(exporter) || self.find(exporter) {
+                    if self.has(exporter) || self.find(exporter).is_some() {
                         self.want(exporter)
                     } else {
                         _ = self.missing_exporters.insert(exporter.to_owned())
@@ -376,7 +401,7 @@ impl Store {
             let entry = Entry {
                 issued_at: token.issued_at,
                 expires: token.expires,
-                token: None,
+                jwt: Jwt::InFile,
                 hash,
                 superseded,
                 overruled,
@@ -387,9 +412,11 @@ impl Store {
             self.entries.insert(key.clone(), entry);
         }
         let entry = self.entries.get_mut(&key).expect("it was there, or has just been put there");
-        if entry.token.is_none() {
-            entry.token = Some(token);
-            self.changed.extend(self.wanted.get(&key).cloned());
+        if matches!(entry.jwt, Jwt::InFile) && self.wanted.contains(&key) {
+            entry.jwt = Jwt::Loaded(token.clone());
+            self.changed.insert(key.clone());
+        } else if matches!(entry.jwt, Jwt::InFile) && origin != Origin::File {
+            entry.jwt = Jwt::Idle(token.text().into());
         }
         match origin {
             Origin::File => entry.is_saved = true,
@@ -397,11 +424,7 @@ impl Store {
             // Somebody may have changed the file.
             Origin::Push => (entry.confirmed_at, entry.is_saved) = (Instant::now(), false),
         }
-        self.save(&key).map_err(|error| Rejection::Unsaved(error.to_string()))?;
-        if !self.wanted.contains(&key) {
-            self.entries.entry(key).and_modify(|entry| entry.token = None);
-        }
-        Ok(is_new)
+        self.save(&key, &token).map(|()| is_new).map_err(|error| Rejection::Unsaved(error.to_string()))
     }
 
     fn admit(&mut self, token: &AccountToken, hash: &Hash, origin: Origin) -> Result<(), Rejection> {
@@ -447,10 +470,9 @@ impl Store {
         Ok(())
     }
 
-    fn save(&mut self, key: &str) -> io::Result<()> {
+    fn save(&mut self, key: &str, token: &AccountToken) -> io::Result<()> {
         let entry = self.entries.get_mut(key).filter(|entry| !entry.is_saved);
         let Some((entry, directory)) = entry.zip(self.directory.as_ref()) else { return Ok(()) };
-        let token = entry.token.as_ref().expect("it is kept until it is saved");
         regular_file::replace(&directory.path, &format!("{key}{SUFFIX}"), token.text().as_bytes())?;
         entry.is_saved = true;
         self.files.retain(|known| known != key);

@@ -113,8 +113,8 @@ impl System {
             }
             Claims::Pack | Claims::PackOfServer => {
                 let differs = mail.payload != resolver.hash();
-                let all = resolver.all(!mail.payload.is_empty()).filter(|_| differs);
-                for line in Vec::from_iter(all.filter_map(|key| Some(format!("{key}|{}", resolver.get(key)?)))) {
+                let all = Vec::from_iter(resolver.all(!mail.payload.is_empty()).filter(|_| differs).map(str::to_owned));
+                for line in Vec::from_iter(all.iter().filter_map(|key| Some(format!("{key}|{}", resolver.get(key)?)))) {
                     self.send(&mail.reply, b"", b"", line.as_bytes());
                 }
                 self.send(&mail.reply, b"", b"", b"");

@@ -336,19 +336,21 @@ fn the_account_of_a_leafnode_with_a_password_is_looked_up() {
 }
 
 #[test]
-fn the_file_decides_about_an_account_that_is_not_in_use() {
-    let (realm, [added, revoked, removed]) = (Realm::new(), [(); 3].map(|()| KeyPair::new_account()));
+fn the_file_decides_about_an_account_that_is_neither_in_use_nor_pushed() {
+    let (realm, [added, revoked, removed, pushed]) = (Realm::new(), [(); 4].map(|()| KeyPair::new_account()));
     let site = Site::start(Leat(1), &realm.text("type: full, timeout: \"100ms\"", ""));
-    let (mut admin, jwt) = (realm.admin(&site.server), realm.account(&removed, &json!({})));
-    realm.push(&mut admin, &realm.account(&revoked, &json!({})));
-    realm.push(&mut admin, &jwt);
+    let mut admin = realm.admin(&site.server);
     let file = |account: &KeyPair| site.server.dir().join(format!("jwt/{}.jwt", account.public_key()));
-    std::fs::write(file(&added), realm.account(&added, &json!({}))).unwrap();
+    for account in [&added, &revoked, &removed, &pushed] {
+        std::fs::write(file(account), realm.account(account, &json!({}))).unwrap();
+    }
+    realm.log_in(&site.server, &added);
+    let former = std::fs::read(file(&pushed)).unwrap();
+    realm.push(&mut admin, &realm.revoking(&pushed));
+    crate::support::config::reload(&site.server);
+    std::fs::write(file(&pushed), former).unwrap();
     std::fs::write(file(&revoked), realm.revoking(&revoked)).unwrap();
     std::fs::remove_file(file(&removed)).unwrap();
-    realm.log_in(&site.server, &added);
-    realm.expect_refused(&site.server, &revoked);
-    realm.expect_refused(&site.server, &removed);
-    realm.push(&mut admin, &jwt);
-    realm.log_in(&site.server, &removed);
+    [&revoked, &removed, &pushed].into_iter().for_each(|account| realm.expect_refused(&site.server, account));
+    assert!(!admin.insist("$SYS.REQ.CLAIMS.LIST", &[], "").to_string().contains(&removed.public_key()));
 }
