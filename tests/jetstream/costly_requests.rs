@@ -73,6 +73,8 @@ fn wildcards_in_a_batch_are_bounded() {
     let expects = ["Nats-Expected-Last-Subject-Sequence: 0", "Nats-Expected-Last-Subject-Sequence-Subject: b.*"];
     assert_eq!(batch(&mut api, &long, &expects[..1])["count"], 1000);
     let long: Vec<_> = (0..200).map(|nth| format!("a.{}{nth}", "x".repeat(3000))).collect();
+    assert_eq!(batch(&mut api, &long, &expects)["count"], 200);
+    let long: Vec<_> = (0..200).map(|nth| format!("{}{nth}", "a.".repeat(1500))).collect();
     assert_refused(&batch(&mut api, &long, &expects), "comparisons");
 }
 

@@ -1,14 +1,14 @@
-//! Rules out most pairs of a filter and a subject with one instruction, where many of each have to be compared at once.
+//! Rules out most pairs of a filter and a subject with a few instructions, where many of each have to be compared at once.
 
 use std::hash::BuildHasher as _;
 
 use foldhash::quality::FixedState;
 
-use super::{ONE, REST, selects, tokens};
+use super::{ONE, REST, has_wildcard, selects, tokens};
 
 /// A Bloom filter of tokens with their places, and of their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Signature(u64);
+pub(crate) struct Signature([u64; 4]);
 
 impl Signature {
     pub(crate) fn of_subject(subject: &[u8]) -> Self {
@@ -23,13 +23,15 @@ impl Signature {
         let placed = tokens(text).chain(has_end.then_some(&[][..])).enumerate();
         let hashes =
             placed.filter(|(_, token)| ![ONE, REST].contains(token)).map(|it| FixedState::default().hash_one(it));
-        Self(hashes.fold(0, |bits, hash| bits | 1 << (hash & 63) | 1 << (hash >> 58)))
+        let mut words = [0; 4];
+        hashes.flat_map(|hash| [hash & 255, hash >> 56]).for_each(|bit| words[bit as usize / 64] |= 1 << (bit % 64));
+        Self(words)
     }
 
     /// If not, the filter does not [select](selects) that subject.
     #[inline]
     pub(crate) fn may_select(self, subject: Self) -> bool {
-        self.0 & !subject.0 == 0
+        (0..4).fold(0, |lacking, word| lacking | self.0[word] & !subject.0[word]) == 0
     }
 }
 
@@ -44,10 +46,17 @@ impl<'a> SubjectList<'a> {
         self.subjects.push((Signature::of_subject(subject), subject));
     }
 
-    /// The place of the last one that a filter selects.
-    pub(crate) fn last_selected(&self, filter: &[u8]) -> Option<usize> {
-        let wanted = Signature::of_filter(filter);
-        self.subjects.iter().rposition(|(signature, subject)| wanted.may_select(*signature) && selects(filter, subject))
+    /// Those of the first `count` that have to be compared with a filter, with their places.
+    pub(crate) fn candidates(&self, filter: &[u8], count: usize) -> impl DoubleEndedIterator<Item = (usize, &[u8])> {
+        let (wanted, is_wide) = (Signature::of_filter(filter), has_wildcard(filter));
+        self.subjects.iter().take(count).enumerate().filter_map(move |(place, &(signature, subject))| {
+            (wanted.may_select(signature) && (is_wide || subject == filter)).then_some((place, subject))
+        })
+    }
+
+    /// The place of the last of them that it selects.
+    pub(crate) fn last_selected(&self, filter: &[u8], count: usize) -> Option<usize> {
+        Some(self.candidates(filter, count).rfind(|(_, subject)| selects(filter, subject))?.0)
     }
 }
 

@@ -32,21 +32,16 @@ impl From<ApiError> for Flaw<'_> {
     }
 }
 
-/// The messages of a batch that have passed their checks.
+/// The messages of a batch that have passed their checks, and the subjects of all.
 #[derive(Default)]
 struct Checked<'a> {
     messages: Vec<Inbound<'a>>,
     subjects: SubjectList<'a>,
 }
 
-impl<'a> Checked<'a> {
-    fn push(&mut self, message: Inbound<'a>) {
-        self.subjects.push(message.subject);
-        self.messages.push(message);
-    }
-
+impl Checked<'_> {
     fn writes(&self, filter: &[u8]) -> bool {
-        self.subjects.last_selected(filter).is_some()
+        self.subjects.last_selected(filter, self.messages.len()).is_some()
     }
 }
 
@@ -71,10 +66,12 @@ impl Home {
             }
         }
         let (mut inbound, mut steps) = (Checked::default(), COMPARISONS_MAX);
-        for (message, altered) in messages.iter().zip(&altered) {
-            let publish = Altered::apply(message.publish(), altered);
+        let publishes =
+            messages.iter().zip(&altered).map(|(message, altered)| Altered::apply(message.publish(), altered));
+        publishes.clone().for_each(|publish| inbound.subjects.push(publish.subject));
+        for publish in publishes {
             match entry.inbound_part(context, of, &publish, &inbound, &mut steps) {
-                Ok(message) => inbound.push(message),
+                Ok(message) => inbound.messages.push(message),
                 Err(earlier) => {
                     flaw = Some(*earlier);
                     break;
@@ -195,7 +192,9 @@ fn check_expectations(before: &Checked<'_>, checks: &Checks<'_>, last: u64, step
     }
     let Some(expected) = checks.last_subject_seq else { return Ok(()) };
     if has_wildcard(expected.filter) {
-        before.messages.iter().try_for_each(|message| spend_comparison(steps, message.subject.len()))?;
+        // The engine compares it with the later messages too. A token may take a step, and have only two bytes.
+        let mut candidates = before.subjects.candidates(expected.filter, usize::MAX);
+        candidates.try_for_each(|(_, subject)| spend_comparison(steps, 16 * subject.len()))?;
     }
     if before.writes(expected.filter) { Err(errors::WRONG_LAST_SEQUENCE) } else { Ok(()) }
 }

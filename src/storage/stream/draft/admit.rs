@@ -366,7 +366,7 @@ impl Decider<'_> {
 
     /// Number of the last message that `filter` matches; zero if there is none.
     fn last_matching(&mut self, filter: &[u8], ahead: Option<&Ahead<'_>>) -> Result<u64, RefusalReason> {
-        if let Some(place) = ahead.and_then(|ahead| ahead.written.last_selected(filter)) {
+        if let Some(place) = ahead.and_then(|ahead| ahead.written.last_selected(filter, usize::MAX)) {
             return Ok(self.draft.last + 1 + place as u64);
         }
         self.follow_subjects();
