@@ -47,8 +47,12 @@ impl Stream {
         assert!(run.last_seq <= self.last, "message {} is placed, and the last one is {}", run.last_seq, self.last);
         let mask = self.take_bits(run.first_seq, run.last_seq);
         self.placed = run.last_seq;
-        if self.occupy(run, observer) {
-            self.index.push(run, mask, self.grain.entry_log_bytes);
+        let has_grown = self.occupy(run, observer) && self.index.push(run, mask, self.grain.entry_log_bytes);
+        // Damaged messages keep their places, where they may be found again.
+        if has_grown && !self.deleted.is_empty() && self.damaged.is_empty() {
+            let mut index = std::mem::take(&mut self.index);
+            index.sweep(|range| self.has_placed(range));
+            self.index = index;
         }
     }
 

@@ -21,6 +21,8 @@ use crate::storage::stream::Flaw;
 
 /// Entries of a chunk.
 const CHUNK: usize = 256;
+/// Entries that are looked at for each new one, so that at most about one in so many covers nothing.
+const SWEPT: usize = 4;
 /// A mask that excludes nothing.
 pub(crate) const ANY: u64 = u64::MAX;
 
@@ -69,6 +71,8 @@ pub(crate) struct Index {
     tail: Option<Position>,
     /// The last moved run that made an entry, and the last number of the runs that joined it.
     moving: Option<(Position, u64)>,
+    /// The first number of the entry that [`Index::sweep`] has kept last.
+    swept: u64,
 }
 
 /// An entry and the last number that it covers.
@@ -96,14 +100,14 @@ impl Index {
     }
 
     /// A run has been written behind all others. `mask` is that of its subjects; `grain`, bytes of log that one entry
-    /// covers at least, unless a segment ends.
-    pub(crate) fn push(&mut self, run: &PlacedRun, mask: u64, grain: u32) {
+    /// covers at least, unless a segment ends. Returns whether it has got an entry of its own.
+    pub(crate) fn push(&mut self, run: &PlacedRun, mask: u64, grain: u32) -> bool {
         let joins = self.tail.is_some_and(|tail| is_near(tail, run.position, grain));
         if joins {
             if let Some(last) = self.chunks.back_mut().and_then(|chunk| chunk.masks.last_mut()) {
                 *last |= mask;
             }
-            return;
+            return false;
         }
         let floor = self.last().map_or(Time::MIN, |entry| entry.first_time);
         let entry =
@@ -111,6 +115,20 @@ impl Index {
         let end = self.end();
         self.insert(end, entry, mask);
         self.tail = Some(run.position);
+        true
+    }
+
+    /// Goes on round the entries between the first and the last, and forgets those that cover nothing that `is_needed`.
+    pub(crate) fn sweep(&mut self, is_needed: impl Fn(RangeInclusive<u64>) -> bool) {
+        for _ in 0..SWEPT {
+            let place = self.next(self.place_of(self.swept).unwrap_or(self.start()));
+            let Some((place, next)) = place.and_then(|place| Some((place, self.next(place)?))) else {
+                self.swept = 0;
+                return;
+            };
+            let [from, end] = [place, next].map(|place| self.entry(place).first_seq);
+            if is_needed(from..=end - 1) { self.swept = from } else { self.remove(place) }
+        }
     }
 
     /// No later run joins the entry at the end.

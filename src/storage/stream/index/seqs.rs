@@ -1,8 +1,8 @@
 //! A set of sequence numbers: compressed bitmaps, one per 2³² numbers, and long ranges beside them.
 //!
 //! A lone number costs 2 bytes, a dense stretch one bit per number, and at most 8 KiB per 65,536 numbers. A long range
-//! that is inserted at once costs the same whatever its length: the numbers of a mirror or of a restored stream may
-//! jump by any distance.
+//! costs the same whatever its length: the numbers of a mirror or of a restored stream may jump by any distance, and behind
+//! one old key a bucket goes through any number of them.
 //!
 //! Encoded, a set is a count of entries, each a number and a byte string: the upper half and its bitmap, or the start of
 //! a long range and no bytes, followed by the distance to its end.
@@ -113,14 +113,27 @@ impl Seqs {
     /// Whether it was not there yet.
     pub(crate) fn insert(&mut self, seq: u64) -> bool {
         let parts = self.parts.get_or_insert_default();
-        !parts.is_in_long(seq) && parts.maps.entry(high(seq)).or_default().insert(low(seq))
+        let is_new = !parts.is_in_long(seq) && parts.maps.entry(high(seq)).or_default().insert(low(seq));
+        self.join_around(seq);
+        is_new
     }
 
     pub(crate) fn insert_range(&mut self, range: RangeInclusive<u64>) {
-        if range.is_empty() {
-            return;
+        if !range.is_empty() {
+            self.add(*range.start(), *range.end());
+            [*range.start(), *range.end()].into_iter().for_each(|seq| self.join_around(seq));
         }
-        let (first, last) = range.into_inner();
+    }
+
+    /// Makes one long range of the stretch around a number, if that fills its container of a bitmap. Only this is quick to tell.
+    fn join_around(&mut self, seq: u64) {
+        let (start, end) = (seq & !(LONG - 1), seq | (LONG - 1));
+        if start > 0 && self.map(high(seq)).is_some_and(|map| map.contains_range(low(start)..=low(end))) {
+            self.add(self.prev_absent(start) + 1, self.next_absent(end) - 1);
+        }
+    }
+
+    fn add(&mut self, first: u64, last: u64) {
         let parts = self.parts.get_or_insert_default();
         if last - first >= LONG || parts.is_in_long(first) || parts.is_in_long(last) {
             parts.remove(first, last);
@@ -273,7 +286,7 @@ impl Seqs {
             let (key, bytes) = (reader.number()?, reader.bytes()?);
             if bytes.is_empty() {
                 let last = key.checked_add(reader.number()?).filter(|last| *last < SEQ_MAX);
-                seqs.insert_range(key..=last.ok_or(Flaw("range of numbers"))?);
+                seqs.add(key, last.ok_or(Flaw("range of numbers"))?);
                 continue;
             }
             let half = u32::try_from(key).map_err(|_| Flaw("bitmap"))?;
@@ -313,6 +326,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_stretch_that_grows_in_any_steps_stays_small() {
+        let (mut seqs, mut bytes) = (Seqs::default(), Vec::new());
+        for seq in (2..50_000).step_by(5) {
+            seqs.insert_range(seq + 1..=seq + 4);
+            seqs.insert(seq);
+        }
+        seqs.encode(&mut bytes);
+        assert!(bytes.len() < 100 && seqs.ranges().eq([2..=50_001]), "{seqs:?}");
+    }
 
     proptest! {
         /// Around a change of the upper half too, the set does what an ordinary one does.
