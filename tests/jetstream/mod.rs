@@ -34,6 +34,7 @@ mod retention;
 mod rollups;
 mod schedules;
 mod space;
+mod subject_limits;
 mod uncommitted;
 mod waiting_pulls;
 mod worker;

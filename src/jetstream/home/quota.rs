@@ -202,7 +202,9 @@ impl Home {
             // It may have been deleted since.
             let Some(stream) = context.store.stream(of) else { continue };
             let (accounts, record) = (&context.server.accounts, context.store.stream_meta(of));
-            let memory_bytes = memory_of_record(record) + stream.index_bytes();
+            let memory_bytes = memory_of_record(record)
+                + stream.index_bytes()
+                + context.store.draft(of).map_or(0, |draft| draft.index_bytes());
             if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
                 entry.charge.set(context.server, draft.bytes());
                 entry.charge.memory.set(memory_bytes, || accounts.load(entry.charge.account?));

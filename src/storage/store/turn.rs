@@ -151,7 +151,7 @@ impl Store {
     fn note_indexes(&mut self, of: Incarnation) {
         const STEP_BYTES: usize = 16 << 10;
         let Some(slot) = self.streams.get_mut(&of) else { return };
-        let (before, bytes) = (slot.noted_index_bytes, slot.stream.index_bytes());
+        let (before, bytes) = (slot.noted_index_bytes, slot.stream.index_bytes() + slot.draft.index_bytes());
         if before.abs_diff(bytes) >= STEP_BYTES {
             slot.noted_index_bytes = bytes;
             self.note_resized(of);

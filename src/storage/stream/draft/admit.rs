@@ -20,6 +20,12 @@ struct Ahead<'a> {
     replaced: (u64, u64),
 }
 
+impl Ahead<'_> {
+    fn count_on(ahead: Option<&Self>, subject: &[u8]) -> u64 {
+        ahead.and_then(|ahead| ahead.subjects.get(subject)).copied().unwrap_or(0)
+    }
+}
+
 /// What passed the checks.
 enum Passed {
     Store { size: u32 },
@@ -151,7 +157,8 @@ impl Decider<'_> {
     #[inline]
     fn push(&mut self, Stamp { seq, time }: Stamp, message: &Inbound<'_>) {
         let draft = &mut *self.draft;
-        let skipped = draft.last + 1..=seq - u64::from(!message.unwanted);
+        let before = draft.last;
+        let skipped = before + 1..=seq - u64::from(!message.unwanted);
         if draft.messages == 0 {
             draft.first = skipped.end() + 1;
         } else {
@@ -167,6 +174,9 @@ impl Decider<'_> {
         let stored = draft.config.stored(&message.record(seq, time));
         draft.gathers.iter_mut().for_each(|gather| gather.follow(seq, message.subject));
         draft.expectations.follow(seq, message.subject);
+        if let Some(fronts) = &mut draft.fronts {
+            fronts.follow(before, stored.subject, Kept { seq, size: stored.size, record: stored.size });
+        }
         draft.messages += 1;
         draft.bytes += u64::from(stored.size);
         draft.queue.push(&Change::Store(stored).map(|subject| Subject::Given(subject)));
@@ -233,6 +243,12 @@ impl Decider<'_> {
         }
         if config.refuses_when_full() {
             self.check_room(message, size, ahead)?;
+        }
+        if self.draft.config.max_per_subject > Some(self.stream.grain.kept_per_subject)
+            && self.is_subject_full(message.subject, ahead)
+            && self.awaits_front(message.subject, Ahead::count_on(ahead, message.subject))
+        {
+            return Err(RefusalReason::Unsettled);
         }
         Ok(Passed::Store { size })
     }
@@ -340,7 +356,7 @@ impl Decider<'_> {
 
     fn is_subject_full(&mut self, subject: &[u8], ahead: Option<&Ahead<'_>>) -> bool {
         let Some(max) = self.draft.config.max_per_subject else { return false };
-        self.count_on(subject) + ahead.and_then(|ahead| ahead.subjects.get(subject)).unwrap_or(&0) >= max
+        self.count_on(subject) + Ahead::count_on(ahead, subject) >= max
     }
 
     /// Messages of a subject that live, as far as that is known.

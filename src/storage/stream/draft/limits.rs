@@ -33,7 +33,10 @@ impl Decider<'_> {
             return;
         };
         if !view.is_listed() {
-            if !self.draft.crowded.contains_key(subject) {
+            let (last, excess) = (view.subject.last, view.subject.count - max);
+            if self.remove_front(subject, last, excess) {
+                self.draft.crowded.remove(subject);
+            } else if !self.draft.crowded.contains_key(subject) {
                 self.draft.crowded.insert(subject.into(), 0);
             }
             return;
@@ -86,6 +89,7 @@ impl Decider<'_> {
     /// Notes every subject that has too many messages.
     pub(super) fn find_crowded(&mut self) {
         self.draft.crowded.clear();
+        self.draft.fronts = None;
         let Some(max) = self.draft.config.max_per_subject else { return };
         self.follow_subjects();
         let Draft { overlay, crowded, .. } = self.draft;

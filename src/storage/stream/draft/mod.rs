@@ -14,6 +14,7 @@
 //! | `purge.rs` | what a purge or a rollup removes |
 //! | `owed.rs` | the accounts that these leave for later |
 //! | `limits.rs` | what the limits on counts and bytes remove |
+//! | `fronts.rs` | the oldest messages of each subject, for a high limit |
 //! | `aging.rs` | what has expired, and the markers that it leaves |
 //! | `recount.rs` | how many bytes damage has taken |
 //! | `settle.rs` | what has to be read for all that |
@@ -21,6 +22,7 @@
 mod admit;
 mod aging;
 mod expectations;
+mod fronts;
 mod limits;
 mod overlay;
 mod owed;
@@ -35,6 +37,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use self::expectations::Expectations;
+use self::fronts::Fronts;
 use self::limits::Lag;
 use self::overlay::Overlay;
 use self::owed::OwedFilters;
@@ -86,6 +89,7 @@ pub struct Draft {
     /// Subjects that may have too many messages, each with the number from which its oldest are to be looked for.
     crowded: BTreeMap<Box<[u8]>, u64>,
     lag: Lag,
+    fronts: Option<Box<Fronts>>,
     /// Messages whose time is over, and whose subjects have to be read for the markers that they leave.
     overdue: Seqs,
     /// The age limit has seen the messages up to here: those that live are exempt.
@@ -155,6 +159,7 @@ impl Draft {
             consumed: Pending::NONE,
             crowded: BTreeMap::new(),
             lag: Lag::None,
+            fronts: None,
             overdue: Seqs::default(),
             aged_upto: 0,
             is_aging_held: false,

@@ -30,6 +30,8 @@ enum Target {
     Overdue,
     /// The oldest messages of a subject that has too many.
     Crowd(Box<[u8]>),
+    /// The oldest messages of all subjects.
+    Fronts,
     /// Messages to purge, for the search at this place.
     Gather(usize),
     /// The last message of a subject.
@@ -78,7 +80,7 @@ impl Draft {
         match &target {
             Target::Last(id) => stream.learn_last(&reading, *id),
             Target::Crowd(subject) => stream.learn_first(&reading, subject),
-            Target::Owed | Target::Overdue | Target::Gather(_) | Target::Head | Target::Recount => {}
+            Target::Owed | Target::Overdue | Target::Fronts | Target::Gather(_) | Target::Head | Target::Recount => {}
         }
         self.on(stream).use_reading(now, &reading, &target, recorder);
     }
@@ -98,7 +100,7 @@ impl Draft {
             }
             Target::Last(id) => (stream.subjects.text(*id), if_rare(*id)?.first.min(block.from)..=block.upto, true),
             Target::Owed => return self.owed_filters.search(&self.owed, block),
-            Target::Overdue | Target::Head | Target::Recount => return None,
+            Target::Overdue | Target::Fronts | Target::Head | Target::Recount => return None,
         };
         Some(SubjectSearch { filters: vec![filter.into()], seqs, is_backward })
     }
@@ -126,7 +128,7 @@ impl Draft {
                 decider.record(&[], Urgency::Now, recorder);
             }
             Target::Owed => self.on(stream).account_matches(&reading, recorder),
-            Target::Overdue | Target::Head | Target::Recount => unreachable!("it has no filter"),
+            Target::Overdue | Target::Fronts | Target::Head | Target::Recount => unreachable!("it has no filter"),
         }
     }
 
@@ -190,6 +192,7 @@ impl Decider<'_> {
             self.enforce_subjects(&mut budget);
         }
         self.write_off();
+        self.forget_stale_fronts();
         self.enforce_size(&mut budget);
         self.record(&[], Urgency::Now, recorder);
         let Draft { first, last, messages, .. } = *self.draft;
@@ -234,6 +237,9 @@ impl Decider<'_> {
         if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
             return self.wanted_for_crowd();
         }
+        if let Some(from) = self.advance_fronts() {
+            return Some((Target::Fronts, stream.block_from(from, stream.last)));
+        }
         if let Some(place) =
             self.draft.gathers.iter().position(|gather| !self.is_gathered(gather) && !gather.has_slice())
         {
@@ -276,6 +282,7 @@ impl Decider<'_> {
         let messages = self.draft.messages;
         self.remove_found(now, reading, target, recorder);
         self.count(reading);
+        self.extend_fronts(reading);
         for place in 0..self.draft.gathers.len() {
             self.take_matches(place, reading);
         }

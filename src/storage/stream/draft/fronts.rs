@@ -1,0 +1,156 @@
+//! The oldest messages of each subject, under a limit per subject that is too high for the stream to list them.
+//!
+//! When the first subject is full, the draft reads the stream once from its beginning, for all subjects together. Having reached
+//! the end it follows the publishes, so that each removes what it replaces in its own entry, whatever the limit. In a stream
+//! that is too large for that, it reads on as old messages go. Subjects that begin behind what it has room for are searched
+//! one by one (`limits.rs`).
+//!
+//! None of this is in checkpoints or on followers, and a stream whose subjects stay below the limit pays nothing.
+
+use super::limits::PUBLISH_SLICE;
+use super::removing::Details;
+use super::*;
+use crate::storage::stream::change::Cause;
+use crate::storage::stream::learning::Reading;
+
+/// The memory for one stream, and what a subject takes beside its text and its messages.
+const MEMORY_MAX: usize = if cfg!(test) { 4 << 10 } else { 32 << 20 };
+const SUBJECT_BYTES: usize = 128;
+/// Nothing more is read while the known messages have so many bytes. That bounds the wait of a publish.
+const READ_BYTES_MAX: u64 = 256 << 20;
+/// Removed messages that may stay listed beside as many as live.
+const STALE_MAX: u64 = if cfg!(test) { 4 } else { 1024 };
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Fronts {
+    /// Ascending, and none is empty. Messages that have gone for another reason are passed over when they are met.
+    lists: HashMap<Box<[u8]>, VecDeque<Kept>, RandomState>,
+    /// They have all living messages up to this number.
+    upto: u64,
+    messages: u64,
+    message_bytes: u64,
+    subject_bytes: usize,
+}
+
+impl Fronts {
+    fn memory_bytes(&self) -> usize {
+        // A list grows by doubling.
+        self.subject_bytes + self.messages as usize * size_of::<Kept>() * 3 / 2
+    }
+
+    fn has_room_to_read(&self) -> bool {
+        self.memory_bytes() < MEMORY_MAX && self.message_bytes < READ_BYTES_MAX
+    }
+
+    /// A message is stored, and the stream's last number was `before`.
+    pub(super) fn follow(&mut self, before: u64, subject: &[u8], message: Kept) {
+        if self.upto == before && self.memory_bytes() < MEMORY_MAX {
+            self.push(subject, message);
+        }
+    }
+
+    fn push(&mut self, subject: &[u8], message: Kept) {
+        match self.lists.get_mut(subject) {
+            Some(list) => list.push_back(message),
+            None => {
+                self.subject_bytes += SUBJECT_BYTES + subject.len();
+                self.lists.insert(subject.into(), [message].into());
+            }
+        }
+        (self.upto, self.messages) = (message.seq, self.messages + 1);
+        self.message_bytes += u64::from(message.size);
+    }
+
+    fn pop(&mut self, subject: &[u8]) {
+        let list = self.lists.get_mut(subject).expect("its oldest message was just looked at");
+        self.messages -= 1;
+        self.message_bytes -= u64::from(list.pop_front().expect("no list is empty").size);
+        if list.is_empty() {
+            self.subject_bytes -= SUBJECT_BYTES + subject.len();
+            self.lists.remove(subject);
+        } else if list.len() < list.capacity() / 4 {
+            list.shrink_to(2 * list.len());
+        }
+    }
+}
+
+impl Draft {
+    /// What it has in memory for the limit per subject, about.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.fronts.as_deref().map_or(0, Fronts::memory_bytes)
+    }
+}
+
+impl Decider<'_> {
+    /// Whether a message for a full subject has to wait for a read that tells what it replaces. So many `earlier` ones of its
+    /// batch have the same subject.
+    pub(super) fn awaits_front(&mut self, subject: &[u8], earlier: u64) -> bool {
+        self.draft.fronts.get_or_insert_default();
+        // While subjects are searched, as after a lower limit, the end of that is not in sight.
+        let may_come = self.advance_fronts().is_some() && self.draft.crowded.is_empty();
+        may_come && self.front_of(subject).filter(|kept| self.is_live(kept.seq)).nth(earlier as usize).is_none()
+    }
+
+    fn front_of(&self, subject: &[u8]) -> impl Iterator<Item = Kept> {
+        self.draft.fronts.as_ref().and_then(|fronts| fronts.lists.get(subject)).into_iter().flatten().copied()
+    }
+
+    /// Takes what no read is needed for. Returns the number from which to read, if there is room for more.
+    pub(super) fn advance_fronts(&mut self) -> Option<u64> {
+        let is_behind = |fronts: &&Fronts| fronts.upto < self.draft.last && fronts.has_room_to_read();
+        let mut seq = self.next_live(self.draft.fronts.as_deref().filter(is_behind)?.upto + 1);
+        if seq <= self.stream.last {
+            return Some(seq);
+        }
+        while seq <= self.draft.last {
+            let Draft { fronts, queue, .. } = self.draft;
+            let message = queue.message(seq).expect("a message that is not committed is queued");
+            let subject = queue.subject(queue::Subject::Queued(message.subject));
+            fronts.as_mut()?.push(subject, Kept { seq, size: message.size, record: message.size });
+            seq = self.next_live(seq + 1);
+        }
+        self.draft.fronts.as_mut()?.upto = self.draft.last;
+        None
+    }
+
+    /// Takes the messages of a block that follows those which are known.
+    pub(super) fn extend_fronts(&mut self, reading: &Reading) {
+        let Some(mut fronts) = self.draft.fronts.take() else { return };
+        let next = self.next_live(fronts.upto + 1);
+        if fronts.has_room_to_read() && (reading.block.from..=reading.block.upto).contains(&next) {
+            for &Known { seq, subject, size, record, .. } in &reading.found {
+                if seq >= next && self.is_live(seq) {
+                    fronts.push(self.stream.subjects.text(subject), Kept { seq, size, record });
+                }
+            }
+            fronts.upto = reading.block.upto;
+        }
+        self.draft.fronts = Some(fronts);
+    }
+
+    /// Removes the `excess` oldest messages of a subject that come before its `last`, as far as they are known. Returns whether
+    /// they were.
+    pub(super) fn remove_front(&mut self, subject: &[u8], last: u64, mut excess: u64) -> bool {
+        // Owed messages still count on their subjects, and may be those that are too many.
+        if !self.draft.owed.is_empty() || excess > PUBLISH_SLICE as u64 {
+            return false;
+        }
+        while excess > 0 {
+            let Some(oldest) = self.front_of(subject).next().filter(|oldest| oldest.seq < last) else { return false };
+            self.draft.fronts.iter_mut().for_each(|fronts| fronts.pop(subject));
+            if self.is_live(oldest.seq) {
+                self.evict(oldest.seq, Some(Details::listed(subject, oldest)), Cause::Other);
+                excess -= 1;
+            }
+        }
+        true
+    }
+
+    /// Begins anew when most of the listed messages have gone for other reasons, which pays for reading the rest again.
+    pub(super) fn forget_stale_fronts(&mut self) {
+        if self.draft.fronts.as_ref().is_some_and(|it| it.messages > 2 * self.live_in(1..=it.upto) + STALE_MAX) {
+            self.draft.fronts = None;
+        }
+    }
+}
