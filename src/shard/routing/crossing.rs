@@ -35,10 +35,12 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags};
 use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
+use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::ApiSubject;
 use crate::shard::service::{Purpose, ReturnPath, Source, UsedImport};
 use crate::wire::cluster::ACKS;
+use crate::wire::headers::header_value;
 use crate::wire::message::{self, Message, Tail};
 
 /// Answers that a shard waits for at once; the oldest requests are forgotten beyond that.
@@ -60,6 +62,8 @@ const GROWTH_MAX: usize = 64 << 10;
 const FOR_EVENTS: u64 = 2;
 /// Begins the reply subjects of requests to imported services.
 pub(crate) const ANSWER_PREFIX: &[u8] = b"_R_.";
+/// Ends the reply subjects of the messages of a fast batch.
+const FAST_BATCH_SUFFIX: &[u8] = b".$FI";
 /// Begins the headers of a status that only says that the answer is still to come.
 const HEARTBEAT: &[u8] = b"NATS/1.0 100";
 /// Characters of a tag: four that name the server and a dot, then two that name the shard.
@@ -240,6 +244,9 @@ pub(super) struct Asker {
     kind: Option<Cow<'static, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     client_type: Option<Cow<'static, str>>,
+    /// The first reply subject of a message of a fast batch, which says its place there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply: Option<String>,
 }
 
 impl Asker {
@@ -252,6 +259,17 @@ impl Asker {
     pub(super) fn is_link(&self) -> bool {
         self.kind.is_some() && self.client_type.is_none()
     }
+}
+
+/// The reply subject that its publisher has given a message of a fast batch, without the suffix; `None` for other messages.
+#[inline]
+pub(crate) fn fast_batch_reply<'a>(reply: &'a [u8], headers: &[u8]) -> Option<Cow<'a, [u8]>> {
+    reply.strip_suffix(FAST_BATCH_SUFFIX).map(Cow::Borrowed).or_else(|| {
+        let is_imported = !headers.is_empty() && without_prefix(reply).starts_with(ANSWER_PREFIX);
+        let asker: Asker =
+            serde_json::from_slice(is_imported.then(|| header_value(headers, "Nats-Request-Info"))??).ok()?;
+        Some(asker.reply?.as_bytes().strip_suffix(FAST_BATCH_SUFFIX)?.to_vec().into())
+    })
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -587,7 +605,14 @@ impl Shard {
                     let cluster = self.cluster.name.clone().filter(|_| server.is_some());
                     Asker { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
-                Caller::Client(_) => self.asker(publisher, facts.name.to_string(), service.share),
+                Caller::Client(_) => {
+                    let reply =
+                        str::from_utf8(message.reply()).ok().filter(|it| it.as_bytes().ends_with(FAST_BATCH_SUFFIX));
+                    Asker {
+                        reply: reply.map(str::to_owned),
+                        ..self.asker(publisher, facts.name.to_string(), service.share)
+                    }
+                }
             };
             let subject = service.carry(message.destination());
             let subject = self.mapped(service.to, &subject).unwrap_or(subject);

@@ -18,8 +18,6 @@ use crate::jetstream::home::{Context, Home, Timer};
 use crate::storage::log::{Incarnation, Pending};
 use crate::wire::headers::header_value;
 
-/// Ends the reply subjects of such messages.
-pub(super) const SUFFIX: &[u8] = b".$FI";
 const ID_BYTES_MAX: usize = 64;
 /// Batches of one stream.
 const BATCHES_MAX: usize = 1000;
@@ -65,7 +63,7 @@ struct Part<'a> {
 
 impl<'a> Part<'a> {
     fn read(reply: &'a [u8]) -> Option<Self> {
-        let mut tokens = reply.strip_suffix(SUFFIX)?.rsplitn(6, |byte| *byte == b'.');
+        let mut tokens = reply.rsplitn(6, |byte| *byte == b'.');
         let operation = match tokens.next()? {
             b"0" => Operation::Start,
             b"1" => Operation::Append,
@@ -91,15 +89,16 @@ impl<'a> Part<'a> {
 }
 
 impl Home {
-    /// Takes a message of a fast batch.
+    /// Takes a message of a fast batch, with the `reply` subject that its publisher has given it.
     pub(super) fn take_fast(
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
         publish: &Publish<'_>,
+        reply: &[u8],
     ) -> Result<(), Undecided> {
         let entry = self.streams.get_mut(&of).expect("the message has found its stream");
-        let part = Part::read(publish.reply);
+        let part = Part::read(reply);
         let known = part.as_ref().and_then(|part| entry.intake.fast_batches.get(part.id).cloned());
         let begins = |part: &Part<'_>| part.number == 1 && part.operation != Operation::Ping;
         let refused = match &part {
@@ -141,7 +140,8 @@ impl Home {
             // What came before counts.
         } else if is_ping {
             batch.last = batch.last.max(part.number);
-            said.push((latest(context, of), format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow)));
+            let told = batch.last - batch.last % batch.flow;
+            said.push((latest(context, of), format!(r#"{{"type":"ack","seq":{told},"msgs":{}}}"#, batch.flow)));
         } else if is_known {
             is_over = part.operation == Operation::Commit;
         } else if part.operation == Operation::End {
@@ -233,14 +233,14 @@ mod tests {
 
     #[test]
     fn reply_subjects() {
-        let part = Part::read(b"_INBOX.x.y.id.0.fail.7.1.$FI").unwrap();
+        let part = Part::read(b"_INBOX.x.y.id.0.fail.7.1").unwrap();
         assert_eq!((part.id, part.flow, part.is_strict, part.number), (&b"id"[..], FLOW, true, 7));
         assert_eq!(part.operation, Operation::Append);
         for (flow, expected) in [("3", 3), ("9999", FLOW_MAX), ("-1", FLOW), ("x", FLOW)] {
-            let reply = format!("p.id.{flow}.ok.1.0.$FI");
+            let reply = format!("p.id.{flow}.ok.1.0");
             assert_eq!(Part::read(reply.as_bytes()).unwrap().flow, expected, "{flow}");
         }
-        for bad in ["x.$FI", "p.id.1.zz.1.0.$FI", "p.id.1.ok.0.0.$FI", "p.id.1.ok.1.9.$FI", "id.1.ok.1.0.$FI", "a.b"] {
+        for bad in ["x", "p.id.1.zz.1.0", "p.id.1.ok.0.0", "p.id.1.ok.1.9", "id.1.ok.1.0", "a.b"] {
             assert!(Part::read(bad.as_bytes()).is_none(), "{bad}");
         }
     }

@@ -22,6 +22,7 @@ use crate::base::work::{STEP, WorkMeter};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
+use crate::shard::routing::crossing::fast_batch_reply;
 use crate::shard::service::{ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::Messages;
@@ -310,8 +311,8 @@ impl Home {
         of: Incarnation,
         publish: &Publish<'_>,
     ) -> Result<(), Undecided> {
-        if publish.reply.ends_with(fast::SUFFIX) {
-            return self.take_fast(context, of, publish);
+        if let Some(reply) = fast_batch_reply(publish.reply, publish.headers) {
+            return self.take_fast(context, of, publish, &reply);
         }
         match self.store_one(context, of, publish) {
             Ok((Admitted { seq, after, duplicate: true, .. }, _)) => {
