@@ -18,6 +18,7 @@ mod differential;
 mod earlier_filters;
 mod extremes;
 mod future_positions;
+mod imported_api;
 mod indexes;
 mod listeners;
 mod memory_budget;

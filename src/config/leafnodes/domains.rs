@@ -1,11 +1,12 @@
-//! `default_js_domain`: the JetStream that clients of an account reach where they name no domain.
+//! `default_js_domain`: the JetStream that clients of an account reach where they name no domain; and the reverse, for imports.
 
 use std::borrow::Cow;
 
 use super::check_account;
-use crate::base::subject::is_valid_literal;
+use crate::base::subject::{is_valid_literal, overlaps};
 use crate::config::access::accounts::Account;
-use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, transform};
+use crate::config::access::exports::{Import, ImportKind};
+use crate::config::access::mappings::{Destination, Mapping, TransformPurpose, TransformToken, transform};
 use crate::config::{DEFAULT_ACCOUNT, Options};
 
 /// The subjects of JetStream's clients, and what stands for each behind `$JS.<domain>.API.`.
@@ -19,6 +20,7 @@ pub(crate) fn without_domain<'a>(subject: &'a [u8], domain: &str) -> Option<Cow<
 }
 
 /// The account with the mappings that lead its clients to its default domain, if it has one and no streams here.
+/// What it imports of JetStream's API is then also reached under the domain of this server.
 pub(crate) fn with_mappings<'a>(options: &Options, account: &'a Account) -> Cow<'a, Account> {
     let has_streams = options.jetstream.is_some() && account.storage.is_some();
     let domain = options.default_js_domains.get(&account.name).filter(|domain| !domain.is_empty() && !has_streams);
@@ -29,7 +31,31 @@ pub(crate) fn with_mappings<'a>(options: &Options, account: &'a Account) -> Cow<
     };
     let mut account = Cow::Borrowed(account);
     CLIENT_SUBJECTS.into_iter().filter_map(mapping).for_each(|mapping| account.to_mut().mappings.push(mapping));
+    if let Some(own) = options.jetstream.as_ref().and_then(|it| it.domain.as_deref()).filter(|_| !has_streams) {
+        imports_by_domain(&account.imports, own).into_iter().for_each(|import| account.to_mut().imports.push(import));
+    }
     account
+}
+
+/// None if the account has imports of its own under that name, or a request would be carried out twice.
+fn imports_by_domain(imports: &[Import], domain: &str) -> Vec<Import> {
+    let services = imports.iter().filter(|import| matches!(import.kind, ImportKind::Service { .. }));
+    let named = format!("$JS.{domain}.API.>");
+    if services.clone().any(|import| overlaps(import.local_pattern().as_bytes(), named.as_bytes())) {
+        return Vec::new();
+    }
+    let renamed = |import: &Import| {
+        let mut wildcards = (1..).map(|nth| format!("${nth}"));
+        let same = import
+            .subject
+            .split('.')
+            .filter_map(|token| if token == "*" { wildcards.next() } else { Some(token.into()) });
+        let same = transform(&import.subject, &Vec::from_iter(same).join("."), TransformPurpose::Mapping);
+        let mut local = import.local.clone().or(same.ok())?;
+        local.tokens.insert(1, TransformToken::Literal(domain.to_owned()));
+        Some(Import { local: Some(local), ..import.clone() })
+    };
+    services.filter(|import| import.local_pattern().starts_with("$JS.API.")).filter_map(renamed).collect()
 }
 
 /// What is wrong with the setting.
