@@ -81,3 +81,15 @@ fn a_schedule_costs_no_more_when_many_wait() {
     });
     assert!(costs[6] < 3 * costs[0] + 10, "{costs:?}");
 }
+
+#[test]
+fn a_schedule_outlasts_what_another_one_publishes_on_its_subject() {
+    let mut worker = start(1);
+    worker.api.ask_with("a.plan", &["Nats-Schedule: @every 1s", "Nats-Schedule-Target: a.fired"], "");
+    worker.api.ask_with("a.other", &[PAST, "Nats-Schedule-Target: a.plan"], "");
+    wait_until("the other one fires", PATIENCE, || subjects(&mut worker)["a.plan"] == 2);
+    worker.across_restarts(|worker| {
+        let before = subjects(worker)["a.fired"].take();
+        wait_until("the schedule fires", PATIENCE, || subjects(worker)["a.fired"] != before);
+    });
+}

@@ -1,6 +1,7 @@
 //! Schedules: messages that say when others are to be published to the same stream.
 //!
-//! A schedule is the last message of its subject. When it is due next is also among the stream's notes, so that nothing
+//! A schedule replaces the messages of its subject, and ends with the next one that is not of another schedule.
+//! When it is due next is also among the stream's notes, so that nothing
 //! has to be looked for at a start. The note is part of the entry that stores, fires or ends the schedule. If a limit
 //! or a request removes the message, the note goes when its time has come, or when such notes outweigh the stream.
 
@@ -21,8 +22,9 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
 use crate::storage::log::Incarnation;
-use crate::storage::store::{Got, Messages, ReadError};
+use crate::storage::store::{Got, Messages, ReadError, Search};
 use crate::storage::stream::{Inbound, RefusalReason, Rollup};
+use crate::wire::headers::header_value;
 
 /// The key by which the notes are found.
 pub(in crate::jetstream::home) const IDENTITY: &[u8] = b"jetstream schedules";
@@ -46,6 +48,8 @@ pub(in crate::jetstream::home) struct Schedules {
     doubtful_bytes: u64,
     /// The stream's only [`Timer::Schedules`].
     timer: Option<Tick>,
+    /// The subject whose first message was last looked for, and how far it has none.
+    search: (Box<[u8]>, u64),
 }
 
 /// Why a schedule that is due has not fired.
@@ -87,7 +91,8 @@ impl Schedules {
                 Pattern::Once(time) => time,
                 pattern => pattern.next(now).unwrap_or(Time::MAX),
             });
-            for (subject, due) in [(message.subject, due), (message.ends, None)] {
+            let own = if due.is_none() && is_of_schedule(message.headers) { b"" } else { message.subject };
+            for (subject, due) in [(own, due), (message.ends, None)] {
                 // An earlier message of the batch may be a schedule on the same subject.
                 if !subject.is_empty() && (due.is_some() || self.has(subject) || !changes.is_empty()) {
                     changes.push((subject, due));
@@ -116,6 +121,30 @@ impl Schedules {
         self.by_time.first().filter(|(due, _)| *due <= now).map(|(_, subject)| Arc::clone(subject))
     }
 
+    /// The message that may be the schedule of a subject.
+    fn find(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        subject: &[u8],
+    ) -> Result<Option<Content>, Undecided> {
+        let last = last_message(context, of, subject)?;
+        if !last
+            .as_ref()
+            .is_some_and(|it| is_of_schedule(&it.headers) && matches!(Schedule::read(&it.headers), Ok(None)))
+        {
+            return Ok(last);
+        }
+        if *self.search.0 != *subject {
+            self.search = (subject.into(), 0);
+        }
+        match context.store.first_match(of, subject, &mut self.search.1) {
+            Search::Found(seq) => message(context, of, seq),
+            Search::Later | Search::Failed(ReadError::Device(_)) => Err(Undecided),
+            Search::Nothing | Search::Failed(_) => Ok(None),
+        }
+    }
+
     /// Sets the timer for the next one.
     pub(in crate::jetstream::home) fn await_next(&mut self, now: &Clock, timers: &mut Timers, of: Incarnation) {
         let next = self.by_time.first().map(|(due, _)| *due).filter(|due| *due < Time::MAX);
@@ -128,6 +157,11 @@ impl Schedules {
         }
         timers.extend(at.map(|at| (at, Timer::Schedules(of))));
     }
+}
+
+/// Whether a schedule has published a message, or the message ends one.
+fn is_of_schedule(headers: &[u8]) -> bool {
+    header_value(headers, "Nats-Scheduler").is_some()
 }
 
 fn weight(subject: &[u8]) -> u64 {
@@ -250,7 +284,7 @@ impl Home {
             return Err(Delay::Undecided);
         }
         let now = context.now.time();
-        let last = last_message(context, of, subject)?;
+        let last = self.streams.get_mut(&of).expect("it has the schedule").schedules.find(context, of, subject)?;
         // Restored schedules have not been checked, and the target becomes part of protocol lines.
         let schedule = last.as_ref().and_then(|last| Schedule::read(&last.headers).ok().flatten());
         let Some((last, schedule)) = last.as_ref().zip(schedule.filter(|schedule| is_valid_literal(schedule.target)))
@@ -312,6 +346,10 @@ struct Content {
 /// The last message of a subject; `None` if there is none.
 fn last_message(context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<Option<Content>, Undecided> {
     let seq = context.store.last_on(of, subject).ok_or(Undecided)?;
+    message(context, of, seq)
+}
+
+fn message(context: &mut Context<'_>, of: Incarnation, seq: u64) -> Result<Option<Content>, Undecided> {
     let mut content = None;
     let got = context.store.get(of, seq, |message| {
         content = Some(Content { seq, headers: message.headers.to_vec(), payload: message.payload.to_vec() });
