@@ -75,3 +75,11 @@ fn a_departed_client_keeps_no_consumer_active(shards: usize) {
         worker.api.expect("CONSUMER.NAMES.S", &Value::Null)["consumers"] == json!(["stays"])
     });
 }
+
+#[test]
+fn a_bare_number_needs_no_priority_group() {
+    let mut worker = Worker::start(1, "limits");
+    worker.consumer("c", &json!({"priority_policy": "pinned_client", "priority_groups": ["a"]}));
+    worker.api.ask("s.a", "job");
+    assert_eq!(worker.pull("c", &json!(1)).text(), "job");
+}

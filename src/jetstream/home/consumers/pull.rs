@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::clock::Tick;
 use crate::config::values::duration;
+use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
@@ -95,14 +96,15 @@ pub(in crate::jetstream) fn status(out: &mut Outbox, account: AccountNo, to: &[u
 }
 
 /// What a request says in its body: JSON, a number, or nothing.
-fn read(body: &[u8]) -> Result<NextRequest, String> {
+fn read(body: &[u8], config: &ConsumerConfig) -> Result<NextRequest, String> {
     let body = body.trim_ascii();
     if body.starts_with(b"{") {
         return document::read(body, &requests::NEXT, false);
     }
     // What is neither is a request for one message.
     let batch = number(body).and_then(|batch| i64::try_from(batch).ok()).unwrap_or(1);
-    Ok(NextRequest { batch, ..NextRequest::default() })
+    let group = config.priority_groups.first().cloned().unwrap_or_default();
+    Ok(NextRequest { batch, group, ..NextRequest::default() })
 }
 
 impl Home {
@@ -125,7 +127,7 @@ impl Home {
             return say(context.out, "409 Consumer is push based");
         }
         let resumed = asked.source.purpose_in_cluster().and_then(|_| PullRemainder::decode(&asked.body));
-        let mut request = match read(resumed.map_or(&asked.body, |(_, last)| last)) {
+        let mut request = match read(resumed.map_or(&asked.body, |(_, last)| last), &entry.config) {
             Ok(request) => request,
             Err(text) => return say(context.out, &format!("400 Bad Request - {text}")),
         };
