@@ -619,13 +619,18 @@ impl Catalog {
             let unused = TierInfo { limits: *limits, ..TierInfo::default() };
             (name.clone(), replicas.map_or(unused, |replicas| info(Some(replicas), *limits)))
         };
+        // Streams stay when their tier is taken away.
+        let used =
+            (1..=REPLICAS_MAX).filter(|it| streams.tiers[it - 1].streams > 0 && account.limits_for(*it).is_none());
+        let revoked =
+            used.map(|replicas| (tier_name(replicas).to_owned(), info(Some(replicas), StorageLimits::NOTHING)));
         let (requests, errors) = usage.requests_in_cluster();
         let info = AccountInfo {
             all: info(None, limits),
             domain: office.server().options.domain.as_deref(),
             // All but this one.
             api: ApiUsage { level: API_LEVEL, total: requests.saturating_sub(1), errors },
-            tiers: account.tiers.iter().map(tier).collect(),
+            tiers: account.tiers.iter().map(tier).chain(revoked).collect(),
         };
         let answer = answers::success(&asker.answer_type, &info);
         office.post(asker, &answer);
@@ -673,7 +678,7 @@ impl Catalog {
         let everything = || self.accounts.values().map(reserved).sum::<i128>();
         let all = known.bytes[usize::from(is_memory)];
         // Where everything is reserved there is no room for a stream without a size either.
-        let bytes = if old.is_none() { bytes.max(1) } else { bytes };
+        let bytes = if counted.is_none() { bytes.max(1) } else { bytes };
         let more = i128::from(bytes) - i128::from(replaced);
         let share = |bytes, config: &StreamConfig| i128::from(bytes) * weight(config.replicas()) as i128;
         let more_of_account = share(bytes, config) - counted.map_or(0, |old| share(replaced, old));

@@ -160,10 +160,23 @@ pub(crate) struct ClusterInfo<'a> {
     pub(crate) leader: &'a str,
     #[serde(skip_serializing_if = "WireTime::is_none")]
     pub(crate) leader_since: WireTime,
+    /// Replication has connections of its own, which count as those of the system account.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) system_account: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) traffic_account: Option<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) replicas: Vec<PeerInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) desired: Option<Box<Desired<'a>>>,
+}
+
+impl ClusterInfo<'_> {
+    /// What a consumer with this `num_replicas` shows of the servers of its stream.
+    pub(crate) fn narrowed(mut self, num_replicas: i64) -> Self {
+        self.replicas.truncate(usize::try_from(num_replicas - 1).unwrap_or(usize::MAX));
+        self
+    }
 }
 
 /// The servers that a stream is moving to.

@@ -84,7 +84,7 @@ impl Membership {
             leader: status.leader.and_then(|leader| self.name_of(leader)).unwrap_or_default(),
             leader_since: WireTime(status.since.filter(|_| status.role == Role::Leader)),
             replicas,
-            desired: None,
+            ..ClusterInfo::default()
         }
     }
 

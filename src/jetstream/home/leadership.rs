@@ -219,6 +219,7 @@ impl<'a> Context<'a> {
         };
         let group =
             cluster::group_name(status.id.number, status.members.len(), self.store.stream(of)?.config().is_memory());
-        Some(membership.cluster_info(&status, Some(group)))
+        let traffic_account = server.accounts.system().and_then(|system| Some(&*server.accounts.get(system)?.name));
+        Some(ClusterInfo { system_account: true, traffic_account, ..membership.cluster_info(&status, Some(group)) })
     }
 }

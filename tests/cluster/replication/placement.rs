@@ -137,6 +137,9 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
         error_of(&caller.request(&format!("CONSUMER.CREATE.{stream}.d"), &request))
     };
     assert_eq!(error_of_consumer(&mut caller, "S"), 10026);
+    let watcher = json!({"stream_name": "S", "config": {"durable_name": "w", "num_replicas": 1}});
+    let shown = caller.expect("CONSUMER.CREATE.S.w", &watcher)["cluster"].take();
+    assert_eq!([&shown["replicas"], &shown["traffic_account"]], [&Value::Null, &json!(system.public_key())]);
 
     fill(&mut caller, "ONE", 1..=1);
     let payload = "x".repeat(12_000);
@@ -147,6 +150,7 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
         Some(caller.expect("INFO", &Value::Null)["tiers"].take()).filter(|tiers| tiers["R3"]["storage"] == 3 * bytes)
     });
     assert_eq!([&tiers["R1"]["streams"], &tiers["R3"]["streams"]], [1, 2]);
+    assert_eq!([&tiers["R1"]["consumers"], &tiers["R3"]["consumers"]], [1, 1]);
     assert_eq!(error_of(&caller.insist("S", &[], &payload)), 10002);
     fill(&mut caller, "ONE", 2..=2);
 
@@ -169,7 +173,7 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
     create(&mut caller, "T", &json!({}));
 
     // A stream that has lost its tier keeps what it has, and is not left without limits.
-    let top = with_tiers(json!({"R1": of_one}));
+    let top = with_tiers(json!({"R1": of_one, "R2": {"mem_storage": 1000}}));
     for server in 0..3 {
         cluster.settings(server).top.clone_from(&top);
         let said = cluster.reload(server);
@@ -178,6 +182,8 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
     assert_eq!(error_of(&caller.insist("S", &[], &payload)), NO_TIER);
     assert_eq!(error_of_consumer(&mut caller, "T"), NO_TIER);
     assert_eq!(contents(&mut caller, "S").len(), 4);
+    assert_eq!(caller.expect("INFO", &Value::Null)["tiers"]["R3"]["streams"], 2);
+    assert_eq!(scale(&mut caller, 2), 10047);
     fill(&mut caller, "ONE", 3..=3);
 }
 

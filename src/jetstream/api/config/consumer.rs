@@ -209,6 +209,11 @@ impl ConsumerConfig {
         !self.direct || self.is_durable()
     }
 
+    /// The number of replicas that it shows and counts with, in a stream that has so many.
+    pub(crate) fn replicas(&self, of_stream: usize) -> usize {
+        usize::try_from(self.num_replicas).ok().filter(|own| *own > 0).map_or(of_stream, |own| own.min(of_stream))
+    }
+
     /// The subjects of interest; none for all.
     pub(crate) fn filters(&self) -> impl Iterator<Item = &String> {
         Some(&self.filter_subject).filter(|filter| !filter.is_empty()).into_iter().chain(&self.filter_subjects)

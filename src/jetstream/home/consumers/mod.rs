@@ -31,6 +31,7 @@ use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::{Tick, Time};
 use crate::base::version;
+use crate::jetstream::accounts::tier_name;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
@@ -66,7 +67,7 @@ const COPIER_BYTES_MAX: usize = 4 << 10;
 pub(in crate::jetstream) struct ConsumerEntry {
     pub(super) account: AccountNo,
     pub(super) stream: Arc<str>,
-    /// Those of its stream, which decide the tier that it counts in.
+    /// The tier that it is counted in.
     replicas: usize,
     pub(super) name: Arc<str>,
     pub(super) config: Arc<ConsumerConfig>,
@@ -128,7 +129,7 @@ impl ConsumerEntry {
         Box::new(Self {
             account,
             stream: stream.name.as_str().into(),
-            replicas: stream.replicas(),
+            replicas: config.replicas(stream.replicas()),
             name: name.into(),
             config: Arc::new(config),
             created,
@@ -185,10 +186,25 @@ fn ceilings(server: &Server, account: AccountNo, stream: &StreamConfig) -> Consu
     }
 }
 
-/// Most consumers of a stream: what it or its account says, and what the server says where neither does; -1 is no
-/// limit. That of the account is one for each of its streams.
-fn max_consumers(server: &Server, account: AccountNo, stream: &StreamConfig) -> i64 {
-    stated_max_consumers(server, account, stream).unwrap_or_else(|| server.options.default_max_consumers())
+/// Whether a stream that has `count` consumers with the configurations `others` may get a `new` one. The limit of the account is one
+/// for each stream and tier. That of the server counts where neither it nor the stream has one.
+fn admits_consumer<'a>(
+    server: &Server,
+    account: AccountNo,
+    stream: &StreamConfig,
+    new: &ConsumerConfig,
+    (count, others): (i64, impl Iterator<Item = &'a ConsumerConfig>),
+) -> bool {
+    let Some(account) = server.accounts.get(account) else { return false };
+    let tier_of = |config: &ConsumerConfig| {
+        let own = config.replicas(stream.replicas());
+        if account.tiers.contains_key(tier_name(own)) { own } else { stream.replicas() }
+    };
+    let of_tier = account.limits_for(tier_of(new)).map(|limits| limits.max_consumers).filter(|max| *max > 0);
+    let by_default = Some(server.options.default_max_consumers()).filter(|max| *max >= 0 && of_tier.is_none());
+    let in_tier = others.filter(|other| !other.copies() && tier_of(other) == tier_of(new));
+    Some(stream.max_consumers).filter(|max| *max > 0).or(by_default).is_none_or(|max| count < max)
+        && of_tier.is_none_or(|max| count < max || (in_tier.count() as i64) < max)
 }
 
 /// The lower of the limits that a stream and its account have set.
@@ -323,8 +339,7 @@ impl Home {
                 return Err(errors::CONSUMER_MISSING);
             }
             let count = (entry.consumers.len() - entry.copiers) as i64;
-            let max = max_consumers(server, asker.account, &entry.config);
-            if max >= 0 && count >= max && !config.copies() {
+            if !config.copies() && !admits_consumer(server, asker.account, &entry.config, config, (count, others())) {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
@@ -411,11 +426,6 @@ impl Home {
         let stream = self.streams[&of].config.clone();
         for key in self.consumers_of(of) {
             let entry = self.consumers.get_mut(&key).expect("the stream has named it");
-            if let Some(account) = context.server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
-                account.usage.add_consumers(entry.replicas, -1);
-                account.usage.add_consumers(stream.replicas(), 1);
-            }
-            entry.replicas = stream.replicas();
             let is_bound = entry.config.num_replicas != 0 && stream.retention != RetentionPolicy::Limits;
             if is_bound || entry.config.num_replicas > stream.num_replicas {
                 let config =
@@ -427,7 +437,19 @@ impl Home {
                 await_first_client(context, key);
                 self.note_definition(context, key, true);
             }
+            self.move_to_tier(context.server, key);
         }
+    }
+
+    /// The number of replicas of a consumer or its stream may have changed.
+    fn move_to_tier(&mut self, server: &Server, key: ConsumerKey) {
+        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
+        let replicas = entry.config.replicas(self.streams[&key.stream].config.replicas());
+        if let Some(account) = server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
+            account.usage.add_consumers(entry.replicas, -1);
+            account.usage.add_consumers(replicas, 1);
+        }
+        entry.replicas = replicas;
     }
 
     /// Takes note of a consumer that the store has.
@@ -448,7 +470,7 @@ impl Home {
         of.copiers += usize::from(config.copies());
         of.listed += usize::from(config.is_listed());
         if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
-            account.usage.add_consumers(of.config.replicas(), 1);
+            account.usage.add_consumers(config.replicas(of.config.replicas()), 1);
         }
         let scope =
             if context.server.has_scoped_acks { ack_scope(context.server, &of.account_name) } else { String::new() };
@@ -523,6 +545,7 @@ impl Home {
             entry.config = Arc::new(config);
             entry.charge(context, key);
         }
+        self.move_to_tier(context.server, key);
         self.plan_pull_check(context.now.tick(), key);
         if moves {
             self.bind(context, key);
@@ -800,7 +823,7 @@ pub(super) fn info_of<'a, 'c: 'a>(
         num_redelivered: info.num_redelivered,
         num_waiting: info.num_waiting,
         num_pending: info.num_pending,
-        cluster: context.cluster_info(key.stream),
+        cluster: context.cluster_info(key.stream).map(|cluster| cluster.narrowed(config.num_replicas)),
         push_bound: entry.push.as_ref().is_some_and(|push| push.member.is_some()),
         paused: pause_remaining > 0,
         pause_remaining,
