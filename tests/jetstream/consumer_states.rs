@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use crate::jetstream::worker::Worker;
 use crate::support::config::Config;
-use crate::support::js_api::JsApi;
+use crate::support::js_api::{JsApi, error_of};
 use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
@@ -71,4 +72,28 @@ fn a_feature_flag_puts_domain_and_account_into_acknowledgements_and_flow_control
     wait_until("all are acknowledged", PATIENCE, || {
         api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"] == 0
     });
+}
+
+#[test]
+fn an_advisory_names_the_delivery_that_was_terminated() {
+    let mut worker = Worker::start(1, "limits");
+    let mut listener = worker.server.requester();
+    listener.subscribe("$JS.EVENT.ADVISORY.CONSUMER.MSG_TERMINATED.>", "1");
+    worker.consumer("c", &json!({"ack_policy": "explicit"}));
+    worker.api.store("s.a", 1);
+    for verdict in ["-NAK", "+TERM"] {
+        let delivery = worker.fetch("c");
+        worker.reply(&delivery, verdict);
+    }
+    let advisory: Value = listener.next_msg().text().parse().expect("JSON");
+    assert_eq!([&advisory["consumer_seq"], &advisory["deliveries"]], [2, 2]);
+}
+
+#[test]
+fn a_work_queue_refuses_other_policies_as_any_update() {
+    let mut worker = Worker::start(1, "workqueue");
+    worker.consumer("c", &json!({"ack_policy": "explicit"}));
+    for update in [json!({"ack_policy": "all"}), json!({"ack_policy": "explicit", "deliver_policy": "new"})] {
+        assert_eq!(error_of(&worker.api.create_consumer("S", "c", &update)), 10012);
+    }
 }

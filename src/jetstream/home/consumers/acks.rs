@@ -9,7 +9,7 @@ use crate::base::clock::Time;
 use crate::config::values::duration;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::config::consumer::AckPolicy;
-use crate::jetstream::api::subjects::AckSubject;
+use crate::jetstream::api::subjects::{AckNumbers, AckSubject};
 use crate::jetstream::home::{Context, Home};
 use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
@@ -116,7 +116,10 @@ impl Home {
         let consumer = context.store.consumer(key).filter(|_| is_measured);
         let open_for = consumer.and_then(|consumer| consumer.open_for(now, seq));
         let outcome = context.store.with_consumer(key, act).unwrap_or(Reply::Ignored);
-        if let Reply::Done(touched) = outcome {
+        if let Reply::Done(mut touched) = outcome {
+            // The consumer keeps only the number of the first delivery.
+            touched.consumer_seq =
+                AckNumbers::parse(passed.subject, ack).map_or(touched.consumer_seq, |it| it.delivery);
             let (stream, name) = (&entry.stream, &entry.name);
             match (verdict, open_for) {
                 (Verdict::Term(reason), _) => {

@@ -343,7 +343,11 @@ impl Home {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
-        if entry.config.retention == RetentionPolicy::WorkQueue {
+        // No update changes these, which has an error of its own.
+        let policies = |config: &ConsumerConfig| (config.ack_policy, config.deliver_policy);
+        let is_refused =
+            !config.copies() && known.is_some_and(|key| policies(&self.consumers[&key].config) != policies(config));
+        if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
             config.check_work_queue(others())?;
         }
         Ok(known)
