@@ -43,7 +43,7 @@ pub(super) struct Passed<'a> {
     pub(super) reply: &'a [u8],
     /// For a request from another account, its [`ReturnPath`] as JSON; otherwise empty.
     pub(super) path: &'a [u8],
-    /// For a request for a new stream from behind a gateway, the name of that cluster; otherwise empty.
+    /// For a request for a new stream or an info from behind a gateway, the name of that cluster; otherwise empty.
     pub(super) cluster: &'a [u8],
     pub(super) headers: &'a [u8],
     pub(super) payload: &'a [u8],

@@ -690,7 +690,7 @@ impl JetStream {
         }
         let home = &mut self.homes[place];
         match call {
-            Call::StreamInfo(stream) => home.asked_for_info(context, source, asker, stream, payload),
+            Call::StreamInfo(stream) => home.asked_for_info(context, source, asker, stream, passed.cluster, payload),
             Call::PurgeStream(stream) => home.asked_to_purge(context, source, asker, stream, payload),
             Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
             Call::GetMessage(stream) => home.asked_for_message(context, source, asker, stream, payload),

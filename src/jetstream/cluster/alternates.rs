@@ -54,8 +54,13 @@ impl Alternates {
 }
 
 impl Server {
-    /// A stream and its mirrors; nothing if it has none.
-    pub(in crate::jetstream) fn alternates_of<'a>(&'a self, account: &str, stream: &'a str) -> Vec<Alternate<'a>> {
+    /// A stream and its mirrors, those in the cluster of the client first; nothing if it has none.
+    pub(in crate::jetstream) fn alternates_of<'a>(
+        &'a self,
+        account: &str,
+        stream: &'a str,
+        client_cluster: &[u8],
+    ) -> Vec<Alternate<'a>> {
         let first =
             Mirror { account: account.to_owned(), origin: stream.to_owned(), name: String::new(), server: None };
         let mirrors = self.alternates.0.range(first..).take_while(|it| it.account == account && it.origin == stream);
@@ -63,9 +68,10 @@ impl Server {
         let own = names.peek().map(|_| (stream, None));
         let (domain, membership) = (self.options.domain.as_deref(), &self.membership);
         let cluster = |server: Option<_>| server.map_or(&*membership.cluster_name, |it| membership.cluster_of(it));
-        own.into_iter()
-            .chain(names)
-            .map(|(name, server)| Alternate { name, domain, cluster: cluster(server) })
-            .collect()
+        let all =
+            own.into_iter().chain(names).map(|(name, server)| Alternate { name, domain, cluster: cluster(server) });
+        let (mut near, far): (Vec<_>, Vec<_>) = all.partition(|it| it.cluster.as_bytes() == client_cluster);
+        near.extend(far);
+        near
     }
 }

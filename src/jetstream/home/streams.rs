@@ -43,6 +43,8 @@ const NEXT_SEQ_MAX: u64 = (1 << 62) - 1;
 #[derive(Debug, Default)]
 pub(super) struct InfoWish {
     request: StreamInfoRequest,
+    /// Empty for that of this server.
+    client_cluster: Box<[u8]>,
     /// It has just been made.
     did_create: bool,
     /// The configuration that the request has met or made: a later one may not be committed when the answer leaves.
@@ -541,7 +543,7 @@ impl Home {
             sources,
             ts: WireTime(Some(context.now.time())),
             alternates: if is_info {
-                server.alternates_of(&entry.account_name, &entry.config.name)
+                server.alternates_of(&entry.account_name, &entry.config.name, &wish.client_cluster)
             } else {
                 Vec::new()
             },
@@ -591,6 +593,7 @@ impl Home {
         source: Source,
         asker: Asker,
         name: &str,
+        client_cluster: &[u8],
         body: &[u8],
     ) {
         let is_strict = !context.server.options.is_lenient;
@@ -600,7 +603,7 @@ impl Home {
         };
         match self.find(asker.account, name.as_bytes()) {
             Some(of) => {
-                let wish = Box::new(InfoWish { request, ..InfoWish::default() });
+                let wish = Box::new(InfoWish { request, client_cluster: client_cluster.into(), ..InfoWish::default() });
                 self.begin_task(context, source, body.len(), Task::StreamInfo(asker, of, wish));
             }
             None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),

@@ -6,7 +6,7 @@
 //! indexes as interest of the gateway that leads back, and what is published to it goes there with the prefix, and
 //! nowhere else. The server that the prefix names publishes it as its own.
 //!
-//! A request for a new stream always has the prefix, which tells JetStream the cluster of its client.
+//! A request for a new stream or a stream's info always has the prefix, which tells JetStream the cluster of its client.
 
 use std::collections::VecDeque;
 use std::hash::Hash;
@@ -25,7 +25,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::purpose::places_stream;
+use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
 use crate::wire::message::Message;
 
@@ -196,7 +196,7 @@ impl Shard {
 
     /// The prefix that the reply subject of a message needs on its way to another cluster, if it needs one.
     pub(super) fn prefix_for(&mut self, account: AccountNo, message: &Message<'_>) -> Option<[u8; PREFIX_BYTES]> {
-        let mut is_needed = places_stream(message.subject);
+        let mut is_needed = depends_on_cluster(message.subject);
         self.neighbours.replies.index.visit(message.reply(), |of| is_needed |= of == account);
         self.own_prefix().filter(|_| is_needed && !broken(Rule::NoReplyPrefix))
     }

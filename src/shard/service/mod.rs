@@ -126,10 +126,10 @@ impl ServiceMessage<'_> {
         self.awaited?.return_path(self.account, self.reply)
     }
 
-    /// Of a request that [places a stream](purpose::places_stream), and that a connection of this shard has brought: the
+    /// Of a request that [depends on it](purpose::depends_on_cluster), and that a connection of this shard has brought: the
     /// cluster of its client, if that is another one.
     pub(crate) fn client_cluster(&self) -> Option<&str> {
-        self.replies.filter(|_| purpose::places_stream(self.subject))?.cluster_of(self.account, self.reply)
+        self.replies.filter(|_| purpose::depends_on_cluster(self.subject))?.cluster_of(self.account, self.reply)
     }
 }
 

@@ -116,11 +116,13 @@ fn jetstream_call(subject: &[u8]) -> Option<&[u8]> {
     behind_domain.or_else(|| rest.strip_prefix(b"API."))
 }
 
-/// Whether a subject asks JetStream for a new stream, which goes to the cluster of its client.
+/// Whether a subject asks JetStream for a new stream, which goes to the cluster of its client, or for an info, which names the
+/// mirrors there first.
 #[inline]
-pub(crate) fn places_stream(subject: &[u8]) -> bool {
-    jetstream_call(subject)
-        .is_some_and(|call| call.starts_with(b"STREAM.CREATE.") || call.starts_with(b"STREAM.RESTORE."))
+pub(crate) fn depends_on_cluster(subject: &[u8]) -> bool {
+    jetstream_call(subject).is_some_and(|call| {
+        ["STREAM.CREATE.", "STREAM.RESTORE.", "STREAM.INFO."].iter().any(|it| call.starts_with(it.as_bytes()))
+    })
 }
 
 /// Whether a subject asks a consumer for messages.

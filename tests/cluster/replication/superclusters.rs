@@ -129,6 +129,7 @@ fn a_stream_lies_in_the_cluster_of_its_client_or_where_it_fits() {
     let alternates = info(&mut west, "THREE")["alternates"].take();
     let place_of = |name| alternates.as_array()?.iter().find(|it| it["name"] == name)?["cluster"].as_str();
     assert_eq!([place_of("THREE"), place_of("MIRROR")], [Some("E"), Some("W")]);
+    assert_eq!(alternates[0]["name"], "MIRROR");
 }
 
 #[test]
