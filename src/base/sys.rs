@@ -204,14 +204,23 @@ pub(crate) fn pin(cpu: usize) -> io::Result<()> {
 
 /// The kernel's release, such as `6.1.0-13-amd64`.
 pub(crate) fn kernel_release() -> io::Result<String> {
+    uname(|names| &names.release)
+}
+
+/// The name of this machine.
+pub(crate) fn host_name() -> io::Result<String> {
+    uname(|names| &names.nodename)
+}
+
+fn uname(field: fn(&libc::utsname) -> &[libc::c_char]) -> io::Result<String> {
     // SAFETY: a utsname consists of character arrays; all zero is a valid value.
     let mut names: libc::utsname = unsafe { mem::zeroed() };
     // SAFETY: `names` is a live, writable utsname, which is all that uname writes to.
     let code = unsafe { libc::uname(&mut names) };
     outcome(code.into())?;
     // SAFETY: uname ends each of its strings with NUL inside the array, and `names` outlives the borrow.
-    let release = unsafe { CStr::from_ptr(names.release.as_ptr()) };
-    Ok(release.to_string_lossy().into_owned())
+    let text = unsafe { CStr::from_ptr(field(&names).as_ptr()) };
+    Ok(text.to_string_lossy().into_owned())
 }
 
 /// Makes each of the three calls of io_uring, on a small one that is closed again.

@@ -65,6 +65,10 @@ pub struct Options {
 
     /// Log file; standard error if absent.
     pub log_file: Option<PathBuf>,
+    /// Without a log file, log to the local syslog daemon.
+    pub syslog: bool,
+    /// URL of a syslog daemon to use instead.
+    pub remote_syslog: Option<String>,
     /// Write DBG lines.
     pub debug: bool,
     /// Write TRC lines, the raw protocol.
@@ -295,6 +299,8 @@ impl Default for Options {
             pid_file: None,
             ports_file_dir: None,
             log_file: None,
+            syslog: false,
+            remote_syslog: None,
             debug: false,
             trace: false,
             trace_headers: false,

@@ -18,3 +18,4 @@ mod package;
 mod prometheus;
 mod reload;
 mod reload_access;
+mod syslog;

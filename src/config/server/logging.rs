@@ -89,14 +89,19 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     )
     .compared(compare!(logfile_max_num))
     .field("LogMaxFiles"),
-    Key::<Options>::boolean(&["syslog"], "false", "Log to syslog", |_, _| ())
-        .live()
-        .without_effect_because(NO_SYSLOG)
-        .switch(&["-s"]),
-    Key::<Options>::text(&["remote_syslog"], "\"\"", "Syslog server, udp://host:514", |_, _| Ok(()))
-        .live()
-        .without_effect_because(NO_SYSLOG)
-        .flag(&["-r"], "address"),
+    switch!(&["syslog"], "false", "Log to the local syslog daemon", syslog).live().switch(&["-s"]),
+    Key::<Options>::text(
+        &["remote_syslog"],
+        "\"\"",
+        "Log to syslog at udp://host:port, tcp://host:port or unix:///path",
+        |options, url| {
+            options.remote_syslog = (!url.is_empty()).then(|| url.to_owned());
+            Ok(())
+        },
+    )
+    .compared(compare!(remote_syslog))
+    .live()
+    .flag(&["-r"], "address"),
     number!(
         limit,
         &["max_traced_msg_len"],
@@ -124,5 +129,3 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     )
     .live(),
 ];
-
-const NO_SYSLOG: &str = "there is no output to syslog; logging as without it";

@@ -71,9 +71,7 @@ impl Style {
     }
 
     /// The line of an event: its message, then its fields.
-    pub(super) fn event_line(&self, now: SystemTime, event: &Event<'_>) -> String {
-        let metadata = event.metadata();
-        let level = Level::of(*metadata.level(), metadata.target());
+    pub(super) fn event_line(&self, now: SystemTime, level: Level, event: &Event<'_>) -> String {
         if self.format == LogFormat::Json {
             return json::event_line(self, now, level, event);
         }
@@ -100,6 +98,11 @@ impl Style {
         }
         line
     }
+}
+
+/// A line of text without process, time and level; one of JSON as it is.
+pub(super) fn without_prefix(line: &str) -> &str {
+    line.strip_prefix('[').and_then(|line| line.splitn(3, "] ").nth(2)).unwrap_or(line)
 }
 
 /// Puts the message into the line and everything else behind it.

@@ -10,7 +10,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use super::LogConfig;
-use super::format::Style;
+use super::format::{self, Style};
 use super::queue::Queue;
 use crate::config::LogFormat;
 
@@ -117,7 +117,8 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     }
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        self.queue.push(self.settings.style().event_line(SystemTime::now(), event));
+        let level = format::Level::of(*event.metadata().level(), event.metadata().target());
+        self.queue.push(level, self.settings.style().event_line(SystemTime::now(), level, event));
     }
 }
 
@@ -141,7 +142,7 @@ mod tests {
         receiver
             .try_iter()
             .map(|item| match item {
-                Item::Line(line) => line,
+                Item::Line(_, line) => line,
                 other => panic!("{other:?}"),
             })
             .collect()

@@ -14,6 +14,7 @@ mod json;
 mod layer;
 mod output;
 mod queue;
+mod syslog;
 mod thread;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -62,8 +63,10 @@ pub(crate) fn traced_bytes_max() -> usize {
 /// Where the log goes and what it contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogConfig {
-    /// File to append to; standard error if absent.
+    /// File to append to.
     pub(crate) file: Option<PathBuf>,
+    /// Counts without a file. Without either, lines go to standard error.
+    pub(crate) syslog: Option<syslog::Destination>,
     /// Text or JSON.
     pub(crate) format: LogFormat,
     /// Write DBG lines.
@@ -92,6 +95,7 @@ impl From<&Options> for LogConfig {
     fn from(options: &Options) -> Self {
         Self {
             file: options.log_file.clone(),
+            syslog: syslog::Destination::of(options),
             format: options.log_format,
             debug: options.debug,
             trace: options.trace || options.trace_headers,
@@ -161,7 +165,9 @@ impl Logging {
     /// When the new file cannot be opened. Nothing has changed then.
     pub(crate) fn prepare(&self, old: &LogConfig, new: &LogConfig) -> Result<LogChange, LogError> {
         let zone = self.settings.zone(new.utc);
-        let output = (old.file != new.file).then(|| Output::open(new, zone)).transpose()?;
+        let output = (old.file != new.file || new.file.is_none() && old.syslog != new.syslog)
+            .then(|| Output::open(new, zone))
+            .transpose()?;
         Ok(LogChange { config: new.clone(), output })
     }
 

@@ -1,4 +1,4 @@
-//! Where lines end up: standard error, or a file that is rotated and reopened.
+//! Where lines end up: standard error, syslog, or a file that is rotated and reopened.
 //!
 //! Used by the logger thread alone, which may block on it.
 
@@ -10,13 +10,16 @@ use std::time::SystemTime;
 
 use jiff::tz::TimeZone;
 
-use super::format::written;
+use super::format::{Level, Style, written};
+use super::syslog::Syslog;
 use super::{LogConfig, LogError};
 
 #[derive(Debug)]
 pub(super) enum Output {
     Stderr,
     File(LogFile),
+    /// With standard error for what it does not take.
+    Syslog(Syslog),
 }
 
 #[derive(Debug)]
@@ -45,7 +48,7 @@ pub(super) enum Rotation {
 impl Output {
     pub(super) fn open(config: &LogConfig, zone: TimeZone) -> Result<Self, LogError> {
         let Some(path) = &config.file else {
-            return Ok(Self::Stderr);
+            return Ok(config.syslog.clone().map(Syslog::new).map_or(Self::Stderr, Self::Syslog));
         };
         let file = LogFile::open(path, config, zone);
         file.map(Self::File).map_err(|error| LogError::File(path.clone(), error))
@@ -63,9 +66,15 @@ impl Output {
         matches!(self, Self::Stderr) && io::stderr().is_terminal()
     }
 
+    /// `false` if the line is left for [`Output::write`].
+    pub(super) fn send_to_syslog(&mut self, style: &Style, level: Level, line: &str) -> bool {
+        let Self::Syslog(syslog) = self else { return false };
+        syslog.send(style, level, line)
+    }
+
     pub(super) fn write(&mut self, text: &[u8]) -> io::Result<()> {
         match self {
-            Self::Stderr => io::stderr().write_all(text),
+            Self::Stderr | Self::Syslog(_) => io::stderr().write_all(text),
             Self::File(log) => log.write(text),
         }
     }
@@ -73,7 +82,7 @@ impl Output {
     /// Whether `pending` more bytes would be the moment to rotate.
     pub(super) fn is_full_with(&self, pending: usize) -> bool {
         match self {
-            Self::Stderr => false,
+            Self::Stderr | Self::Syslog(_) => false,
             Self::File(log) => log.size_limit > 0 && log.bytes + pending as u64 > log.rotate_above,
         }
     }

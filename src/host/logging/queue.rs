@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use super::format::Style;
+use super::format::{Level, Style};
 use super::output::Output;
 
 /// Lines that may wait to be written.
@@ -17,7 +17,7 @@ pub(crate) const QUEUE_BYTES: usize = 16 << 20;
 #[derive(Debug)]
 pub(super) enum Item {
     /// Write this line.
-    Line(String),
+    Line(Level, String),
     /// Close and reopen the file.
     Reopen,
     /// Write somewhere else, if an output is given, and lines of the log's own in this style.
@@ -41,10 +41,10 @@ impl Queue {
     }
 
     /// Queues a line, or drops it when the queue is full.
-    pub(super) fn push(&self, line: String) {
+    pub(super) fn push(&self, level: Level, line: String) {
         let bytes = line.len();
         let waiting = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if waiting > QUEUE_BYTES || self.sender.try_send(Item::Line(line)).is_err() {
+        if waiting > QUEUE_BYTES || self.sender.try_send(Item::Line(level, line)).is_err() {
             self.taken(bytes);
             self.count_dropped(1);
         }
@@ -80,7 +80,7 @@ mod tests {
     fn a_full_queue_drops_and_counts() {
         let (queue, receiver) = Queue::new(2);
         for n in 0..5 {
-            queue.push(format!("{n}"));
+            queue.push(Level::Info, format!("{n}"));
         }
         assert_eq!(queue.take_dropped(), 3);
         assert_eq!(queue.take_dropped(), 0);
@@ -92,7 +92,7 @@ mod tests {
     fn bytes_are_bounded() {
         let (queue, receiver) = Queue::new(100);
         for _ in 0..100 {
-            queue.push("x".repeat(1 << 20));
+            queue.push(Level::Info, "x".repeat(1 << 20));
         }
         let waiting = receiver.len();
         assert!((16..=18).contains(&waiting), "{waiting} lines of 1 MiB wait");

@@ -77,9 +77,11 @@ impl Writer {
 
     fn take(&mut self, item: Item) {
         match item {
-            Item::Line(line) => {
+            Item::Line(level, line) => {
                 self.queue.taken(line.len());
-                self.add(&line);
+                if !self.output.send_to_syslog(&self.style, level, &line) {
+                    self.add(&line);
+                }
             }
             Item::Reopen => {
                 self.write_batch();
@@ -113,7 +115,7 @@ impl Writer {
     /// Writes a line of the log's own at once. False if that failed.
     fn say(&mut self, level: Level, text: &str) -> bool {
         let line = self.style.line(SystemTime::now(), level, text);
-        self.output.write(line.as_bytes()).is_ok()
+        self.output.send_to_syslog(&self.style, level, &line) || self.output.write(line.as_bytes()).is_ok()
     }
 
     fn write_batch(&mut self) {
@@ -146,7 +148,9 @@ impl Writer {
 
     fn reopen(&mut self) {
         let (level, text) = match &mut self.output {
-            Output::Stderr => (Level::Info, "File log re-open ignored, not a file logger".to_owned()),
+            Output::Stderr | Output::Syslog(_) => {
+                (Level::Info, "File log re-open ignored, not a file logger".to_owned())
+            }
             Output::File(log) => match log.reopen() {
                 Ok(()) => (Level::Info, "File log re-opened".to_owned()),
                 Err(error) => (Level::Error, reopen_failed(&error)),
@@ -203,14 +207,14 @@ mod tests {
         let (file, moved) = (dir.path().join("log"), dir.path().join("moved"));
         let log = start(&file, 0);
         for n in 0..1000 {
-            log.queue().push(format!("line {n}\n"));
+            log.queue().push(Level::Info, format!("line {n}\n"));
         }
         assert!(log.flush());
         assert_eq!(fs::read_to_string(&file).unwrap().lines().count(), 1000);
         fs::rename(&file, &moved).unwrap();
-        log.queue().push("still here\n".to_owned());
+        log.queue().push(Level::Info, "still here\n".to_owned());
         log.reopen();
-        log.queue().push("new\n".to_owned());
+        log.queue().push(Level::Info, "new\n".to_owned());
         assert!(log.flush());
         assert!(fs::read_to_string(&moved).unwrap().ends_with("line 999\nstill here\n"));
         assert_eq!(fs::read_to_string(&file).unwrap(), "[5] [INF] File log re-opened\nnew\n");
@@ -223,7 +227,7 @@ mod tests {
         let file = dir.path().join("log");
         let log = start(&file, 100);
         for n in 0..30 {
-            log.queue().push(format!("line number {n:02}\n"));
+            log.queue().push(Level::Info, format!("line number {n:02}\n"));
         }
         assert!(log.flush());
         let mut files: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -255,7 +259,7 @@ mod tests {
         let config = LogConfig { file: Some(file.clone()), size_limit: 200, files_max: 3, ..LogConfig::default() };
         let log = start_with(config);
         for n in 0..100 {
-            log.queue().push(format!("line number {n:02}\n"));
+            log.queue().push(Level::Info, format!("line number {n:02}\n"));
             assert!(log.flush());
         }
         let files = || fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -275,8 +279,8 @@ mod tests {
         let file = dir.path().join("log");
         std::os::unix::fs::symlink("/dev/full", &file).unwrap();
         let log = start(&file, 0);
-        log.queue().push("lost\n".to_owned());
-        log.queue().push("lost too\n".to_owned());
+        log.queue().push(Level::Info, "lost\n".to_owned());
+        log.queue().push(Level::Info, "lost too\n".to_owned());
         assert!(log.flush());
         fs::remove_file(&file).unwrap();
         log.reopen();
