@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::accounts::Account;
 use super::api::answers::{SequencePair, StreamState};
 use super::api::config::consumer::ConsumerConfig;
+use super::api::config::origins::StreamSourceInfo;
 use super::api::config::stream::{StorageType, StreamConfig};
 use super::api::time::WireTime;
 use super::cluster::{ClusterSnapshot, group_name};
@@ -12,7 +13,7 @@ use crate::storage::consumer::Pair;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::replication::{Role, Status};
 
-/// Streams and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
+/// Streams, sources and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
 pub(crate) const PLACES_AT_ONCE: usize = 512;
 
 /// Replicas of one log that one snapshot names as not current.
@@ -132,6 +133,13 @@ pub(crate) struct ConsumerSummary {
     pub(crate) num_waiting: u64,
 }
 
+/// How far a stream is with those that it copies. Only its leader knows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origins {
+    pub(crate) mirror: Option<Box<StreamSourceInfo>>,
+    pub(crate) sources: Vec<StreamSourceInfo>,
+}
+
 /// What there is of what somebody asks after.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Found {
@@ -148,6 +156,7 @@ pub(crate) struct StreamSnapshot {
     pub(crate) config: Arc<StreamConfig>,
     pub(crate) created: WireTime,
     pub(crate) state: StreamState,
+    pub(crate) origins: Origins,
     /// Its number in the cluster.
     pub(crate) number: Option<u64>,
     /// What its replica here knows of its group; `None` if it has only one. A follower has the committed `state`.

@@ -201,3 +201,20 @@ fn series_follow_a_restart_and_a_reload() {
     config.reload(&server, &text(""));
     Metrics::when(&server, "it is not served", |it| it.sum("leat_streams", "") + it.sum("leat_consumers", "") == 0);
 }
+
+#[test]
+fn mirrors_and_sources_are_reported() {
+    let server = Server::builder().shards(2).monitor().args(&["-js", "-sd", "store"]).start();
+    let mut api = JsApi::new(server.client());
+    api.create_stream("S", &json!({"subjects": ["a", "b"]}));
+    let part = |subject| json!({"name": "S", "filter_subject": subject});
+    let away = json!({"name": "AWAY", "external": {"api": "far.API", "deliver": "near"}});
+    api.expect("STREAM.CREATE.ALL", &json!({"name": "ALL", "sources": [part("a"), part("b"), away]}));
+    api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "S"}}));
+    api.store("a", 3);
+    wait_until("all is copied", PATIENCE, || api.messages("M") + api.messages("ALL") == 6);
+    let jsz = server.get_json("/jsz?streams=1");
+    let streams = jsz["account_details"][0]["stream_detail"].as_array().expect("a list");
+    assert!(streams.iter().any(|it| it["mirror"]["name"] == "S" && it["mirror"]["lag"] == 0), "{jsz}");
+    assert!(streams.iter().any(|it| it["sources"][2]["active"].is_i64()), "{jsz}");
+}

@@ -9,7 +9,8 @@ use crate::jetstream::api::answers::{SequencePair, StreamState};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::jetstream::report::{
-    ConsumerSnapshot, Found, JetStreamSnapshot, LAGGING_MAX, ListWant, PLACES_AT_ONCE, Place, Sought, StreamSnapshot,
+    ConsumerSnapshot, Found, JetStreamSnapshot, LAGGING_MAX, ListWant, Origins, PLACES_AT_ONCE, Place, Sought,
+    StreamSnapshot,
 };
 use crate::storage::consumer::{Consumer, Pair};
 use crate::storage::log::Incarnation;
@@ -77,8 +78,8 @@ impl Home {
             std::iter::once(Place { stream: of, consumer: None }).chain(consumers)
         });
         let places = places.filter(|place| want.after.is_none_or(|after| *place > after));
-        let places = places.take(PLACES_AT_ONCE).collect::<Vec<_>>();
-        snapshot.add_more(places.last().copied().filter(|_| places.len() == PLACES_AT_ONCE));
+        let (places, more_after) = self.page_of(places);
+        snapshot.add_more(more_after);
         for places in places.chunk_by(|one, other| one.stream == other.stream) {
             if !self.streams.contains_key(&places[0].stream) {
                 self.list_follower(context, places, snapshot);
@@ -91,6 +92,26 @@ impl Home {
                 }
             }
         }
+    }
+
+    /// The places that fill one page, and the last of them if there may be more.
+    pub(super) fn page_of(&self, places: impl Iterator<Item = Place>) -> (Vec<Place>, Option<Place>) {
+        let (mut page, mut rows) = (Vec::new(), 0);
+        for place in places {
+            let stream = self.streams.get(&place.stream).filter(|_| place.consumer.is_none());
+            rows += 1 + stream.map_or(0, |entry| entry.config.sources.len());
+            page.push(place);
+            if rows >= PLACES_AT_ONCE {
+                return (page, Some(place));
+            }
+        }
+        (page, None)
+    }
+
+    pub(super) fn report_origins(&self, context: &Context<'_>, of: Incarnation) -> Origins {
+        let Some(entry) = self.streams.get(&of) else { return Origins::default() };
+        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
+        Origins { mirror: mirror.map(Box::new), sources }
     }
 
     /// Adds consecutive places of one replica that follows.
@@ -127,6 +148,7 @@ impl Home {
             config: entry.config.clone(),
             created: WireTime(Some(entry.shown_created())),
             state,
+            origins: if wants_state { self.report_origins(context, of) } else { Origins::default() },
             number: entry.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact,
@@ -144,6 +166,7 @@ impl Home {
             config: Arc::new(known.config),
             created: WireTime(Some(known.began.unwrap_or(known.created))),
             state: shown_state(stream.rough_state(), listed),
+            origins: Origins::default(),
             number: known.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact: true,

@@ -13,6 +13,7 @@ use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::Account;
 use crate::jetstream::api::answers::{ClusterInfo, PeerInfo, SequencePair, StreamState};
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::api::config::origins::StreamSourceInfo;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::ClusterSnapshot;
@@ -225,6 +226,10 @@ struct StreamDetail<'a> {
     consumer_detail: Vec<ConsumerDetail<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     direct_consumer_detail: Vec<ConsumerDetail<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<&'a StreamSourceInfo>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    sources: &'a [StreamSourceInfo],
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_raft_group: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -538,6 +543,8 @@ impl Everything {
                 state: &stream.state,
                 consumer_detail: details(false),
                 direct_consumer_detail: if params.direct_consumers { details(true) } else { Vec::new() },
+                mirror: stream.origins.mirror.as_deref(),
+                sources: &stream.origins.sources,
                 consumer_raft_groups: groups.collect(),
                 stream_raft_group: group,
                 cluster,
