@@ -109,6 +109,8 @@ pub(crate) struct StreamSummary {
     pub(crate) bytes: u64,
     pub(crate) first_seq: u64,
     pub(crate) last_seq: u64,
+    pub(crate) subjects: u64,
+    pub(crate) origins: Origins,
     /// `None` where another server leads.
     pub(crate) consumers: Option<usize>,
     /// `None` if it has only one replica.
@@ -127,6 +129,9 @@ pub(crate) struct ConsumerSummary {
     pub(crate) is_durable: bool,
     pub(crate) delivered: Pair,
     pub(crate) ack_floor: Pair,
+    /// Since the last delivery and the last acknowledgement, if there was one.
+    pub(crate) since_delivery_ns: Option<i64>,
+    pub(crate) since_ack_ns: Option<i64>,
     pub(crate) num_pending: u64,
     pub(crate) num_ack_pending: u64,
     pub(crate) num_redelivered: u64,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Context, Home};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
-use crate::jetstream::report::{ConsumerSummary, PLACES_AT_ONCE, Place, StreamSummary, Summaries};
+use crate::jetstream::report::{ConsumerSummary, Place, StreamSummary, Summaries};
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::store::ConsumerKey;
 
@@ -30,8 +30,8 @@ impl Home {
                 begun.is_none().then_some(None).into_iter().chain(store.consumers_from(stream, from).map(Some));
             numbers.map(move |consumer| Place { stream, consumer })
         });
-        let places: Vec<_> = places.take(PLACES_AT_ONCE).collect();
-        summaries.more.extend(places.get(PLACES_AT_ONCE - 1).map(|last| (self.log, *last)));
+        let (places, more_after) = self.page_of(places);
+        summaries.more.extend(more_after.map(|last| (self.log, last)));
         for Place { stream, consumer } in places {
             match consumer {
                 None => summaries.streams.extend(self.stream_summary(context, stream)),
@@ -56,6 +56,8 @@ impl Home {
                 bytes: state.bytes,
                 first_seq: state.first_seq,
                 last_seq: state.last_seq,
+                subjects: state.subjects,
+                origins: self.report_origins(context, of),
                 consumers,
                 is_current: status.is_none() || context.groups.is_current(of),
                 status,
@@ -82,6 +84,8 @@ impl Home {
             is_durable: entry.config.is_durable(),
             delivered: info.delivered,
             ack_floor: info.ack_floor,
+            since_delivery_ns: info.delivered_at.map(|at| context.now.tick() - at),
+            since_ack_ns: info.acknowledged_at.map(|at| context.now.tick() - at),
             num_pending: info.num_pending,
             num_ack_pending: info.num_ack_pending,
             num_redelivered: info.num_redelivered,

@@ -98,10 +98,10 @@ impl JszParams {
 /// What JetStream has altogether, or one account.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Stats {
-    memory: u64,
-    storage: u64,
-    reserved_memory: u64,
-    reserved_storage: u64,
+    pub(crate) memory: u64,
+    pub(crate) storage: u64,
+    pub(crate) reserved_memory: u64,
+    pub(crate) reserved_storage: u64,
     accounts: usize,
     /// Raft groups: the meta group and the replicated streams. Consumers have none of their own.
     ha_assets: u64,
@@ -344,7 +344,7 @@ impl Stats {
 
     /// Those of an account, with its bytes on all servers. Its limits count as reserved; no limit is the largest number,
     /// as the reference has it.
-    fn of_account(account: &Account) -> Self {
+    pub(crate) fn of_account(account: &Account) -> Self {
         let StorageLimits { max_memory, max_storage, .. } = account.general_limits().unwrap_or_default();
         Self {
             memory: count(account.usage.stored_in_cluster(None, true)),
@@ -435,7 +435,7 @@ impl Totals {
 /// What all shards have said.
 #[derive(Default)]
 pub(crate) struct Everything {
-    accounts: Arc<Vec<Account>>,
+    pub(crate) accounts: Arc<Vec<Account>>,
     reserved: (i64, i64),
     /// `None` on a standalone server.
     pub(crate) cluster: Option<ClusterSnapshot>,

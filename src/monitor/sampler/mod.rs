@@ -21,6 +21,7 @@ use super::process::ProcessUsage;
 use super::{Facts, Source, reporter};
 use crate::base::clock::Moment;
 use crate::base::sys::thread_cpu_time;
+use crate::jetstream::accounts::Account;
 use crate::jetstream::cluster::ClusterSnapshot;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 
@@ -60,6 +61,7 @@ pub(super) struct Vitals {
     /// Those that have answered.
     pub(super) shards: Vec<ShardSnapshot>,
     pub(super) jetstream: Option<Totals>,
+    pub(super) accounts: Arc<Vec<Account>>,
     pub(super) cluster: Option<ClusterSnapshot>,
     pub(super) resident_bytes: u64,
     pub(super) processor_seconds: f64,
@@ -94,6 +96,7 @@ impl Sampler {
         Vitals {
             taken: Moment::now(),
             jetstream: Totals::new(&facts, &all),
+            accounts: all.accounts,
             cluster: all.cluster,
             resident_bytes: self.usage.memory(),
             processor_seconds: self.usage.processor_seconds(),
