@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::support::jwt::World;
 use crate::support::{Client, PATIENCE, Server, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
@@ -613,4 +614,13 @@ fn json_is_served_as_such(shards: usize) {
     let index = server.get("/");
     assert_eq!(index.status, 200);
     assert!(index.header("content-type").starts_with("text/html"), "{}", index.header("content-type"));
+}
+
+#[test]
+fn varz_shows_the_operators() {
+    let world = World::new();
+    let config = world.config(&json!({}));
+    let varz = config.server().monitor().start().get_json("/varz");
+    assert_eq!(varz["trusted_operators_jwt"], json!([world.operator_jwt]));
+    assert_eq!(varz["trusted_operators_claim"][0]["sub"], world.operator.public_key());
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread::available_parallelism;
 
 use serde::Serialize;
+use serde_json::Value;
 
 use super::jsz::{self, Overview};
 use super::routez::links;
@@ -17,6 +18,7 @@ use crate::monitor::{Facts, LogReport, ServiceReport};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::snapshot::{ConnKind, Counters, Flow, PerKind, ShardSnapshot, Want};
 use crate::storage::log::Written;
+use crate::wire::jwt::Token;
 
 /// What `/varz` needs to know about this process and its HTTP requests.
 pub(crate) struct Surroundings {
@@ -97,6 +99,10 @@ pub(crate) struct Varz<'a> {
     tags: &'a [String],
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     metadata: BTreeMap<&'a str, &'a str>,
+    #[serde(skip_serializing_if = "is_default")]
+    trusted_operators_jwt: Vec<&'a str>,
+    #[serde(skip_serializing_if = "is_default")]
+    trusted_operators_claim: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_account: Option<&'a str>,
     slow_consumer_stats: PerKind,
@@ -307,6 +313,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
     let tls = options.tls.as_ref();
     let has_tls = options.https_port.is_some();
     let (sum, of_clients, routes) = (total(shards), client_flow(shards), links(shards, ConnKind::Route));
+    let operators = &options.access.operators.operators;
     let notice = facts.overview.notice();
     Varz {
         server_id: &facts.server_id,
@@ -370,6 +377,8 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         config_digest: &facts.config_digest,
         tags: &options.server_tags,
         metadata: options.server_metadata.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect(),
+        trusted_operators_jwt: operators.iter().map(Token::text).collect(),
+        trusted_operators_claim: operators.iter().filter_map(Token::document).collect(),
         system_account: (!options.access.no_system_account).then(|| options.access.system_account_name()),
         slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
         stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
