@@ -38,6 +38,7 @@ use crate::base::clock::Moment;
 use crate::config::Options;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::Overview;
+use crate::wire::tls::ocsp;
 
 /// Where the numbers come from: the broker, or a test.
 pub trait Source: Send + Sync + 'static {
@@ -85,6 +86,8 @@ pub struct Facts {
     pub(crate) total_connections: u64,
     /// When the first of the certificates for clients expires; `None` without TLS.
     pub(crate) certificate_not_after: Option<SystemTime>,
+    /// Responses about the certificates of peers.
+    pub(crate) ocsp_cache: ocsp::Cache,
     /// Whether clients can connect.
     pub(crate) readiness: Readiness,
     /// Where the files of the store are; `None` if there are none.

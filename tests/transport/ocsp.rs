@@ -38,6 +38,23 @@ fn reload(config: &Config, server: &Server, text: &str) {
 }
 
 #[test]
+fn varz_has_the_figures_of_the_cache() {
+    let responder = Responder::start();
+    responder.issue("revoked", |_| ());
+    responder.revoke("revoked");
+    let config = Config::new(&checking(&responder, ""));
+    let server = config.server().monitor().start();
+    assert_eq!(["client", "client", "revoked"].map(|name| gets_in(&responder, &server, name)), [true, true, false]);
+    let varz = server.get_json("/varz");
+    assert_eq!(varz["tls_ocsp_peer_verify"], true);
+    let expected = serde_json::json!({
+        "cache_type": "local", "cache_hits": 1, "cache_misses": 2,
+        "cached_responses": 2, "cached_good_responses": 1, "cached_revoked_responses": 1,
+    });
+    assert_eq!(varz["ocsp_peer_cache"], expected);
+}
+
+#[test]
 fn the_mode_says_which_certificates_get_staples() {
     skip_on_peer("the_mode_says_which_certificates_get_staples");
     let responder = Responder::start();

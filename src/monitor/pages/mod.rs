@@ -15,3 +15,4 @@ pub(crate) mod statsz;
 pub(crate) mod subsz;
 pub(crate) mod varz;
 pub(crate) mod varz_links;
+mod varz_ocsp;

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::jsz::{self, Overview};
 use super::routez::links;
 use super::varz_links::{Cluster, Gateway, Leaf, cluster, gateway, leaf, tls_timeout};
+use super::varz_ocsp::{PeerCache, verifies_peers};
 use crate::base::clock::{Moment, timestamp};
 use crate::base::version::{COMPATIBLE_WITH, VERSION};
 use crate::config::IoMethod;
@@ -43,6 +44,8 @@ pub(crate) struct Varz<'a> {
     tls_required: bool,
     #[serde(skip_serializing_if = "is_default")]
     tls_verify: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    tls_ocsp_peer_verify: bool,
     #[serde(skip_serializing_if = "is_default")]
     connect_urls: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -105,6 +108,8 @@ pub(crate) struct Varz<'a> {
     trusted_operators_claim: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     system_account: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ocsp_peer_cache: Option<PeerCache>,
     slow_consumer_stats: PerKind,
     stale_connection_stats: PerKind,
     disk_io_wait_stats: DiskWaits,
@@ -146,6 +151,8 @@ struct WebSocket<'a> {
     allowed_origins: &'a [String],
     #[serde(skip_serializing_if = "is_default")]
     compression: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    tls_ocsp_peer_verify: bool,
 }
 
 fn websocket(facts: &Facts) -> WebSocket<'_> {
@@ -166,6 +173,7 @@ fn websocket(facts: &Facts) -> WebSocket<'_> {
         same_origin: options.same_origin,
         allowed_origins: &options.allowed_origins,
         compression: options.compression,
+        tls_ocsp_peer_verify: verifies_peers(options.tls.as_ref()),
     }
 }
 
@@ -326,6 +334,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         auth_required: options.auth_required(),
         tls_required: options.requires_tls(),
         tls_verify: tls.is_some_and(|tls| tls.verify),
+        tls_ocsp_peer_verify: verifies_peers(tls),
         connect_urls: notice.connect_urls,
         ws_connect_urls: notice.ws_connect_urls,
         max_connections: options.max_connections,
@@ -380,6 +389,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         trusted_operators_jwt: operators.iter().map(Token::text).collect(),
         trusted_operators_claim: operators.iter().filter_map(Token::document).collect(),
         system_account: (!options.access.no_system_account).then(|| options.access.system_account_name()),
+        ocsp_peer_cache: PeerCache::new(facts),
         slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
         stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
         disk_io_wait_stats: DiskWaits { waiters: 0, waits: 0, wait_time: 0, max_wait_time: 0 },

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::varz_ocsp::verifies_peers;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
@@ -59,6 +60,8 @@ pub(super) struct Leaf<'a> {
     listener: Option<Listener>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     remotes: Vec<Hub<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    tls_ocsp_peer_verify: bool,
 }
 
 #[derive(Serialize)]
@@ -69,6 +72,8 @@ struct Hub<'a> {
     urls: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     deny: Denied<'a>,
+    #[serde(skip_serializing_if = "is_default")]
+    tls_ocsp_peer_verify: bool,
 }
 
 #[derive(Default, PartialEq, Serialize)]
@@ -158,6 +163,7 @@ pub(super) fn leaf(facts: &Facts) -> Leaf<'_> {
         tls_timeout: remote.tls.as_ref().map(|tls| tls.timeout().as_secs_f64()),
         urls: remote.urls.iter().map(|url| url.server.address()).collect(),
         deny: Denied { exports: &remote.deny_exports, imports: &remote.deny_imports },
+        tls_ocsp_peer_verify: verifies_peers(remote.tls.as_ref()),
     });
     let (link, port) = (&leafnodes.link, facts.overview.leafnode_port);
     let tls_verify = link.tls.as_ref().is_some_and(|tls| tls.verify);
@@ -165,5 +171,6 @@ pub(super) fn leaf(facts: &Facts) -> Leaf<'_> {
         address: port.map(|port| Address { host: link.host(), port }),
         listener: port.map(|_| Listener { tls_verify, ..Listener::from(link) }),
         remotes: remotes.collect(),
+        tls_ocsp_peer_verify: verifies_peers(link.tls.as_ref()),
     }
 }

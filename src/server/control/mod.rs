@@ -47,7 +47,7 @@ use crate::shard::ServerState;
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::topology::{Outer, Overview};
 use crate::wire::info::ServerInfo;
-use crate::wire::tls::{Context, Current, HandshakeFirst};
+use crate::wire::tls::{Context, Current, HandshakeFirst, ocsp};
 use callout::CalloutThread;
 use ft_group::Role;
 use signals::ControlEvent;
@@ -180,6 +180,7 @@ fn start(
         more_addresses: addresses.iter().skip(1).cloned().collect(),
         monitoring_port: monitoring.as_ref().map_or(0, |monitoring| monitoring.listens_on[0].port()),
         websocket_port: server.websocket_addresses().first().map(SocketAddr::port),
+        ocsp_cache: server.ocsp.cache(),
     });
     let reporter = Arc::new(Reporter::new(source.clone()));
     let (asking, reloads) = bounded(0);
@@ -485,6 +486,7 @@ struct BrokerSource {
     more_addresses: Vec<String>,
     monitoring_port: u16,
     websocket_port: Option<u16>,
+    ocsp_cache: ocsp::Cache,
 }
 
 impl BrokerSource {
@@ -507,6 +509,7 @@ impl Source for BrokerSource {
             more_addresses: self.more_addresses.clone(),
             monitoring_port: self.monitoring_port,
             websocket_port: self.websocket_port,
+            ocsp_cache: self.ocsp_cache.clone(),
             access,
             overview: self.overview.borrow().clone(),
             start: self.started,

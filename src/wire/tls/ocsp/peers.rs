@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -67,6 +68,8 @@ impl PeerCheck {
 pub(crate) struct Cache {
     pub(crate) options: CacheOptions,
     entries: Arc<Mutex<HashMap<[u8; 32], SharedEntry>>>,
+    hits: Arc<AtomicU64>,
+    misses: Arc<AtomicU64>,
 }
 
 /// Locked while a responder is asked, so that all who come with one certificate wait for one request.
@@ -97,6 +100,21 @@ impl Entry {
 }
 
 impl Cache {
+    pub(crate) fn count_lookup(&self, is_hit: bool) {
+        let counter = if is_hit { &self.hits } else { &self.misses };
+        counter.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn hits_and_misses(&self) -> (u64, u64) {
+        (self.hits.load(Relaxed), self.misses.load(Relaxed))
+    }
+
+    /// What the kept responses say, but for those that are being renewed.
+    pub(crate) fn statuses(&self) -> Vec<Status> {
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.values().filter_map(|entry| Some(entry.try_lock().ok()?.response?.status)).collect()
+    }
+
     pub(crate) fn entry(&self, query: &Query) -> SharedEntry {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.len() >= ENTRIES_MAX {

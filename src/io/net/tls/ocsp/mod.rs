@@ -120,6 +120,11 @@ impl Ocsp {
         Ok(())
     }
 
+    /// Its content is the same for all configurations.
+    pub(crate) fn cache(&self) -> Cache {
+        self.cache.clone()
+    }
+
     /// Tells why the server has to stop: a certificate of its own is no longer good.
     pub(crate) fn revocations(&self) -> &Receiver<String> {
         &self.revocations

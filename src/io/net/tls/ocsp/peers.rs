@@ -50,6 +50,7 @@ async fn judge(check: &PeerCheck, query: &Query) -> Result<(), String> {
     // A revocation from a file has not been confirmed by a responder yet.
     let was_answered = matches!(entry.attempt, Some((_, Ok(_))));
     let kept = entry.response.filter(|response| check.cache.options.is_on && was_answered && is_current(response));
+    check.cache.count_lookup(kept.is_some());
     // Whoever has waited for another one's request shares its outcome, or each would wait for all before it.
     let shared = entry.attempt.clone().filter(|(ended, _)| *ended > began).map(|(_, outcome)| outcome);
     let outcome = match kept.map(Ok).or(shared) {
