@@ -45,6 +45,10 @@ struct Route<'a> {
     last_activity: String,
     uptime: String,
     idle: String,
+    #[serde(skip_serializing_if = "is_default")]
+    import: Rules,
+    #[serde(skip_serializing_if = "is_default")]
+    export: Rules,
     pending_size: u64,
     #[serde(flatten)]
     link: Link<'a>,
@@ -115,6 +119,7 @@ pub(crate) fn routez<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], subs: Su
 
 fn route(neighbour: &NeighbourSnapshot, subs: Subs, now: Moment) -> Route<'_> {
     let NeighbourSnapshot { settings, connection, .. } = neighbour;
+    let announced = if let Role::Route(route) = &settings.role { Some(&route.announced) } else { None };
     Route {
         rid: connection.cid,
         remote_id: &settings.server_id,
@@ -125,6 +130,8 @@ fn route(neighbour: &NeighbourSnapshot, subs: Subs, now: Moment) -> Route<'_> {
         last_activity: timestamp(connection.last_activity.label),
         uptime: elapsed(now, connection.start),
         idle: elapsed(now, connection.last_activity),
+        import: announced.map(|may| Rules::from(&may.import)).unwrap_or_default(),
+        export: announced.map(|may| Rules::from(&may.export)).unwrap_or_default(),
         pending_size: connection.pending_bytes,
         link: Link::new(neighbour, subs),
         account: match &settings.role {

@@ -88,6 +88,15 @@ pub(crate) struct RouteSettings {
     pub(crate) has_origins_in_unsub: bool,
     /// The other server is a Leat, and is told [why](crate::shard::service::purpose) a message is sent.
     pub(crate) has_purposes: bool,
+    /// For monitoring. What is enforced is in [`LinkSettings`].
+    pub(crate) announced: RoutePermissions,
+}
+
+/// What the other server says it takes and gives.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RoutePermissions {
+    pub(crate) import: SubjectRules,
+    pub(crate) export: SubjectRules,
 }
 
 /// The accounts whose interest this server tells over a route.

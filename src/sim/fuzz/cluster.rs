@@ -126,7 +126,13 @@ impl Server {
 
     fn links(&mut self) -> Vec<Link> {
         let route = |accounts| {
-            Role::Route(RouteSettings { accounts, has_origins: true, has_origins_in_unsub: true, has_purposes: true })
+            Role::Route(RouteSettings {
+                accounts,
+                has_origins: true,
+                has_origins_in_unsub: true,
+                has_purposes: true,
+                announced: Default::default(),
+            })
         };
         let of_route = Dialect { has_origins: true, has_origins_in_unsub: true, ..Dialect::GATEWAY };
         let of_dedicated = Dialect { names_accounts: false, ..of_route };

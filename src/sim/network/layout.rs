@@ -81,6 +81,7 @@ impl Layout {
                         has_origins: true,
                         has_origins_in_unsub: true,
                         has_purposes: false,
+                        announced: Default::default(),
                     });
                     self.connections.push([(node, role.clone()), (other, role)]);
                 }

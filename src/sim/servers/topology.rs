@@ -181,6 +181,7 @@ impl Node {
             has_origins: true,
             has_origins_in_unsub: true,
             has_purposes: true,
+            announced: Default::default(),
         };
         let settings = LinkSettings {
             server_id: to.process.clone(),

@@ -179,6 +179,7 @@ impl Bridge {
                 has_origins: false,
                 has_origins_in_unsub: false,
                 has_purposes: false,
+                announced: Default::default(),
             }),
             has_dialled: true,
             is_configured: true,

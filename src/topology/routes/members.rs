@@ -13,7 +13,9 @@ use super::{InForce, Routes, Slot, url};
 use crate::config::access::permissions::SubjectRules;
 use crate::config::cluster::PING_INTERVAL_MAX;
 use crate::config::compression::{Agreement, Compression, Mode};
-use crate::shard::neighbours::handover::{Event, Instruction, LinkSettings, Role, RouteAccounts, RouteSettings};
+use crate::shard::neighbours::handover::{
+    Event, Instruction, LinkSettings, Role, RouteAccounts, RoutePermissions, RouteSettings,
+};
 use crate::topology::documents::{Info, Replication, Rules};
 use crate::topology::greeting::Greeting;
 use crate::topology::links::{Candidate, Destination, Reach};
@@ -292,6 +294,10 @@ impl Routes {
                 has_origins: theirs.lnoc,
                 has_origins_in_unsub: theirs.lnocu,
                 has_purposes: theirs.has_purposes,
+                announced: RoutePermissions {
+                    import: theirs.import.as_ref().map(Rules::parsed).unwrap_or_default(),
+                    export: theirs.export.as_ref().map(Rules::parsed).unwrap_or_default(),
+                },
             }),
             has_dialled: basis.dialled.is_some(),
             is_configured: self.is_configured(&theirs.server_id),

@@ -224,3 +224,16 @@ fn links_to_other_servers() {
     let traffic = "msgs bytes in_msgs in_bytes out_msgs out_bytes in_client_msgs out_client_msgs out_client_bytes";
     compare(play, &format!("{traffic} pending pending_size connection.name leafs.compression"));
 }
+
+#[test]
+fn permissions_of_routes() {
+    for kind in KINDS {
+        let permissions = "{permissions {import: in, export {deny: out}}, ";
+        let near = Site::start(Kind::Reference, "near", &cluster_block(None).replacen('{', permissions, 1));
+        let site = Site::start(kind, "it", &cluster_block(Some(&near)));
+        wait_until("the route has those of the other server", PATIENCE, || {
+            let route = &site.server.get_json("/routez")["routes"][0];
+            route["import"] == json!({"allow": ["in"]}) && route["export"] == json!({"deny": ["out"]})
+        });
+    }
+}
