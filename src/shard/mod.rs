@@ -74,7 +74,6 @@ pub mod snapshot;
 pub(crate) mod system;
 mod turn;
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -110,7 +109,7 @@ use self::service::hosted::Hosted;
 use self::service::intake::Intake;
 use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
-use self::snapshot::{ConnSnapshot, Counters};
+use self::snapshot::{ClosedRecords, Counters};
 use crate::auth::{AccessTable, Decision, Looks};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
@@ -405,7 +404,7 @@ pub struct Shard {
     spare_partial: Vec<u8>,
     /// Arguments of a publish that cannot be forwarded as they are.
     rebuilt: Vec<u8>,
-    closed: VecDeque<ConnSnapshot>,
+    closed: ClosedRecords,
     ledger: ledger::Ledger,
     /// Answers that requests to other accounts wait for.
     awaited: Awaited,
@@ -490,7 +489,7 @@ impl Shard {
             read_buffer: Vec::new(),
             spare_partial: Vec::new(),
             rebuilt: Vec::new(),
-            closed: VecDeque::new(),
+            closed: ClosedRecords::default(),
             ledger: ledger::Ledger::default(),
             awaited,
             inquiries: Inquiries::default(),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::support::jwt::World;
-use crate::support::{Client, PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     varz_has_the_fields_that_exporters_read,
@@ -395,6 +395,9 @@ fn connz_remembers_what_connections_had(shards: usize) {
     let closed = |cid: u64| connections(&server, &format!("state=closed&auth=1&cid={cid}"));
     wait_until("both are listed as closed", PATIENCE, || !closed(cid).is_empty() && !closed(stranger_cid).is_empty());
     assert_eq!((&closed(cid)[0]["subscriptions"], &closed(cid)[0]["authorized_user"]), (&json!(2), &json!("alice")));
+    let detailed = connections(&server, &format!("state=closed&subs=detail&cid={cid}"));
+    let subs = detailed[0]["subscriptions_list_detail"].as_array().expect("a list");
+    assert!(subs.len() == 2 && subs.iter().any(|sub| sub["subject"] == "b" && sub["qgroup"] == "q"), "{subs:?}");
     assert_eq!(closed(stranger_cid)[0]["authorized_user"], "mallory");
     assert!(!server.get("/connz?state=any&auth=1").body.contains("guess"));
 }
@@ -623,4 +626,19 @@ fn varz_shows_the_operators() {
     let varz = config.server().monitor().start().get_json("/varz");
     assert_eq!(varz["trusted_operators_jwt"], json!([world.operator_jwt]));
     assert_eq!(varz["trusted_operators_claim"][0]["sub"], world.operator.public_key());
+}
+
+#[test]
+fn subscriptions_of_closed_connections_are_bounded() {
+    skip_on_peer("the reference keeps all");
+    let server = Server::builder().shards(1).monitor().start();
+    for (before, count) in [600, 600, 1025, 1].into_iter().enumerate() {
+        let mut client = server.client();
+        (0..count).for_each(|sid| client.send(format!("SUB {sid:01000} {sid}\r\n")));
+        client.finish_sending();
+        wait_until("it is closed", PATIENCE, || connections(&server, "state=closed").len() > before);
+    }
+    let closed = connections(&server, "state=closed&subs=1");
+    let listed = closed.iter().map(|it| it["subscriptions_list"].as_array().map_or(0, Vec::len));
+    assert_eq!(Vec::from_iter(listed), [0, 600, 0, 1]);
 }

@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
 use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::slots::ConnSlot;
-use crate::shard::snapshot::Want;
+use crate::shard::snapshot::{PLACES_AT_ONCE, Want};
 use crate::wire::errors::CloseReason;
 use crate::wire::info::{self, ClientFacts};
 
@@ -307,18 +307,19 @@ impl Shard {
         }
     }
 
-    /// Keeps what `/connz` shows of a connection that is about to be closed, the number of its subscriptions included.
+    /// Keeps what `/connz` shows of a connection that is about to be closed.
     fn record(&mut self, slot: ConnSlot, reason: CloseReason) {
         if self.config.closed_records == 0 || !self.local.conns[slot].role().has_account() {
             return;
         }
-        if self.closed.len() >= self.config.closed_records {
-            self.closed.pop_front();
-        }
         let mut record = self.conn_snapshot(slot, &Want::default());
+        // Copying more would hold up the shard.
+        if (1..=PLACES_AT_ONCE as u64).contains(&record.subscription_count) {
+            record = self.conn_snapshot(slot, &Want { subscriptions: true, ..Want::default() });
+        }
         record.stop = Some(Moment::now());
         record.reason = Some(reason.monitor_text());
-        self.closed.push_back(record);
+        self.closed.push(record, self.config.closed_records);
     }
 
     /// Closes the socket and forgets the connection.

@@ -33,9 +33,11 @@ impl Shard {
             connections.extend(open().map(|(slot, _)| self.conn_snapshot(slot, want)));
         }
         if want.closed {
-            connections.extend(
-                self.closed.iter().filter(|record| wanted(record.cid) && is_of_account(&record.account)).cloned(),
-            );
+            let chosen = self.closed.newest_first().filter(|(it, _)| wanted(it.cid) && is_of_account(&it.account));
+            connections.extend(chosen.map(|(record, list)| ConnSnapshot {
+                subscriptions: if want.subscriptions { list.to_vec() } else { Vec::new() },
+                ..record.clone()
+            }));
         }
         if let Some(from) = want.connections_from {
             let slots = (from..from.saturating_add(CONNECTIONS_AT_ONCE)).map(ConnSlot::at);
@@ -84,7 +86,8 @@ impl Shard {
             [CloseReason::SlowConsumerPending, CloseReason::SlowConsumerDeadline].map(|it| Some(it.monitor_text()));
         // Most servers have never had one, and need not look.
         let count = count_max.min(self.local.counters.slow_consumers as usize);
-        self.closed.iter().rev().filter(move |record| reasons.contains(&record.reason)).take(count)
+        let records = self.closed.newest_first().map(|(record, _)| record);
+        records.filter(move |record| reasons.contains(&record.reason)).take(count)
     }
 
     /// Subscriptions of clients from some places of the list.

@@ -2,6 +2,7 @@
 //!
 //! A shard never formats JSON and never waits: it copies these values out between two turns.
 
+mod closed;
 mod copy;
 mod traffic;
 
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+pub(super) use closed::ClosedRecords;
 pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 
 use crate::auth::rights::permissions::Permissions;
