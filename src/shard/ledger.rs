@@ -1,21 +1,37 @@
-//! Traffic by account and by kind of connection, at no cost per message: what closed connections have left behind is
-//! kept here, and the open ones are added when somebody asks.
+//! Traffic by account and by kind of connection. That of clients and leafnodes costs nothing per message: what closed
+//! connections have left behind is kept here, and the open ones are added when somebody asks. Routes and gateways carry
+//! many accounts, so each of their messages is entered.
 
 use std::collections::BTreeMap;
 
 use super::connection::conn::{Conn, Traffic};
+use super::neighbours::card::Side;
 use super::snapshot::{AccountSnapshot, Closed, ConnKind, Flow};
 use crate::auth::AccountNo;
 use crate::wire::errors::CloseReason;
 
-/// The sums of a shard's closed connections.
+/// The sums of a shard's closed connections, routes and gateways.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) closed: Closed,
     accounts: BTreeMap<AccountNo, AccountSnapshot>,
+    /// Over routes and over gateways, by the number of the account.
+    carried: Vec<[Flow; 2]>,
 }
 
 impl Ledger {
+    /// Enters traffic with another server, unless its connection belongs to the account.
+    #[inline]
+    pub(super) fn carry(&mut self, side: Side, account: AccountNo, flow: Flow) {
+        if side.is_leaf() {
+            return;
+        }
+        if self.carried.len() <= account.index() {
+            self.carried.resize(account.index() + 1, Default::default());
+        }
+        self.carried[account.index()][usize::from(side == Side::Gateway)] += flow;
+    }
+
     /// Enters a connection that is being closed.
     pub(super) fn close(&mut self, conn: &Conn, reason: CloseReason) {
         let kind = conn.role();
@@ -39,6 +55,12 @@ impl Ledger {
     /// The accounts with these open clients and leafnodes added.
     pub(super) fn accounts<'a>(&self, open: impl Iterator<Item = &'a Conn>) -> BTreeMap<AccountNo, AccountSnapshot> {
         let mut accounts = self.accounts.clone();
+        let used = self.carried.iter().enumerate().filter(|(_, flows)| **flows != [Flow::default(); 2]);
+        for (index, [of_routes, of_gateways]) in used {
+            let account = accounts.entry(AccountNo::at(index)).or_default();
+            account.add_flow(ConnKind::Route, *of_routes);
+            account.add_flow(ConnKind::Gateway, *of_gateways);
+        }
         for conn in open {
             let (account, kind) = (accounts.entry(conn.account).or_default(), conn.role());
             *if kind == ConnKind::Client { &mut account.clients } else { &mut account.leafnodes } += 1;

@@ -31,11 +31,12 @@ pub(crate) struct AccountStat<'a> {
     slow_consumers: u64,
 }
 
-/// Routes and gateways carry many accounts, and count for none of them.
 #[derive(Serialize)]
 struct Amounts {
     #[serde(flatten)]
     all: Amount,
+    gateways: Amount,
+    routes: Amount,
     leafs: Amount,
 }
 
@@ -65,7 +66,12 @@ impl Accstatz<'_> {
 
 impl<'a> AccountStat<'a> {
     pub(crate) fn new(account: &'a AccountFacts, sum: &AccountSnapshot) -> Self {
-        let amounts = |of: fn(Flow) -> Amount| Amounts { all: of(sum.flow), leafs: of(sum.of_leafnodes) };
+        let amounts = |of: fn(Flow) -> Amount| Amounts {
+            all: of(sum.flow),
+            gateways: of(sum.of_gateways),
+            routes: of(sum.of_routes),
+            leafs: of(sum.of_leafnodes),
+        };
         Self {
             acc: &account.name,
             name: &account.name_tag,
@@ -85,7 +91,7 @@ pub(crate) fn want() -> Want {
     Want { accounts: true, ..Want::default() }
 }
 
-/// Each account that has ever had a connection, over all shards.
+/// Each account that has ever had a connection or traffic, over all shards.
 pub(crate) fn sums(shards: &[ShardSnapshot]) -> BTreeMap<AccountNo, AccountSnapshot> {
     let mut sums = BTreeMap::<_, AccountSnapshot>::new();
     for (number, account) in shards.iter().flat_map(|shard| &shard.accounts) {

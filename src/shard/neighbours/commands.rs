@@ -22,6 +22,7 @@ use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::{Wish, without_destination};
 use crate::shard::service::Purpose;
 use crate::shard::slots::ConnSlot;
+use crate::shard::snapshot::Flow;
 use crate::wire::cluster::{ACKS, Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 use crate::wire::message::{Message, Tail};
@@ -228,6 +229,8 @@ impl Shard {
         passage: &Passage<'_>,
     ) {
         self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
+        let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
+        self.ledger.carry(passage.from, account, flow);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
         // A returned message has no sender to go back to, on whichever shard it is refused.
         let cid = if passage.is_for_groups_only && passage.queues.is_some_and(is_returned) { 0 } else { passage.id };

@@ -20,6 +20,7 @@ use crate::shard::routing::deliver::{Publisher, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
+use crate::shard::snapshot::Flow;
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 use crate::wire::message::Message;
 
@@ -274,6 +275,8 @@ impl Shard {
             let plain = without_headers(&mut local.scratch, message);
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, &plain);
         }
+        let flow = Flow { out_msgs: 1, out_bytes: message.size() as u64, ..Flow::default() };
+        self.ledger.carry(neighbour.card.side, account, flow);
         conn.count_deliveries(&mut local.counters, 1, message.size());
         if !std::mem::replace(&mut conn.dirty, true) {
             local.dirty.push(slot);

@@ -105,7 +105,7 @@ pub struct ShardSnapshot {
     pub(crate) memory: Figures,
     /// What closed connections have left behind.
     pub(crate) closed: Closed,
-    /// The accounts that have had a connection here, if wanted.
+    /// The accounts that have had a connection or traffic here, if wanted.
     pub(crate) accounts: BTreeMap<AccountNo, AccountSnapshot>,
     /// Connections, if wanted, in no order.
     pub(crate) connections: Vec<ConnSnapshot>,

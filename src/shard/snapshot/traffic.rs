@@ -41,7 +41,7 @@ pub(crate) struct Closed {
     pub(crate) stale: PerKind,
 }
 
-/// The clients and leafnodes of an account.
+/// The clients and leafnodes of an account, and its traffic.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AccountSnapshot {
     pub(crate) clients: u64,
@@ -50,10 +50,12 @@ pub(crate) struct AccountSnapshot {
     /// Those that have been closed since start.
     pub(crate) closed: u64,
     pub(crate) slow_consumers: u64,
-    /// Of both kinds, since start.
+    /// Over connections of all kinds, since start.
     pub(crate) flow: Flow,
-    /// The leafnodes' part of that.
+    /// The parts of that with other servers.
     pub(crate) of_leafnodes: Flow,
+    pub(crate) of_routes: Flow,
+    pub(crate) of_gateways: Flow,
 }
 
 impl ConnKind {
@@ -134,8 +136,11 @@ impl AccountSnapshot {
 
     pub(crate) fn add_flow(&mut self, kind: ConnKind, flow: Flow) {
         self.flow += flow;
-        if kind == ConnKind::Leafnode {
-            self.of_leafnodes += flow;
+        match kind {
+            ConnKind::Client => {}
+            ConnKind::Route => self.of_routes += flow,
+            ConnKind::Gateway => self.of_gateways += flow,
+            ConnKind::Leafnode => self.of_leafnodes += flow,
         }
     }
 }
@@ -149,5 +154,7 @@ impl AddAssign for AccountSnapshot {
         self.slow_consumers += other.slow_consumers;
         self.flow += other.flow;
         self.of_leafnodes += other.of_leafnodes;
+        self.of_routes += other.of_routes;
+        self.of_gateways += other.of_gateways;
     }
 }

@@ -17,8 +17,7 @@ const VARYING: &str = "id server_id remote_id cid rid gwid seq time timestamp no
     cache_hit_rate max_fanout avg_fanout active_accounts pending_bytes store_dir sync_interval";
 
 /// Ends of paths that only one of the two has, with all that is below them.
-const ONE_SIDED: &str = "leat shard git_commit feature_flags http_req_stats sync_always sent.routes sent.gateways \
-    received.routes received.gateways connections.version";
+const ONE_SIDED: &str = "leat shard git_commit feature_flags http_req_stats sync_always connections.version";
 
 /// Documents by what they are.
 type Scene = Vec<(String, Value)>;
@@ -235,5 +234,32 @@ fn permissions_of_routes() {
             let route = &site.server.get_json("/routez")["routes"][0];
             route["import"] == json!({"allow": ["in"]}) && route["export"] == json!({"deny": ["out"]})
         });
+    }
+}
+
+#[test]
+fn traffic_of_an_account_by_kind_of_link() {
+    for (kind, link) in KINDS.into_iter().flat_map(|kind| [(kind, "routes"), (kind, "gateways")]) {
+        let block =
+            |name, to: Option<&Site>| if link == "routes" { cluster_block(to) } else { gateway_block(name, to) };
+        let far = Site::start(kind, "far", &block("FAR", None));
+        let site = Site::start(kind, "it", &block("C", Some(&far)));
+        let (mut publisher, mut subscriber) = (site.user("b"), far.user("b"));
+        subscriber.subscribe("counted", "1");
+        let page = if link == "routes" { "/routez?subs=1" } else { "/gatewayz?subs=1&accs=1" };
+        wait_until("the subscription is known", PATIENCE, || site.server.get(page).body.contains("counted"));
+        (0..3).for_each(|_| publisher.publish("counted", "hello"));
+        publisher.fence();
+        subscriber.next_msgs(3);
+        let none = json!({"msgs": 0, "bytes": 0});
+        let mut expected = json!({"msgs": 3, "bytes": 15, "routes": none, "gateways": none, "leafs": none});
+        expected[link] = json!({"msgs": 3, "bytes": 15});
+        for (site, direction) in [(&site, "sent"), (&far, "received")] {
+            assert_eq!(
+                site.server.get_json("/accstatz")["account_statz"][0][direction],
+                expected,
+                "{kind:?}, {direction}"
+            );
+        }
     }
 }
