@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::go_json::Layout;
 use super::pages::accountz::{self, AccountDetail, accountz};
@@ -11,6 +11,7 @@ use super::pages::connz::connz;
 use super::pages::connz_params::{ConnzParams, Subs, subs};
 use super::pages::gatewayz::{GatewayzParams, gatewayz};
 use super::pages::healthz::{Health, HealthzParams, healthz};
+use super::pages::ipqueuesz::ipqueuesz;
 use super::pages::jsz::{self, Everything, JszParams, account_streams, jsz};
 use super::pages::leafz::{LeafzParams, leafz};
 use super::pages::raftz::{RaftzParams, raftz};
@@ -22,6 +23,7 @@ use super::process::ProcessUsage;
 use super::{Query, ServiceReport, ServiceWant, Source};
 use crate::base::clock::Moment;
 use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::shard::system::Mailbox;
 
 /// The source of the numbers, and what is remembered from one document to the next.
 pub(crate) struct Reporter {
@@ -29,6 +31,8 @@ pub(crate) struct Reporter {
     /// HTTP requests by path.
     requests: Mutex<BTreeMap<&'static str, u64>>,
     usage: ProcessUsage,
+    /// That of the system account, once its thread runs.
+    pub(super) mailbox: OnceLock<Arc<Mailbox>>,
 }
 
 /// A document that is asked for.
@@ -50,6 +54,10 @@ pub(crate) enum Page {
     /// Only the part of that which describes one account.
     AccountStreams(JszParams),
     Raftz(RaftzParams),
+    Ipqueuesz {
+        with_empty: bool,
+        filter: String,
+    },
 }
 
 /// Why there is no document.
@@ -72,7 +80,7 @@ impl Page {
 
 impl Reporter {
     pub(crate) fn new(source: Arc<dyn Source>) -> Self {
-        Self { source, requests: Mutex::default(), usage: ProcessUsage::start() }
+        Self { source, requests: Mutex::default(), usage: ProcessUsage::start(), mailbox: OnceLock::new() }
     }
 
     /// A document as JSON.
@@ -107,6 +115,9 @@ impl Reporter {
                 };
                 let none = || Unmade::NotFound("No Raft nodes registered".to_owned());
                 layout.write(&raftz(facts, params, &all).ok_or_else(none)?)
+            }
+            Page::Ipqueuesz { with_empty, filter } => {
+                layout.write(&self.mailbox.get().map(|it| ipqueuesz(it, *with_empty, filter)).unwrap_or_default())
             }
             Page::AccountStreams(params) => {
                 layout.write(&account_streams(facts, params, &stored(params)?).map_err(Unmade::Refused)?)

@@ -642,3 +642,11 @@ fn subscriptions_of_closed_connections_are_bounded() {
     let listed = closed.iter().map(|it| it["subscriptions_list"].as_array().map_or(0, Vec::len));
     assert_eq!(Vec::from_iter(listed), [0, 600, 0, 1]);
 }
+
+#[test]
+fn ipqueuesz_has_the_queues_of_the_system_account() {
+    skip_on_peer("the reference has other queues");
+    let server = Server::builder().monitor().start();
+    assert_eq!(server.get_json("/ipqueuesz"), json!({}));
+    assert_eq!(server.get_json("/ipqueuesz?all=1&queues=events"), json!({"System events": {"pending": 0}}));
+}

@@ -7,6 +7,7 @@ pub(crate) mod connz_params;
 pub(crate) mod gatewayz;
 pub(crate) mod healthz;
 pub(crate) mod index;
+pub(crate) mod ipqueuesz;
 pub(crate) mod jsz;
 pub(crate) mod leafz;
 pub(crate) mod raftz;

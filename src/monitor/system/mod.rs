@@ -96,6 +96,7 @@ impl SystemThread {
             counts_changed,
             audience_changed,
         });
+        reporter.mailbox.get_or_init(|| mailbox.clone());
         let system = System {
             reporter,
             broker: Box::new(broker),

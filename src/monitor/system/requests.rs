@@ -1,6 +1,5 @@
 //! Answers to `$SYS.REQ`.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use flate2::write::GzEncoder;
@@ -15,6 +14,7 @@ use super::subjects::{Service, Topic, token};
 use crate::monitor::go_json::Layout;
 use crate::monitor::pages::accstatz::{self, accstatz};
 use crate::monitor::pages::healthz::HealthzParams;
+use crate::monitor::pages::ipqueuesz::ipqueuesz;
 use crate::monitor::{Page, Unmade};
 use crate::shard::snapshot::{ConnKind, ConnSnapshot, Want};
 use crate::shard::system::{Mail, Mailbox, Task};
@@ -199,13 +199,7 @@ fn data(document: &impl Serialize) -> Outcome {
 /// What waits for this thread.
 fn queues(mailbox: &Mailbox, body: &Body) -> Result<Outcome, String> {
     let (with_empty, filter): (bool, String) = (body.get("all")?, body.get("filter")?);
-    let all = [
-        ("System requests", mailbox.requests.waiting().len() + mailbox.imported.count()),
-        ("System reports", mailbox.reports.waiting().len() + mailbox.jwts.waiting().len()),
-        ("System events", mailbox.events.waiting().len()),
-    ];
-    let chosen = all.into_iter().filter(|(name, pending)| (with_empty || *pending > 0) && name.contains(&filter));
-    Ok(data(&chosen.map(|(name, pending)| (name, json!({"pending": pending}))).collect::<BTreeMap<_, _>>()))
+    Ok(data(&ipqueuesz(mailbox, with_empty, &filter)))
 }
 
 /// An answer in an encoding that is accepted, and the name of that. Readers of S2 read Snappy.

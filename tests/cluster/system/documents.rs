@@ -117,6 +117,8 @@ fn answers_of_one_server() {
         /accstatz
         /accstatz?unused=1
         /accstatz?unused=zz
+        /ipqueuesz?all=1&queues=none
+        /ipqueuesz?all=zz
         /routez?subs=zz
         /gatewayz?accs=zz
         /leafz?subs=detail"#;
