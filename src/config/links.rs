@@ -221,6 +221,11 @@ pub(super) const fn write_timeout<T: AsMut<LinkOptions>>() -> Key<T> {
     })
 }
 
+/// The word for a policy of `write_timeout`.
+pub(crate) fn write_policy(retries: bool) -> &'static str {
+    if retries { "retry" } else { "close" }
+}
+
 /// A policy of `write_timeout`; `None` for the default.
 pub(super) fn retries_writes(text: &str) -> Result<Option<bool>, String> {
     match text {

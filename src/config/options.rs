@@ -111,6 +111,8 @@ pub struct Options {
     pub ping_max: u32,
     /// Timeout of one write to a client.
     pub write_deadline: Duration,
+    /// Whether a client that has taken anything by then gets more time; by default it does not.
+    pub retries_writes: Option<bool>,
     /// Login timeout; see [`Options::auth_timeout`] if absent.
     pub auth_timeout: Option<Duration>,
     /// Time in which lame duck mode closes all clients, the grace period included.
@@ -321,6 +323,7 @@ impl Default for Options {
             ping_interval: Duration::from_secs(120),
             ping_max: 2,
             write_deadline: Duration::from_secs(10),
+            retries_writes: None,
             auth_timeout: None,
             lame_duck_duration: Duration::from_secs(120),
             lame_duck_grace_period: Duration::from_secs(10),

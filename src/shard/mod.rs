@@ -142,6 +142,8 @@ pub struct Config {
     pub ping_max: u32,
     /// Time for queued output to be written.
     pub write_deadline: u64,
+    /// A client that has taken any of it gets that time again.
+    pub retries_writes: bool,
     /// Time for CONNECT to come when credentials are needed.
     pub auth_timeout: u64,
     /// Connections of the listener for clients begin with a PROXY protocol header.
@@ -200,6 +202,7 @@ impl Config {
             ping_interval: nanos(options.ping_interval),
             ping_max: options.ping_max,
             write_deadline: nanos(options.write_deadline),
+            retries_writes: options.retries_writes.unwrap_or(false),
             auth_timeout: nanos(options.auth_timeout()),
             proxy_protocol: options.proxy_protocol,
             no_fast_producer_stall: options.no_fast_producer_stall,

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
+use crate::support::config::Config;
 use crate::support::{Client, PATIENCE, Server, require, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
@@ -124,6 +125,28 @@ fn a_write_that_takes_too_long_ends_the_connection(shards: usize) {
     }
     publisher.expect_nothing();
     server.await_stderr("Slow Consumer Detected: WriteDeadline of 300ms exceeded");
+}
+
+/// With `write_timeout: retry` the deadline ends only a subscriber that takes nothing.
+#[test]
+fn a_subscriber_that_makes_progress_may_get_more_time() {
+    const MESSAGES: u32 = 80;
+    const READING_TIME: Duration = Duration::from_secs(2);
+    let config = Config::new("write_deadline: \"1s\", write_timeout: retry");
+    let server = config.server().shards(1).monitor().start();
+    assert_eq!(server.get_json("/varz")["write_timeout"], "retry");
+    let [mut slow, stuck] = [(); 2].map(|()| sluggish_subscriber(&server, 0, "foo"));
+    let mut publisher = server.client();
+    (0..MESSAGES).for_each(|_| publisher.publish("foo", vec![b'x'; 500_000]));
+    let began = Instant::now();
+    for number in 0..MESSAGES {
+        wait_until("the next one is due", PATIENCE, || began.elapsed() >= READING_TIME * number / MESSAGES);
+        slow.next_msg();
+    }
+    slow.expect_nothing();
+    wait_until("the other is cut off", PATIENCE, || {
+        close_reason(&server, stuck.cid()) == "Slow Consumer (Write Deadline)"
+    });
 }
 
 /// Bytes that wait for a connection.

@@ -58,10 +58,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     time!(&["write_deadline"], "\"10s\"", "How long one write to a client may take", write_deadline)
         .live()
         .flag(&[], "duration"),
-    Key::<Options>::text(&["write_timeout"], "default", "What follows a write that took too long", |_, text| {
-        links::retries_writes(text).map(drop)
+    Key::<Options>::text(&["write_timeout"], "default", "After write_deadline: close, or retry", |options, text| {
+        links::retries_writes(text).map(|retries| options.retries_writes = retries)
     })
-    .without_effect(),
+    .compared(Comparison {
+        differ: |old: &Options, new| old.retries_writes != new.retries_writes,
+        show: |options| options.retries_writes.map_or("default", links::write_policy).to_owned(),
+    })
+    .live(),
     switch!(
         &["no_fast_producer_stall"],
         "false",

@@ -13,6 +13,7 @@ use super::varz_ocsp::{PeerCache, verifies_peers};
 use crate::base::clock::{Moment, timestamp};
 use crate::base::version::{COMPATIBLE_WITH, VERSION};
 use crate::config::IoMethod;
+use crate::config::links::write_policy;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::elapsed;
 use crate::monitor::{Facts, LogReport, ServiceReport};
@@ -71,6 +72,8 @@ pub(crate) struct Varz<'a> {
     jetstream: Overview,
     tls_timeout: f64,
     write_deadline: u128,
+    #[serde(skip_serializing_if = "is_default")]
+    write_timeout: Option<&'static str>,
     start: String,
     now: String,
     uptime: String,
@@ -357,6 +360,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         jetstream: Overview::new(facts, shards),
         tls_timeout: tls_timeout(tls),
         write_deadline: options.write_deadline.as_nanos(),
+        write_timeout: options.retries_writes.map(write_policy),
         start: timestamp(facts.start.label),
         now: timestamp(around.now.label),
         uptime: elapsed(around.now, facts.start),

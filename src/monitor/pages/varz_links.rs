@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::varz_ocsp::verifies_peers;
-use crate::config::links::{LinkOptions, ServerUrl};
+use crate::config::links::{LinkOptions, ServerUrl, write_policy};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::wire::tls::TlsOptions;
@@ -112,7 +112,7 @@ impl From<&LinkOptions> for Listener {
             tls_required: link.tls.is_some(),
             tls_verify: link.tls.is_some(),
             write_deadline: link.write_deadline.map(|time| time.as_nanos()),
-            write_timeout: link.retries_writes.map(|retries| if retries { "retry" } else { "close" }),
+            write_timeout: link.retries_writes.map(write_policy),
         }
     }
 }

@@ -223,6 +223,8 @@ pub(crate) struct Conn {
     pub(crate) write_goal: u64,
     /// The write deadline that is running, nanoseconds. Earlier timers are void.
     pub(crate) write_due: u64,
+    /// Bytes that had been written when the write deadline passed last.
+    pub(crate) written_at_deadline: u64,
     /// Closing, and given a moment more for what could not be written yet.
     pub(crate) lingers: bool,
     pub(crate) subs: HashTable<SubSlot>,
@@ -287,6 +289,7 @@ impl Conn {
             written: 0,
             write_goal: 0,
             write_due: 0,
+            written_at_deadline: 0,
             lingers: false,
             subs: HashTable::new(),
             pings: Pings::default(),

@@ -188,6 +188,19 @@ impl Shard {
         }
     }
 
+    /// A write has passed its deadline. `true` if it gets another one, because the other end takes something.
+    fn retry_write(&mut self, slot: ConnSlot) -> bool {
+        let conn = &mut self.local.conns[slot];
+        let retries = conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.card.settings.retries_writes);
+        let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
+        let goes_on = has_moved && retries;
+        if goes_on {
+            conn.write_due = self.now + self.config.write_deadline(conn);
+            self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+        }
+        goes_on
+    }
+
     fn ping<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
         let interval = self.config.ping_interval(conn.kind());

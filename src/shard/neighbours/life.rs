@@ -141,20 +141,6 @@ impl Shard {
         }
     }
 
-    /// A write has passed its deadline. `true` if it gets another one, because a server at the other end takes
-    /// something.
-    pub(crate) fn retry_write(&mut self, slot: ConnSlot) -> bool {
-        let conn = &mut self.local.conns[slot];
-        let Some(neighbour) = conn.neighbour.as_deref_mut() else { return false };
-        let has_moved = std::mem::replace(&mut neighbour.written_at_deadline, conn.written) < conn.written;
-        let goes_on = has_moved && neighbour.card.settings.retries_writes;
-        if goes_on {
-            conn.write_due = self.now + nanos(neighbour.card.settings.write_deadline);
-            self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
-        }
-        goes_on
-    }
-
     /// Closes the connections to those servers that have confirmed all messages, by answering a ping behind them. Gives
     /// the number of the others. To be repeated by a server that has no clients any more.
     pub(crate) fn leave_neighbours<I: Io>(&mut self, io: &mut I) -> usize {

@@ -100,8 +100,6 @@ pub(crate) struct Neighbour {
     /// Of the messages that it sends now, and of the last one that it was sent.
     purpose_heard: Option<Purpose>,
     purpose_told: Option<Purpose>,
-    /// Bytes that had been written when the write deadline passed last.
-    written_at_deadline: u64,
     /// This server is leaving, and has asked whether so many messages have arrived: their number, and when.
     farewell: Option<(u64, u64)>,
 }
@@ -119,7 +117,6 @@ impl Neighbour {
             last_account: None,
             purpose_heard: None,
             purpose_told: None,
-            written_at_deadline: 0,
             farewell: None,
         }
     }
