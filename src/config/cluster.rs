@@ -13,7 +13,7 @@ use super::{Options, PortSpec};
 /// Port of other servers where an address has none.
 const DEFAULT_PORT: u16 = 6222;
 /// Longest time between pings of a route.
-pub(crate) const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const DEFAULT_POOL_SIZE: u32 = 3;
 /// Largest pool, of this server or of another one.
 pub(crate) const POOL_SIZE_MAX: u32 = 1024;
@@ -62,6 +62,19 @@ impl AsMut<LinkOptions> for ClusterOptions {
 }
 
 impl ClusterOptions {
+    pub(crate) fn ping_interval(&self, server: &Options) -> Duration {
+        self.ping_interval.unwrap_or(server.ping_interval).min(PING_INTERVAL_MAX)
+    }
+
+    pub(crate) fn ping_max(&self, server: &Options) -> u32 {
+        self.ping_max.unwrap_or(server.ping_max)
+    }
+
+    /// The time in which pings would end a silent route. None are sent during a handshake.
+    pub(crate) fn stale_after(&self, server: &Options) -> Duration {
+        self.ping_interval(server) * self.ping_max(server).saturating_add(1)
+    }
+
     /// Whether it has routes, and all are to its own listener.
     pub(crate) fn names_only_itself(&self) -> bool {
         !self.routes.is_empty() && self.routes.iter().all(|url| self.is_own_address(url))

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::dial;
 use super::documents::{Connect, Info};
@@ -46,6 +46,8 @@ pub(super) struct Greeting {
     kind: Kind,
     began: Instant,
     pub(super) deadline: Instant,
+    /// Without a CONNECT for so long it is stale, whatever time a login may take.
+    pub(super) stale_after: Duration,
     /// A line that has been read, and is the shard's.
     put_back: Vec<u8>,
     awaits_pong: bool,
@@ -145,6 +147,7 @@ impl Greeting {
             kind,
             began,
             deadline: began + HANDSHAKE_TIME,
+            stale_after: Duration::MAX,
             put_back: Vec::new(),
             awaits_pong: false,
         }
@@ -212,7 +215,8 @@ impl Greeting {
     pub(super) async fn read_connect(&mut self, link: &LinkOptions) -> Result<Connect, Failure> {
         let is_guarded = link.credentials.is_some() || link.tls.is_some();
         let time = if is_guarded { link.auth_timeout() } else { link.auth_timeout().max(HANDSHAKE_TIME) };
-        let line = timeout_at(self.began + time.min(LOGIN_TIME_MAX), self.connection.read_line(LINE_BYTES_MAX)).await;
+        let line = timeout_at(self.began + time.min(LOGIN_TIME_MAX), self.connection.read_line(LINE_BYTES_MAX));
+        let line = timeout(self.stale_after, line).await.map_err(|_| Failure::late())?;
         let line = line.map_err(|_| Failure::told("Authentication Timeout", "Authentication Timeout"))??;
         self.deadline = Instant::now() + HANDSHAKE_TIME;
         self.check_for_error(&line)?;

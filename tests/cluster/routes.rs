@@ -5,6 +5,7 @@ mod mesh;
 mod reload;
 mod security;
 mod services;
+mod silence;
 
 use serde_json::json;
 

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tokio::net::TcpStream;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use super::dialler::Dialler;
 use super::{InForce, ROUTE, Routes, Slot};
@@ -81,6 +81,7 @@ impl Routes {
     async fn answer(&self, greeting: &mut Greeting, in_force: &InForce) -> Result<Answered, Failure> {
         let (cluster, mut own) = (&in_force.cluster, self.info(in_force));
         greeting.say(&own.line()).await?;
+        greeting.stale_after = cluster.stale_after(&in_force.settings.options);
         let (login, connect) = Login::read(&self.node, greeting, &cluster.link, &cluster.routes).await?;
         if !connect.lang.is_empty() {
             return Err(Failure::told("Incorrect Port", "attempted to connect to route port"));
@@ -126,7 +127,8 @@ impl Routes {
         if sought.is_none() {
             greeting.say(&connect).await?;
         }
-        let theirs = greeting.read_info().await?;
+        let stale_after = in_force.cluster.stale_after(&in_force.settings.options);
+        let theirs = timeout(stale_after, greeting.read_info()).await.map_err(|_| Failure::late())??;
         if sought == Some(&theirs.server_id) {
             greeting.say(&connect).await?;
         }

@@ -11,7 +11,6 @@ use super::dialler::Dialler;
 use super::handshake::Agreed;
 use super::{InForce, Routes, Slot, url};
 use crate::config::access::permissions::SubjectRules;
-use crate::config::cluster::PING_INTERVAL_MAX;
 use crate::config::compression::{Agreement, Compression, Mode};
 use crate::shard::neighbours::handover::{
     Event, Instruction, LinkSettings, Role, RouteAccounts, RoutePermissions, RouteSettings,
@@ -306,8 +305,8 @@ impl Routes {
             imports: rules(&cluster.permissions.publish, &theirs.export),
             exports: rules(&cluster.permissions.subscribe, &theirs.import),
             compression: basis.compression.name(),
-            ping_interval: cluster.ping_interval.unwrap_or(options.ping_interval).min(PING_INTERVAL_MAX),
-            ping_max: cluster.ping_max.unwrap_or(options.ping_max),
+            ping_interval: cluster.ping_interval(options),
+            ping_max: cluster.ping_max(options),
             write_deadline: cluster.link.write_deadline.unwrap_or(options.write_deadline),
             retries_writes: cluster.link.retries_writes.unwrap_or(true),
         }
