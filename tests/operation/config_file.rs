@@ -219,9 +219,10 @@ fn nothing_starts_unprotected() {
 #[test]
 fn features_to_come_are_named() {
     skip_on_peer("features_to_come_are_named");
-    let config = Config::new("mqtt { port: 1883 }\n");
+    let config = Config::new("mqtt { port: 1883, consumer_replicas: 3 }\n");
     let server = config.server().start();
     server.await_stderr(":1:1: MQTT is not available in this version");
+    server.await_stderr("consumer_replicas is ignored");
     server.client().fence();
 }
 

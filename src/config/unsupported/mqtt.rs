@@ -34,6 +34,10 @@ const KEYS: &[Key<Discarded>] = &[
     ),
     word(&["js_domain"], "hub", "JetStream domain"),
     number(&["stream_replicas"], "1", "Replicas of the streams"),
+    Key::other(&["consumer_replicas"], "integer", "1", "Ignored, as by nats-server", |_, item, reader| {
+        reader.warn(item.at, "consumer_replicas is ignored");
+        Ok(())
+    }),
     switch(&["consumer_memory_storage"], "false", "Keep consumers in memory"),
     time(&["consumer_inactive_threshold", "consumer_auto_cleanup"], "\"1h\"", "Remove consumers that are unused"),
     switch(&["reject_qos2_publish"], "false", "Refuse QoS 2 messages"),
