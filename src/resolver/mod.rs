@@ -125,7 +125,7 @@ impl Resolver {
         resolver.store.serves_jetstream_to_others = options.jetstream.is_some() && options.has_links();
         resolver.reload(options)?;
         let system =
-            system.filter(|key| resolver.is_full() && !resolver.store.has(key) && !resolver.store.has_file(key));
+            system.filter(|key| resolver.kind().is_some() && !resolver.store.has(key) && !resolver.store.has_file(key));
         if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
             tracing::info!("Using bootstrapping system account");
             if options.access.operators.requires_signing_keys(operator) {

@@ -92,6 +92,22 @@ fn a_cache_looks_up_what_its_clients_need() {
 }
 
 #[test]
+fn an_empty_cache_lets_the_system_user_in_until_it_knows_better() {
+    let realm = Realm::new();
+    let (system, port) = (&realm.world.account, free_port());
+    let cache = Site::start(
+        Leat(1),
+        &realm.text_with(&format!("resolver {{ type: cache, dir: jwt }}\n{}", cluster("", &[port]))),
+    );
+    let mut client = realm.log_in(&cache.server, system);
+    let text =
+        realm.text("type: full", &cluster("", &[cache.route])).replace(&realm.system_jwt, &realm.revoking(system));
+    let _full = Site::start_at(Leat(1), port, &text);
+    client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
+    realm.expect_refused(&cache.server, system);
+}
+
+#[test]
 fn a_cache_serves_alone_and_learns_what_it_has_missed() {
     let (realm, accounts) = (Realm::new(), Vec::from_iter((0..3).map(|_| KeyPair::new_account())));
     let mut full = Site::start(Leat(1), &realm.text("type: full", &cluster("", &[])));
