@@ -112,7 +112,7 @@ impl Trust {
                 Err("no trusted operator has signed it".to_owned())
             } else {
                 let known = before.and_then(|before| before.known(&key)).filter(|it| it.token.text() == token.text());
-                known.map_or_else(|| claims::account(token).map(Arc::new), |known| Ok(known.decoded.clone()))
+                known.map_or_else(|| decode(access, token), |known| Ok(known.decoded.clone()))
             };
             let decoded = decoded.inspect_err(|what| tracing::warn!("Account [{key}] cannot be used: {what}"));
             let Ok(decoded) = decoded else { continue };
@@ -349,6 +349,14 @@ impl TrustedAccount {
     pub(crate) fn has_revoked(&self, user: &str, issued_at: i64) -> bool {
         revokes(&self.token.claims.revocations, user, issued_at)
     }
+}
+
+fn decode(access: &Access, token: &AccountToken) -> Result<Arc<DecodedAccount>, String> {
+    let mut decoded = claims::account(token)?;
+    if !access.no_system_account && access.system_account() == Some(&*token.subject) {
+        decoded.add_system_exports();
+    }
+    Ok(Arc::new(decoded))
 }
 
 fn is_revoked<C>(revocations: &HashMap<String, i64>, token: &Token<C>) -> bool {

@@ -30,6 +30,29 @@ pub(crate) struct DecodedAccount {
     pub(crate) activations: Vec<Option<Token<Activation>>>,
 }
 
+impl DecodedAccount {
+    /// Lets each account import the requests about itself from this one, the system account. An export of the JWT that covers
+    /// such a request decides instead.
+    pub(crate) fn add_system_exports(&mut self) {
+        let exports = &mut Arc::make_mut(&mut self.account).exports;
+        for (subject, response) in [
+            ("$SYS.REQ.ACCOUNT.*.CONNZ", ResponseType::Stream),
+            ("$SYS.REQ.ACCOUNT.*.STATZ", ResponseType::Stream),
+            ("$SYS.REQ.USER.*.INFO", ResponseType::Single),
+        ] {
+            if ExportIndex::new(exports).covering(subject, false).next().is_none() {
+                let kind = ExportKind::Service(Service { response, ..Service::default() });
+                exports.push(Export {
+                    subject: subject.to_owned(),
+                    kind,
+                    accounts: None,
+                    account_token_position: Some(4),
+                });
+            }
+        }
+    }
+}
+
 /// Reads the claims of an account.
 ///
 /// # Errors

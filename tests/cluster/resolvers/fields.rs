@@ -5,9 +5,9 @@ use nkeys::KeyPair;
 use serde_json::{Value, json};
 
 use super::Realm;
-use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::Site;
-use crate::support::{Client, jwt};
+use crate::support::{Client, jwt, side_by_side};
 
 /// What the server says to these commands, or until it ends the connection.
 fn transcript(mut client: Client, commands: &str) -> String {
@@ -123,4 +123,23 @@ fn exports() {
         let answers = client.messages_to_fence().iter().filter(|message| message.text() == "answer").count();
         assert_eq!((requests.len(), answers), expected, "{export}");
     }
+}
+
+#[test]
+fn an_account_imports_the_requests_about_itself_without_an_export() {
+    side_by_side([Leat(2), Reference], |kind| {
+        let (realm, account) = (Realm::new(), KeyPair::new_account());
+        let system = realm.world.account.public_key();
+        let imports = [(&account.public_key(), "own"), (&system, "foreign")].map(|(key, local)| {
+            let subject = format!("$SYS.REQ.ACCOUNT.{key}.CONNZ");
+            json!({"type": "service", "account": system, "subject": subject, "local_subject": local})
+        });
+        let site = Site::start(kind, &realm.text("type: full", ""));
+        realm.push(&mut realm.admin(&site.server), &realm.account(&account, &json!({"imports": imports})));
+        let mut client = realm.log_in(&site.server, &account);
+        client.send("SUB inbox 1\r\nPUB own inbox 0\r\n\r\n");
+        assert!(client.next_msg().text().contains(r#""num_connections":1"#));
+        client.send("PUB foreign inbox 0\r\n\r\n");
+        assert!(client.next_msg().headers.is_some_and(|headers| headers.starts_with(b"NATS/1.0 503")));
+    });
 }
