@@ -25,6 +25,7 @@ use super::callout::Callouts;
 use super::grant::{Grant, Reason};
 use super::leafnodes::LeafnodeAccess;
 use super::pins::Pins;
+use super::proxies::Proxies;
 use super::rights::permissions::Permissions;
 use crate::config::access::accounts::{Account, AccountLimits};
 use crate::config::access::authorization::{ConnectionType, Identity, User as ConfiguredUser};
@@ -75,6 +76,7 @@ pub struct AccessTable {
     websocket: Door,
     pub(super) leafnodes: LeafnodeAccess,
     pub(super) pins: Pins,
+    pub(super) proxies: Proxies,
     /// The kinds of connections on which a certificate can select one of `users`.
     mapping_kinds: Vec<ConnectionType>,
     /// Accounts whose users have tokens. If there is this, nobody else may log in.
@@ -140,6 +142,7 @@ pub(super) struct User {
     pub(super) account: AccountNo,
     pub(super) password: Option<Secret>,
     pub(super) permissions: Option<Arc<Permissions>>,
+    pub(super) proxy_required: bool,
     /// All if empty.
     kinds: Vec<ConnectionType>,
 }
@@ -194,6 +197,7 @@ impl AccessTable {
             websocket: Door::default(),
             leafnodes: LeafnodeAccess::default(),
             pins: Pins::default(),
+            proxies: Proxies::default(),
             mapping_kinds: Vec::new(),
             trust: None,
             resolved: Resolved::default(),
@@ -241,6 +245,7 @@ impl AccessTable {
         (table.clients, table.websocket) = table.doors(options);
         table.admit_leafnodes(options);
         table.pins = Pins::new(options);
+        table.proxies = Proxies::new(access);
         table.mapping_kinds = mapping_kinds(options);
         table
     }
@@ -382,8 +387,11 @@ impl AccessTable {
                 Identity::Password { user, password } => (password.clone(), &mut self.users, user),
                 Identity::Nkey(key) => (None, &mut self.nkeys, key),
             };
-            let kinds = user.connection_types.clone();
-            known.insert(name.clone(), Arc::new(User { identity, account, password, permissions, kinds }));
+            let (kinds, proxy_required) = (user.connection_types.clone(), user.proxy_required);
+            known.insert(
+                name.clone(),
+                Arc::new(User { identity, account, password, permissions, proxy_required, kinds }),
+            );
         }
     }
 
@@ -467,7 +475,7 @@ impl AccessTable {
     /// Whether INFO has to carry a nonce.
     #[must_use]
     pub(crate) fn needs_nonce(&self) -> bool {
-        !self.nkeys.is_empty() || self.trust.is_some()
+        !self.nkeys.is_empty() || self.trust.is_some() || !self.proxies.trusted.is_empty()
     }
 
     /// Whether clients have to be users. Where only the system account is configured, they have to even if it has none.
@@ -499,7 +507,14 @@ impl User {
     /// name.
     fn anybody() -> Self {
         let identity = Identity::Password { user: String::new(), password: None };
-        Self { identity, account: AccountNo::DEFAULT, password: None, permissions: None, kinds: Vec::new() }
+        Self {
+            identity,
+            account: AccountNo::DEFAULT,
+            password: None,
+            permissions: None,
+            proxy_required: false,
+            kinds: Vec::new(),
+        }
     }
 
     fn is_anybody(&self) -> bool {

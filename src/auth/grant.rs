@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::access_table::{AccountNo, SharedSecret, User};
+use super::proxies::Proxy;
 use super::rights::permissions::Permissions;
 use super::user_token::{TokenUser, UserLimits};
 use crate::config::Secret;
@@ -18,13 +19,18 @@ pub struct Grant {
     pub(crate) permissions: Option<Arc<Permissions>>,
     /// Its user name, where that is not the one in its CONNECT.
     pub(crate) user: Option<String>,
+    /// Its user has to come through a trusted proxy.
+    pub(crate) proxy_required: bool,
     /// The evidence for this.
     pub(crate) basis: Basis,
 }
 
 /// The evidence on which a login was accepted. A reload checks it again.
 #[derive(Clone, Debug)]
-pub struct Basis(pub(super) Reason);
+pub struct Basis {
+    pub(super) reason: Reason,
+    pub(crate) proxy: Option<Arc<Proxy>>,
+}
 
 /// The credentials that a login rests on.
 #[derive(Clone, Debug)]
@@ -69,15 +75,19 @@ impl Unasked {
 
 impl Default for Basis {
     fn default() -> Self {
-        Self(Reason::Open(None))
+        Self::new(Reason::Open(None))
     }
 }
 
 impl Basis {
+    fn new(reason: Reason) -> Self {
+        Self { reason, proxy: None }
+    }
+
     /// Whom the client has proved to be.
     #[must_use]
     pub(crate) fn claim(&self) -> Option<Claim<'_>> {
-        match &self.0 {
+        match &self.reason {
             Reason::Open(_) | Reason::NoCredentials => None,
             Reason::Token(user) => Some(Claim::Jwt(&user.subject)),
             Reason::Shared(shared) => Some(match &**shared {
@@ -94,7 +104,7 @@ impl Basis {
     /// The user that a token has proved.
     #[must_use]
     pub(crate) fn token_user(&self) -> Option<&Arc<TokenUser>> {
-        match &self.0 {
+        match &self.reason {
             Reason::Token(user) => Some(user),
             _ => None,
         }
@@ -116,7 +126,8 @@ impl Grant {
             account,
             permissions: user.permissions.as_ref().or(default).cloned(),
             user: Some(name.clone()).filter(|name| !name.is_empty()).or_else(|| user.announced.clone()),
-            basis: Basis(Reason::Token(user)),
+            proxy_required: user.proxy_required,
+            basis: Basis::new(Reason::Token(user)),
         }
     }
 
@@ -136,26 +147,38 @@ impl Grant {
 
     /// What a user of the configuration may be.
     pub(super) fn to_user(user: &Arc<User>) -> Self {
-        let basis = Basis(Reason::User(user.clone()));
-        Self { account: user.account, permissions: user.permissions.clone(), user: None, basis }
+        let basis = Basis::new(Reason::User(user.clone()));
+        Self {
+            account: user.account,
+            permissions: user.permissions.clone(),
+            user: None,
+            proxy_required: user.proxy_required,
+            basis,
+        }
     }
 
     /// What a user may be that a certificate names.
     pub(super) fn by_certificate(user: &Arc<User>) -> Self {
         Self {
             user: Some(user.name().to_owned()),
-            basis: Basis(Reason::Certificate(user.clone())),
+            basis: Basis::new(Reason::Certificate(user.clone())),
             ..Self::to_user(user)
         }
     }
 
     /// What the user for clients without credentials may be.
     pub(super) fn without_credentials(user: &Arc<User>) -> Self {
-        Self { user: Some(user.name().to_owned()), basis: Basis(Reason::NoCredentials), ..Self::to_user(user) }
+        Self { user: Some(user.name().to_owned()), basis: Basis::new(Reason::NoCredentials), ..Self::to_user(user) }
     }
 
     /// A client of the default account that may do everything.
     pub(super) fn open(reason: Reason) -> Self {
-        Self { account: AccountNo::DEFAULT, permissions: None, user: None, basis: Basis(reason) }
+        Self {
+            account: AccountNo::DEFAULT,
+            permissions: None,
+            user: None,
+            proxy_required: false,
+            basis: Basis::new(reason),
+        }
     }
 }

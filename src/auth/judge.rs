@@ -50,6 +50,10 @@ impl AccessTable {
     /// Judges the credentials of a CONNECT. Says nothing of which part was wrong.
     #[must_use]
     pub fn check(&self, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
+        self.check_proxy(self.check_credentials(connect, client), connect, client)
+    }
+
+    pub(super) fn check_credentials(&self, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
         match &self.trust {
             Some(trust) => self.check_token(trust, connect, client),
             None => self.delegate(self.check_configured(connect, client), connect, client),
@@ -79,7 +83,7 @@ impl AccessTable {
     fn check_configured(&self, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
         let given = |field: &Option<String>| field.clone().unwrap_or_default();
         if self.knows_users(client.kind) {
-            let nkey = connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && self.needs_nonce());
+            let nkey = connect.nkey.as_deref().filter(|nkey| !nkey.is_empty() && !self.nkeys.is_empty());
             return match nkey {
                 Some(nkey) => self.check_nkey(nkey, connect, client),
                 // The certificate has been verified; a user with a password has to give that too.

@@ -6,7 +6,7 @@ use super::access_table::{AccessTable, AccountNo, Door};
 use super::grant::{Grant, Reason};
 use super::judge::{Client, LoginVerdict};
 use super::review::Review;
-use crate::config::access::authorization::{ConnectionType, User};
+use crate::config::access::authorization::ConnectionType;
 use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::wire::connect::Connect;
 use crate::wire::tls::TlsFacts;
@@ -29,12 +29,10 @@ impl AccessTable {
         let authorization = &options.leafnodes.authorization;
         let own_users = (!authorization.users.is_empty()).then(|| {
             let mut table = Self::empty(self.version());
-            for (identity, account) in &authorization.users {
-                let identity = identity.clone();
-                let user = User { identity, permissions: None, connection_types: Vec::new(), proxy_required: false };
+            for (user, account) in &authorization.users {
                 number(account)
                     .into_iter()
-                    .for_each(|account| table.add_users(account, std::slice::from_ref(&user), None));
+                    .for_each(|account| table.add_users(account, std::slice::from_ref(user), None));
             }
             table.leafnodes = table.leafnode_doors(options);
             // The user for WebSockets without credentials is a client's, whoever has the same name here.
@@ -60,10 +58,11 @@ impl AccessTable {
         if table.lacks_certificate(leafnode.kind, leafnode.tls) {
             return LoginVerdict::Denied;
         }
-        match table.check(connect, leafnode) {
+        let verdict = match table.check_credentials(connect, leafnode) {
             LoginVerdict::Granted(grant) => self.placed(grant).map_or(LoginVerdict::Denied, LoginVerdict::Granted),
             other => other,
-        }
+        };
+        self.check_proxy(verdict, connect, leafnode)
     }
 
     /// As [`AccessTable::review`].
@@ -72,8 +71,9 @@ impl AccessTable {
         if table.lacks_certificate(kind, tls) {
             return Review::Denied;
         }
-        let stays_open = matches!(grant.basis.0, Reason::Open(_)) && !table.is_required(kind);
-        match table.review(&grant.basis, if stays_open { AccountNo::DEFAULT } else { grant.account }, kind) {
+        let stays_open = matches!(grant.basis.reason, Reason::Open(_)) && !table.is_required(kind);
+        let account = if stays_open { AccountNo::DEFAULT } else { grant.account };
+        match self.review_proxy(table.review_credentials(&grant.basis, account, kind), &grant.basis) {
             Review::Stays(new) => self
                 .placed(new)
                 .map(|new| self.confined(new))
@@ -91,7 +91,7 @@ impl AccessTable {
     /// Puts a leafnode that was asked for nothing into the account for those, if there is one.
     fn placed(&self, grant: Grant) -> Option<Grant> {
         let account =
-            if matches!(grant.basis.0, Reason::Open(_)) { self.leafnodes.open_account? } else { grant.account };
+            if matches!(grant.basis.reason, Reason::Open(_)) { self.leafnodes.open_account? } else { grant.account };
         Some(Grant { account, ..grant })
     }
 }

@@ -27,6 +27,7 @@ mod grant;
 mod judge;
 mod leafnodes;
 mod pins;
+mod proxies;
 mod review;
 pub(crate) mod rights;
 mod user_info;

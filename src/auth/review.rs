@@ -9,7 +9,7 @@ use super::user_token::TokenUser;
 use super::verify::{Decision, Refusal, equal};
 use crate::config::Secret;
 use crate::config::access::authorization::{ConnectionType, Identity};
-use crate::wire::errors::Lapse;
+use crate::wire::errors::{Lapse, ProxyFault};
 use crate::wire::jwt::unix_seconds;
 
 /// The outcome of a reload for a client that is connected.
@@ -23,6 +23,8 @@ pub enum Review {
     Gone,
     /// The token is no longer valid.
     Lapsed(Lapse),
+    /// Its proxy is no longer trusted, or it now needs one.
+    ByProxy(ProxyFault),
 }
 
 impl AccessTable {
@@ -30,6 +32,10 @@ impl AccessTable {
     /// stays that as long as the configuration says the same of him.
     #[must_use]
     pub(crate) fn review(&self, basis: &Basis, account: AccountNo, kind: ConnectionType) -> Review {
+        self.review_proxy(self.review_credentials(basis, account, kind), basis)
+    }
+
+    pub(super) fn review_credentials(&self, basis: &Basis, account: AccountNo, kind: ConnectionType) -> Review {
         match self.review_basis(basis, account, kind) {
             Review::Stays(grant) if self.needs_callout(&grant, kind) => Review::Denied,
             review => review,
@@ -51,29 +57,29 @@ impl AccessTable {
     /// service answers.
     pub(crate) fn confirm(&self, decision: Decision, version: u64, kind: ConnectionType) -> Option<Decision> {
         match decision {
-            _ if version == self.version() => Some(decision),
+            _ if version == self.version() => Some(decision.and_then(|grant| self.require_proxy(grant))),
             Ok(grant) if grant.basis.token_user().is_some() => match self.review(&grant.basis, grant.account, kind) {
                 Review::Stays(grant) => Some(Ok(grant)),
                 _ => None,
             },
-            Ok(_) | Err(Refusal::ByTable) => None,
+            Ok(_) | Err(Refusal::ByTable | Refusal::ByProxy(..)) => None,
             Err(Refusal::UnknownAccount | Refusal::ByCallout { .. }) => Some(decision),
         }
     }
 
     fn review_basis(&self, basis: &Basis, account: AccountNo, kind: ConnectionType) -> Review {
         let stays = |grant: Grant| if grant.account == account { Review::Stays(grant) } else { Review::Gone };
-        match &basis.0 {
+        match &basis.reason {
             Reason::Token(user) => self.review_token(user, SystemTime::now()),
             Reason::Open(unasked) if self.is_required(kind) => match unasked.as_deref() {
                 Some(unasked) => self.review_unasked(unasked, account, kind),
                 None => self.without_connect(kind).map_or(Review::Denied, stays),
             },
-            Reason::Open(_) => stays(Grant::open(basis.0.clone())),
+            Reason::Open(_) => stays(Grant::open(basis.reason.clone())),
             Reason::NoCredentials if self.door(kind).no_auth_user.is_none() => Review::Gone,
             Reason::NoCredentials => self.without_connect(kind).map_or(Review::Gone, stays),
             Reason::Shared(known) if self.door(kind).shared.as_ref() == Some(known) => {
-                stays(Grant::open(basis.0.clone()))
+                stays(Grant::open(basis.reason.clone()))
             }
             Reason::Shared(known) => match &**known {
                 SharedSecret::User(user, password) => {

@@ -73,6 +73,7 @@ pub struct TokenUser {
     /// Seconds since 1970.
     pub(super) issued_at: i64,
     pub(super) is_bearer: bool,
+    pub(super) proxy_required: bool,
     /// What the issuer gives to all its users, if that is fixed.
     pub(super) scope: Option<Arc<Scope>>,
     /// Permissions that are not the account's defaults.
@@ -108,9 +109,6 @@ impl TokenUser {
         if !kinds.is_empty() && !kinds.contains(&kind) {
             return Err("the user may not use this kind of connection".to_owned());
         }
-        if rules.proxy_required {
-            return Err("the user has to come through a trusted proxy".to_owned());
-        }
         if !schedule::is_among(ip, &rules.src)? {
             return Err("the user may not come from this address".to_owned());
         }
@@ -125,6 +123,7 @@ impl TokenUser {
             presented: None,
             issued_at: token.issued_at,
             is_bearer: rules.bearer_token,
+            proxy_required: rules.proxy_required,
             scope: None,
             permissions: permissions(rules)?,
             limits: UserLimits { max_subscriptions: limit(rules.subs), max_payload: limit(rules.payload) },

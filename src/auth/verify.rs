@@ -12,8 +12,10 @@ use data_encoding::{BASE64, BASE64URL_NOPAD};
 use super::access_table::AccountNo;
 use super::callout::Callout;
 use super::grant::Grant;
+use super::proxies::ProxyProof;
 use super::user_token::{Objection, Presented};
 use crate::config::Secret;
+use crate::wire::errors::ProxyFault;
 
 /// A login that is not decided yet.
 #[derive(Debug)]
@@ -21,6 +23,7 @@ pub struct Check {
     task: Task,
     /// For the service of an auth callout, if it comes to that.
     callout: Option<Box<Callout>>,
+    proxy: Option<Box<ProxyProof>>,
     presence: Presence,
 }
 
@@ -37,6 +40,8 @@ pub enum Refusal {
     ByTable,
     /// The resolver has not found the account.
     UnknownAccount,
+    /// The connection has not come through a trusted proxy. This account is told.
+    ByProxy(AccountNo, ProxyFault),
     /// The service in this account has not consented, for this reason.
     ByCallout {
         /// The account of the service.
@@ -103,6 +108,8 @@ pub(super) enum Task {
     Token(Box<Presented>),
     /// Only a service can say it.
     Callout,
+    /// The credentials have been judged; only the proxy has not.
+    Decided(Decision),
 }
 
 /// Why somebody would be who he says.
@@ -117,7 +124,7 @@ pub(super) enum Proof {
 
 impl Check {
     pub(super) fn new(task: Task) -> Self {
-        Self { task, callout: None, presence: Presence::default() }
+        Self { task, callout: None, proxy: None, presence: Presence::default() }
     }
 
     pub(super) fn of_callout(callout: Box<Callout>) -> Self {
@@ -129,10 +136,16 @@ impl Check {
         Self { callout: Some(callout), ..self }
     }
 
+    /// Nothing else is looked at unless that proof holds, if there is one.
+    pub(super) fn through(self, proxy: Option<Box<ProxyProof>>) -> Self {
+        Self { proxy, ..self }
+    }
+
     /// What the client may be if its proof holds.
     pub(super) fn grant(&self) -> Option<&Grant> {
         match &self.task {
             Task::Proof(grant, _) => Some(grant),
+            Task::Decided(decision) => decision.as_ref().ok(),
             Task::Token(_) | Task::Callout => None,
         }
     }
@@ -146,8 +159,19 @@ impl Check {
     /// Computes the decision, and gives it to `conclude`: at once, or on another thread when the resolver or a service
     /// has answered or had its time.
     pub(crate) fn decide(self, conclude: impl FnOnce(Decision) + Send + 'static) {
-        let Self { task, callout, presence } = self;
+        let Self { task, callout, proxy, presence } = self;
+        let proxy = match proxy.map(|proof| proof.signer()) {
+            Some(None) => return conclude(Err(Refusal::ByProxy(AccountNo::DEFAULT, ProxyFault::NotTrusted))),
+            signer => signer.flatten(),
+        };
+        let conclude = move |mut decision: Decision| {
+            if let Ok(grant) = &mut decision {
+                grant.basis.proxy = proxy;
+            }
+            conclude(decision);
+        };
         let callout = match task {
+            Task::Decided(decision) => return conclude(decision),
             Task::Proof(grant, proof) if proof.holds() => return conclude(Ok(grant)),
             Task::Proof(..) | Task::Callout => callout,
             Task::Token(presented) => match presented.decide(SystemTime::now()) {

@@ -145,8 +145,6 @@ pub struct Options {
     pub ocsp: StaplingOptions,
     /// Whether those about peers are kept.
     pub ocsp_cache: CacheOptions,
-    /// `proxies` names keys, which this version cannot check.
-    pub has_trusted_proxies: bool,
     /// A listener for WebSocket.
     pub websocket: Option<WebsocketOptions>,
     /// Port of the monitoring listener with TLS.
@@ -339,7 +337,6 @@ impl Default for Options {
             allow_non_tls: false,
             ocsp: StaplingOptions::default(),
             ocsp_cache: CacheOptions::default(),
-            has_trusted_proxies: false,
             websocket: None,
             https_port: None,
             http_base_path: None,
@@ -582,12 +579,9 @@ impl Options {
     /// Errors about features that these options ask for and this version lacks, where going on would leave the server
     /// unprotected or unreachable.
     fn unenforced(&self) -> Vec<String> {
-        let mut missing = self.access.unenforced();
-        missing.extend(self.websocket.iter().flat_map(WebsocketOptions::unenforced));
-        missing.extend(self.leafnodes.authorization.proxy_required.then_some("proxy_required of leafnodes"));
+        let mut missing = Vec::from_iter(self.websocket.iter().flat_map(WebsocketOptions::unenforced));
         let has_tpm = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.has_tpm);
         missing.extend(has_tpm.then_some("the encryption key of a TPM"));
-        missing.extend(self.has_trusted_proxies.then_some("the trusted keys of proxies"));
         missing.extend(self.tls_blocks().find_map(|tls| tls.store_key));
         let mut errors: Vec<String> = missing
             .into_iter()

@@ -164,6 +164,15 @@ fn switched_map(old: &Options, new: &Options) -> Option<NotReloadable> {
     Some(NotReloadable { field: field.to_owned(), old: old.log_value(), new: new.log_value() })
 }
 
+/// The lines about other trusted proxies.
+fn proxies(old: &[String], new: &[String]) -> Vec<String> {
+    let line = |these: &[String], others: &[String], how: &str| {
+        let keys = Vec::from_iter(these.iter().filter(|key| !others.contains(key)).map(|key| format!("{key:?}")));
+        (!keys.is_empty()).then(|| format!("Reloaded: proxies trusted keys [{}] were {how}", keys.join(" ")))
+    };
+    line(old, new, "removed").into_iter().chain(line(new, old, "added")).collect()
+}
+
 /// The lines about another `tls` block.
 fn tls(old: &Options, new: &Options) -> Vec<String> {
     let mut lines = Vec::new();
@@ -188,6 +197,7 @@ fn applied(key: &str, value: &str, old: &Options, new: &Options) -> Vec<String> 
     let line = match key {
         "authorization" => return authorization(old, new).iter().map(|what| reloaded(what)).collect(),
         "leafnodes" => return old.leafnodes.changes(&new.leafnodes),
+        "proxies" => return proxies(&old.access.trusted_proxies, &new.access.trusted_proxies),
         "tls" => return tls(old, new),
         "cluster" => return cluster(old, new),
         "gateway" => reloaded("gateway tls"),

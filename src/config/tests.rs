@@ -312,10 +312,7 @@ fn listeners_with_tls() {
 /// What would go unprotected is not started, part by part; a test of the file accepts it.
 #[test]
 fn starts_that_are_refused() {
-    let cases: &[(&str, &str)] = &[
-        ("authorization { proxy_required: true }", "proxy_required"),
-        ("accounts { A { users [ { user: a, password: b, proxy_required: true } ] } }", "proxy_required"),
-    ];
+    let cases: &[(&str, &str)] = &[("jetstream { tpm {} }", "the encryption key of a TPM")];
     for text in ["websocket {}", "https: 0", "accounts {}", "authorization { users: [] }", "proxy_protocol: true"] {
         assert_eq!(options(text).with_defaults_for_zeroes().check(), Ok(()), "{text}");
     }

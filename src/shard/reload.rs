@@ -102,18 +102,21 @@ impl Shard {
             }
             Review::Gone if broken(Rule::GoneStay) => {}
             Review::Gone => self.close(io, slot, CloseReason::UserGone),
-            Review::Lapsed(Lapse::Account) if !had_time(conn.account) => self.close_denied(io, slot),
+            Review::Lapsed(Lapse::Account) if !had_time(conn.account) => {
+                self.close_denied(io, slot, CloseReason::AuthorizationViolation)
+            }
             Review::Lapsed(lapse) => self.close(io, slot, CloseReason::Lapsed(lapse)),
-            Review::Denied => self.close_denied(io, slot),
+            Review::ByProxy(fault) => self.close_denied(io, slot, CloseReason::Proxy(fault)),
+            Review::Denied => self.close_denied(io, slot, CloseReason::AuthorizationViolation),
         }
     }
 
-    fn close_denied<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    fn close_denied<I: Io>(&mut self, io: &mut I, slot: ConnSlot, end: CloseReason) {
         let conn = &self.local.conns[slot];
         let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
-        self.advise_refusal(slot, self.local.conns[slot].account, None);
-        self.close(io, slot, CloseReason::AuthorizationViolation);
+        self.advise_refusal(slot, self.local.conns[slot].account, end, None);
+        self.close(io, slot, end);
     }
 
     fn renew(&mut self, slot: ConnSlot, grant: Grant) {

@@ -316,7 +316,7 @@ impl Shard {
         let name = self.accounts[account.index()].name.clone();
         let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
         self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end, None);
-        if end == Some(CloseReason::AuthorizationViolation) {
+        if matches!(end, Some(CloseReason::AuthorizationViolation | CloseReason::Proxy(_))) {
             let info = self.config.info.clone();
             self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end, None);
         }
@@ -330,8 +330,14 @@ impl Shard {
 
     /// Tells `account` that a connection is refused for its credentials, or for a `reason` of an auth callout. Another
     /// CONNECT that is refused belongs to the default account.
-    pub(crate) fn advise_refusal(&mut self, slot: ConnSlot, account: AccountNo, reason: Option<String>) {
-        self.advise(account, &[REFUSED], slot, account, Some(CloseReason::AuthorizationViolation), reason);
+    pub(crate) fn advise_refusal(
+        &mut self,
+        slot: ConnSlot,
+        account: AccountNo,
+        end: CloseReason,
+        reason: Option<String>,
+    ) {
+        self.advise(account, &[REFUSED], slot, account, Some(end), reason);
     }
 
     /// Has an event about a connection of account `of` published in account `to`, if anybody listens.

@@ -34,6 +34,8 @@ pub struct Connect {
     pub(crate) sig: Option<String>,
     /// JWT of a user.
     pub(crate) jwt: Option<String>,
+    /// Signature of the nonce by a proxy on the way, base64.
+    pub(crate) proxy_sig: Option<String>,
     /// Obsolete; any use is refused.
     pub(crate) asks_for_account: bool,
     /// Library language.
@@ -59,6 +61,7 @@ impl Default for Connect {
             nkey: None,
             sig: None,
             jwt: None,
+            proxy_sig: None,
             asks_for_account: false,
             lang: String::new(),
             version: String::new(),
@@ -158,7 +161,8 @@ pub(crate) fn parse(json: &[u8], earlier: Connect) -> Result<Connect, ConnectErr
             "nkey" => some_text(value).map(|text| connect.nkey = text),
             "sig" => some_text(value).map(|text| connect.sig = text),
             "jwt" => some_text(value).map(|text| connect.jwt = text),
-            "proxy_sig" | "remote_account" => text(value).map(drop),
+            "proxy_sig" => some_text(value).map(|text| connect.proxy_sig = text),
+            "remote_account" => text(value).map(drop),
             "import" | "export" if !value.starts_with('{') => Err("an object"),
             _ => Ok(()),
         };

@@ -59,6 +59,17 @@ pub enum CloseReason {
     UserGone,
     /// The token that let it in has lost its force.
     Lapsed(Lapse),
+    /// It has not come through a trusted proxy.
+    Proxy(ProxyFault),
+}
+
+/// What is wrong with the way that a connection has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProxyFault {
+    /// It has the signature of a proxy, but of no trusted one.
+    NotTrusted,
+    /// It has none, and its user needs one.
+    Required,
 }
 
 /// How the token of a user loses its force.
@@ -80,7 +91,7 @@ impl CloseReason {
     pub(crate) fn error_text(self) -> Option<&'static str> {
         match self {
             Self::UnknownOperation => Some("Unknown Protocol Operation"),
-            Self::AuthorizationViolation => Some("Authorization Violation"),
+            Self::AuthorizationViolation | Self::Proxy(_) => Some("Authorization Violation"),
             Self::AuthenticationTimeout => Some("Authentication Timeout"),
             Self::DuplicateLeafnode => Some(self.monitor_text()),
             Self::StaleConnection => Some("Stale Connection"),
@@ -123,6 +134,8 @@ impl CloseReason {
             Self::ReadError => "Read Error",
             Self::WriteError => "Write Error",
             Self::TlsHandshakeFailure => "TLS Handshake Failure",
+            Self::Proxy(ProxyFault::NotTrusted) => "Proxy Not Trusted",
+            Self::Proxy(ProxyFault::Required) => "Proxy Required",
             Self::Kicked => "Kicked",
             Self::ServerShutdown => "Server Shutdown",
             Self::DuplicateLeafnode => "Duplicate Remote LeafNode Connection",

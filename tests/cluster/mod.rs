@@ -20,6 +20,7 @@ mod network;
 mod nodes;
 mod ocsp;
 mod pins;
+mod proxies;
 mod queue_groups;
 mod readiness;
 mod replication;

@@ -201,7 +201,7 @@ fn a_wrong_file_is_refused() {
 #[test]
 fn nothing_starts_unprotected() {
     skip_on_peer("nothing_starts_unprotected");
-    let cases = [("authorization { proxy_required: true }", "proxy_required")];
+    let cases = [("jetstream { tpm {} }", "the encryption key of a TPM")];
     for (text, what) in cases {
         let config = Config::new(text);
         let refusal = format!("this version cannot enforce {what}, and does not start without it");

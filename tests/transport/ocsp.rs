@@ -349,7 +349,6 @@ fn security_settings_without_effect_refuse_the_start_and_a_reload() {
         (tls("ocsp_peer: true"), "ocsp_peer: OCSP peer verification for client connections requires TLS verify"),
         (tls("verify: true, ca_certs_match: [ Company ]"), "cannot enforce ca_certs_match"),
         (format!("leafnodes {{ listen: \"127.0.0.1:-1\"\n{} }}", tls("cert_match: x")), "cannot enforce cert_match"),
-        (format!("proxies {{ trusted: [ {{ key: {key} }} ] }}"), "cannot enforce the trusted keys of proxies"),
         (tls("cert_store: WindowsCurrentUser"), "cert_store"),
         (link("cluster", "password: x"), "cluster: cannot enforce a password without a user name"),
         (link("cluster", "user: a, password: x, proxy_required: true"), "cluster: cannot enforce proxy_required"),

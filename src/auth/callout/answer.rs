@@ -101,8 +101,8 @@ impl Callout {
         let limits = UserLimits { max_subscriptions, max_payload };
         let (admitted_by, presented) = (Some(self.account), self.user.clone());
         let expires = user.expires.into_iter().chain(presented.as_ref().and_then(|it| it.expires)).min();
-        let announced = self.announced();
-        Ok(TokenUser { admitted_by, announced, presented, is_bearer: false, limits, expires, ..user })
+        let (announced, proxy_required) = (self.announced(), self.proxy_required || user.proxy_required);
+        Ok(TokenUser { admitted_by, announced, presented, is_bearer: false, proxy_required, limits, expires, ..user })
     }
 }
 

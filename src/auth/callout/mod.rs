@@ -46,6 +46,8 @@ pub(crate) struct Callout {
     ip: IpAddr,
     nonce: String,
     tls: Option<TlsFacts>,
+    /// Whatever the service answers.
+    proxy_required: bool,
     /// With an operator: the user whose JWT the client has presented.
     user: Option<Arc<TokenUser>>,
 }
@@ -108,6 +110,7 @@ impl Callout {
     /// The login of a user whose account leaves the decision to its service.
     pub(super) fn behind(mut self: Box<Self>, grant: &Grant) -> Box<Self> {
         (self.account, self.user) = (grant.account, grant.basis.token_user().cloned());
+        self.proxy_required = grant.proxy_required;
         self.connect.jwt = self.user.as_ref().map(|user| user.jwt.clone());
         // Many clients share that JWT, so services expect the name that a client gives beside it.
         let named = self.connect.claim().filter(|claim| *claim != Claim::Token).map(Claim::shown);
@@ -160,6 +163,7 @@ impl AccessTable {
                 ip: client.ip,
                 nonce: client.nonce.to_owned(),
                 tls: client.tls.cloned(),
+                proxy_required: false,
                 user: None,
             })
         })
@@ -174,6 +178,7 @@ impl AccessTable {
             LoginVerdict::Denied => None,
         };
         self.identify(&mut callout, grant, client);
+        callout.proxy_required = self.requires_proxy_of(&callout.connect);
         // The service is never asked about its own users, whatever their password is.
         let name = grant.map_or_else(|| callout.connect.claim().map(Claim::shown), Grant::configured_user);
         if name.is_some_and(|name| self.is_user_of_service(callout.account, name)) {
@@ -194,7 +199,7 @@ impl AccessTable {
             name.inspect(|name| connect.user = Some((*name).to_owned()))
         } else {
             if let Some(user) = &self.door(client.kind).no_auth_user
-                && grant.is_some_and(|grant| matches!(grant.basis.0, Reason::NoCredentials))
+                && grant.is_some_and(|grant| matches!(grant.basis.reason, Reason::NoCredentials))
             {
                 connect.user = Some(user.name().to_owned());
                 connect.pass = Some(user.secret().expose().to_owned());
@@ -210,7 +215,7 @@ impl AccessTable {
 
     /// Whether a grant that no service has given counts only with the consent of one.
     pub(super) fn needs_callout(&self, grant: &Grant, kind: ConnectionType) -> bool {
-        if let Reason::Token(user) = &grant.basis.0 {
+        if let Reason::Token(user) = &grant.basis.reason {
             let service = self.callouts.services.get(&grant.account).filter(|_| user.admitted_by.is_none());
             return service.is_some_and(|service| !service.users.contains(&user.subject));
         }

@@ -28,6 +28,8 @@ pub struct Access {
     pub(crate) callout: Option<AuthCallout>,
     /// Connections must come through a trusted proxy.
     pub(crate) proxy_required: bool,
+    /// Public nkeys of those proxies.
+    pub(crate) trusted_proxies: Vec<String>,
     /// The user that connections without credentials become.
     pub(crate) no_auth_user: Option<String>,
     /// The `mqtt` block has `verify_and_map`.
@@ -366,12 +368,5 @@ impl Access {
     pub(crate) fn stores_in_system_account(&self) -> bool {
         let name = self.system_account_name();
         !self.no_system_account && self.accounts.iter().any(|account| account.name == name && account.storage.is_some())
-    }
-
-    /// Security settings that this version does not enforce, so that it must not start.
-    pub(crate) fn unenforced(&self) -> Vec<&'static str> {
-        let every_user = || self.accounts.iter().flat_map(|account| &account.users).chain(&self.users);
-        let needs_proxy = self.proxy_required || every_user().any(|user| user.proxy_required);
-        Vec::from_iter(needs_proxy.then_some("proxy_required"))
     }
 }

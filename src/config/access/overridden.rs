@@ -29,6 +29,14 @@ pub(crate) fn warnings(options: &Options) -> impl Iterator<Item = String> {
         && (operators.are_asked() || !access.has_users());
     let all = [
         (
+            access.proxy_required && (!has_shared || access.has_users() || operators.are_asked()),
+            "proxy_required in authorization has no effect on listed users, on JWTs, or where nobody logs in: set it for each user",
+        ),
+        (
+            leafnodes.authorization.proxy_required && leafnode_users.is_empty(),
+            "proxy_required in the authorization of leafnodes has no effect without a user there",
+        ),
+        (
             maps_nobody,
             "verify_and_map has no effect beyond verify: there is no list of users that certificates could name",
         ),

@@ -11,7 +11,7 @@ use nkeys::KeyPairType;
 
 use self::remote::Remote;
 use super::access::accounts::Access;
-use super::access::authorization::{self, Identity};
+use super::access::authorization::{self, Identity, User};
 use super::compression::{self, Compression, Mode};
 use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyDescription, KeyReader, read, rows};
@@ -47,12 +47,13 @@ pub struct LeafnodeOptions {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Authorization {
     /// Each with its account, unless that is the default one. Without any, leafnodes log in as clients do.
-    pub(crate) users: Vec<(Identity, Option<String>)>,
+    pub(crate) users: Vec<(User, Option<String>)>,
     /// The account of leafnodes where nobody has to log in.
     pub(crate) account: Option<String>,
     has_password_without_user: bool,
     /// A user is named beside an nkey, which then does not count.
     pub(crate) has_unused_nkey: bool,
+    /// Of the block itself. Its users have it already.
     pub(super) proxy_required: bool,
 }
 
@@ -278,12 +279,10 @@ const USER: &[Key<Login>] = &[
     })
     .live()
     .example(),
-    Key::<Login>::boolean(
-        &["proxy_required"],
-        "false",
-        "Only through a trusted proxy; this version does not start with it",
-        |login, on| login.proxy_required = on,
-    ),
+    Key::<Login>::boolean(&["proxy_required"], "false", "Only through a trusted proxy", |login, on| {
+        login.proxy_required = on
+    })
+    .live(),
 ];
 
 const AUTHORIZATION: &[Key<Login>] = &[
@@ -330,7 +329,12 @@ fn authorize(block: &mut LeafnodeOptions, item: &Item<'_>, map: &Map, reader: &m
     let logins = || single.users.iter().chain([&single]);
     let user = |login: &Login| {
         let named = login.user.clone().map(|user| Identity::Password { user, password: login.password.clone() });
-        Some((named.or(login.nkey.clone().map(Identity::Nkey))?, login.account.clone()))
+        let identity = named.or(login.nkey.clone().map(Identity::Nkey))?;
+        let proxy_required = login.proxy_required || single.proxy_required;
+        Some((
+            User { identity, permissions: None, connection_types: Vec::new(), proxy_required },
+            login.account.clone(),
+        ))
     };
     let lacks_password = |login: &Login| login.password.as_ref().is_none_or(|it| it.expose().is_empty());
     if logins().any(|login| login.user.is_some() && login.nkey.is_some() && lacks_password(login)) {
@@ -345,7 +349,7 @@ fn authorize(block: &mut LeafnodeOptions, item: &Item<'_>, map: &Map, reader: &m
         account: single.account.clone(),
         has_password_without_user: single.password.is_some() && single.user.is_none(),
         has_unused_nkey: logins().any(|login| login.user.is_some() && login.nkey.is_some()),
-        proxy_required: logins().any(|login| login.proxy_required),
+        proxy_required: single.proxy_required,
     };
 }
 

@@ -118,10 +118,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .field("Websocket"),
     Key::<Options>::block(
         &["proxies"],
-        "Proxies that connections may come through; in this version there must be none",
-        |options, _, map, reader| reader.keys(map, PROXIES, &mut options.has_trusted_proxies),
+        "Proxies that vouch for the connections that they pass on",
+        |options, _, map, reader| reader.keys(map, PROXIES, &mut options.access.trusted_proxies),
         || rows(PROXIES),
     )
+    .compared(compare!(access.trusted_proxies))
     .live(),
     Key::<Options>::other(
         &["operator", "operators", "roots", "root", "root_operator", "root_operators"],
@@ -225,28 +226,33 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .live(),
 ];
 
-const PROXIES: &[Key<bool>] = &[Key::<bool>::other(
+const PROXIES: &[Key<Vec<String>>] = &[Key::<Vec<String>>::other(
     &["trusted"],
     "array of { key }",
     "[]",
     "Public nkeys of proxies",
-    |has_any, item, reader| {
+    |keys, item, reader| {
         let Value::Array(nodes) = &item.node.value else {
             return Err(format!("expected trusted to be an array, got {}", item.node.value.kind()));
         };
-        *has_any = !nodes.is_empty();
         for node in nodes {
+            let (mut key, errors) = (None, reader.errors.len());
             match &node.value {
-                Value::Map(map) => reader.keys(map, PROXY, &mut ()),
+                Value::Map(map) => reader.keys(map, PROXY, &mut key),
                 other => return Err(format!("expected a trusted proxy to be a map, got {}", other.kind())),
             }
+            if key.is_none() && reader.errors.len() == errors {
+                reader.error(&node.at, "a trusted proxy has no key");
+            }
+            keys.extend(key);
         }
         Ok(())
     },
-)];
+)
+.live()];
 
-const PROXY: &[Key<()>] =
-    &[Key::text(&["key"], "\"U…\"", "Public nkey", |(), text| match nkeys::from_public_key(text) {
-        Ok(_) => Ok(()),
-        Err(_) => Err(format!("invalid proxy key \"{}\"", text.escape_debug())),
-    })];
+const PROXY: &[Key<Option<String>>] = &[Key::text(&["key", "public_key"], "\"U…\"", "Public nkey", |key, text| {
+    nkeys::from_public_key(text).map_err(|_| format!("invalid proxy key \"{}\"", text.escape_debug()))?;
+    *key = Some(text.to_owned());
+    Ok(())
+})];

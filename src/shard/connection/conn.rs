@@ -366,6 +366,7 @@ impl Conn {
             lang: identity.lang,
             version: identity.version,
             name: identity.name,
+            proxy_sig: self.basis.proxy.as_ref().map(|proxy| proxy.signature.clone()),
             ..Connect::default()
         }
     }

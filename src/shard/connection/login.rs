@@ -33,7 +33,7 @@ impl Shard {
         if conn.stage == Stage::Open || first.eq_ignore_ascii_case(&b'c') {
             return true;
         }
-        match self.config.access.without_connect(conn.kind()) {
+        match self.config.access.without_connect(conn.kind()).filter(|grant| !grant.proxy_required) {
             Some(mut grant) => {
                 let conn = &mut self.local.conns[slot];
                 conn.stage = Stage::Open;
@@ -157,11 +157,15 @@ impl Shard {
             (connect.nkey, connect.user) = (None, Some(user.clone()));
         }
         self.identify(slot, connect);
-        match refusal {
-            Refusal::ByCallout { account, reason, .. } => self.advise_refusal(slot, account, Some(reason)),
-            Refusal::ByTable | Refusal::UnknownAccount => self.advise_refusal(slot, AccountNo::DEFAULT, None),
-        }
-        self.close(io, slot, CloseReason::AuthorizationViolation);
+        let (account, end, reason) = match refusal {
+            Refusal::ByCallout { account, reason, .. } => (account, CloseReason::AuthorizationViolation, Some(reason)),
+            Refusal::ByProxy(account, fault) => (account, CloseReason::Proxy(fault), None),
+            Refusal::ByTable | Refusal::UnknownAccount => {
+                (AccountNo::DEFAULT, CloseReason::AuthorizationViolation, None)
+            }
+        };
+        self.advise_refusal(slot, account, end, reason);
+        self.close(io, slot, end);
     }
 
     /// Remembers what a client has said of itself.

@@ -201,12 +201,12 @@ impl Hub {
         kind: ConnectionType,
         nonce: &str,
     ) -> Result<Grant, Failure> {
-        let [user, pass, auth_token, nkey, jwt, sig] =
-            [&said.user, &said.pass, &said.auth_token, &said.nkey, &said.jwt, &said.sig]
+        let [user, pass, auth_token, nkey, jwt, sig, proxy_sig] =
+            [&said.user, &said.pass, &said.auth_token, &said.nkey, &said.jwt, &said.sig, &said.proxy_sig]
                 .map(|text| text.clone().filter(|text| !text.is_empty()));
         let (name, version) = (said.name.clone(), said.version.clone());
         let mut connect =
-            connect::Connect { user, pass, auth_token, nkey, jwt, sig, name, version, ..Default::default() };
+            connect::Connect { user, pass, auth_token, nkey, jwt, sig, proxy_sig, name, version, ..Default::default() };
         let (tls, ip) = (greeting.connection.tls().map(|tls| &**tls), greeting.connection.peer().ip());
         let leafnode = Client { id: greeting.id, kind, nonce, tls, ip };
         let decision = loop {
@@ -221,11 +221,15 @@ impl Hub {
                 break decision.map(|grant| in_force.confined(grant));
             }
         };
-        decision.map_err(|_| {
+        decision.map_err(|refusal| {
+            let end = match refusal {
+                Refusal::ByProxy(_, fault) => CloseReason::Proxy(fault),
+                _ => CloseReason::AuthorizationViolation,
+            };
             // A token comes as the name of the user, too.
             connect.user.take_if(|_| connect.auth_token.is_some());
             let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
-            Failure::logged("Authentication Failure", format!("authentication error{claim}"))
+            Failure::logged(end.monitor_text(), format!("authentication error{claim}"))
                 .telling("Authorization Violation")
         })
     }
@@ -280,6 +284,7 @@ impl Guest {
         self.grant = match settings.access.review_leafnode(&self.grant, self.kind, tls.as_deref()) {
             Review::Stays(grant) => grant,
             Review::Denied | Review::Gone => return Err(CloseReason::AuthorizationViolation),
+            Review::ByProxy(fault) => return Err(CloseReason::Proxy(fault)),
             Review::Lapsed(lapse) => return Err(CloseReason::Lapsed(lapse)),
         };
         let options = &settings.options;

@@ -53,6 +53,9 @@ struct Connect {
     nkey: Option<String>,
     jwt: Option<String>,
     sig: Option<String>,
+    /// Only a proxy on the way adds it.
+    #[serde(skip_serializing)]
+    proxy_sig: Option<String>,
     server_id: String,
     name: String,
     cluster: String,

@@ -414,6 +414,7 @@ pub(crate) fn close_code(reason: CloseReason) -> u16 {
     match reason {
         CloseReason::ClientClosed => 1000,
         CloseReason::AuthorizationViolation
+        | CloseReason::Proxy(_)
         | CloseReason::UserGone
         | CloseReason::Kicked
         | CloseReason::Lapsed(_)

@@ -148,7 +148,6 @@ fn settings_that_cannot_work_stop_the_start() {
         (remote(&url, "account: X"), "cannot find local account \"X\" specified in leafnode remote"),
         ("authorization { user: l, account: X }".to_owned(), "cannot find local account \"X\""),
         ("authorization { password: s3cret }".to_owned(), "would let everybody in"),
-        ("authorization { user: l, proxy_required: true }".to_owned(), "cannot enforce proxy_required"),
         (format!("remotes: [{{url: {url:?}}}, {{url: {url:?}}}]"), "duplicate remote"),
         (
             format!("remotes: [{{urls: [{url:?}, {:?}]}}]", url.replace("nats", "ws")),
