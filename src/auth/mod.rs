@@ -39,6 +39,7 @@ pub use self::rights::rules::Looks;
 pub use access_table::{AccessTable, AccountNo};
 pub use grant::{Basis, Grant};
 pub use judge::{Client, LoginVerdict};
+pub(crate) use proxies::Proxy;
 pub use review::Review;
 pub(crate) use user_info::UserInfo;
 pub use user_token::{TokenUser, UserLimits};

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use serde::Serialize;
+
 use super::access_table::{AccessTable, AccountNo};
 use super::grant::{Basis, Grant, Reason};
 use super::judge::{Client, LoginVerdict};
@@ -23,12 +25,13 @@ pub(super) struct Proxies {
     is_required: bool,
 }
 
-/// The trusted proxy that a connection has come through.
-#[derive(Debug, PartialEq, Eq)]
+/// The trusted proxy that a connection has come through. Monitoring shows it.
+#[derive(Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Proxy {
     /// Its public nkey.
     pub(crate) key: String,
     /// It holds for a further CONNECT too.
+    #[serde(skip)]
     pub(crate) signature: String,
 }
 

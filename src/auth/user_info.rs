@@ -1,8 +1,10 @@
 //! Who a connection is, as others are told: auth callouts, events, and services that it shares its details with.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
-use super::TokenUser;
+use super::{Proxy, TokenUser};
 
 /// The members that all those documents have in common. Empty ones are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,6 +23,9 @@ pub(crate) struct UserInfo {
     pub(crate) name_tag: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) tags: Vec<String>,
+    /// Of a leafnode, for `/leafz`.
+    #[serde(skip)]
+    pub(crate) proxy: Option<Arc<Proxy>>,
 }
 
 impl UserInfo {
@@ -32,6 +37,7 @@ impl UserInfo {
             issuer_key: token.map(|token| token.issuer.clone()),
             name_tag: given(token.map(|token| &*token.name)),
             tags: token.map(|token| token.tags.clone()).unwrap_or_default(),
+            proxy: None,
         }
     }
 

@@ -152,6 +152,7 @@ pub(super) fn conn(cid: u64) -> ConnSnapshot {
         account: "$G".into(),
         name_tag: "$G".into(),
         token_user: None,
+        proxy: None,
         permissions: None,
         websocket: false,
         tls: None,

@@ -119,6 +119,9 @@ fn a_reload_closes_the_clients_that_it_would_not_let_in() {
         expect_refused(&site.server, direct, "Proxy Required");
         expect_only_through(&site.server, &added, &named("a"));
         of_kept.expect_nothing();
+        let shown = site.server.get_json(&format!("/connz?cid={}", of_kept.cid()));
+        assert_eq!(shown["connections"][0]["proxy"], json!({"key": kept.public_key()}));
+        assert_eq!(site.server.get_json("/varz")["proxies"]["trusted"][1], json!({"key": added.public_key()}));
     });
 }
 
@@ -139,7 +142,7 @@ fn leafnodes_may_require_a_proxy() {
             }
             let mut leafnode = connect(addr, Some(&proxy), &named("l"));
             let listed = || site.server.get_json("/leafz")["leafs"].get(0).cloned();
-            wait_for("it has joined", PATIENCE, listed);
+            assert_eq!(wait_for("it has joined", PATIENCE, listed)["proxy"], json!({"key": proxy.public_key()}));
             site.reload(&trusting(&[&proxy, &other], &text));
             leafnode.fence();
             site.reload(&trusting(&[&other], &text));

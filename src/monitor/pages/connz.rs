@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use serde::Serialize;
 
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
+use crate::auth::Proxy;
 use crate::base::clock::{Moment, timestamp};
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
@@ -75,6 +76,8 @@ pub(super) struct Connection<'a> {
     jwt: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer_key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<&'a Proxy>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name_tag: Option<&'a str>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -230,6 +233,7 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
         lists: Lists::new(&conn.subscriptions, conn.cid, subs),
         jwt: token_user.and_then(|user| user.shown_jwt()),
         issuer_key: token_user.map(|user| user.issuer.as_str()),
+        proxy: conn.proxy.as_deref(),
         tags: token_user.map_or(&[], |user| &user.tags),
         name_tag: Some(&*conn.name_tag).filter(|_| auth && (!is_global || conn.stop.is_none())),
         shard: conn.shard,

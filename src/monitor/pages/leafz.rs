@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::connz_params::Subs;
 use super::routez::{Link, links};
+use crate::auth::Proxy;
 use crate::base::clock::timestamp;
 use crate::monitor::go_json::is_default;
 use crate::monitor::{Facts, Query};
@@ -36,6 +37,8 @@ struct Leaf<'a> {
     account: &'a str,
     #[serde(flatten)]
     link: Link<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<&'a Proxy>,
 }
 
 impl LeafzParams {
@@ -63,5 +66,6 @@ fn leaf(link: &NeighbourSnapshot, subs: Subs) -> Option<Leaf<'_>> {
         is_isolated: settings.is_isolated,
         account: &link.connection.account,
         link: Link::new(link, subs),
+        proxy: settings.user.proxy.as_deref(),
     })
 }

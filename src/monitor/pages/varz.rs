@@ -113,6 +113,8 @@ pub(crate) struct Varz<'a> {
     system_account: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ocsp_peer_cache: Option<PeerCache>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxies: Option<serde_json::Value>,
     slow_consumer_stats: PerKind,
     stale_connection_stats: PerKind,
     disk_io_wait_stats: DiskWaits,
@@ -394,6 +396,10 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
         trusted_operators_claim: operators.iter().filter_map(Token::document).collect(),
         system_account: (!options.access.no_system_account).then(|| options.access.system_account_name()),
         ocsp_peer_cache: PeerCache::new(facts),
+        proxies: Some(&options.access.trusted_proxies).filter(|keys| !keys.is_empty()).map(|keys| {
+            let trusted = Vec::from_iter(keys.iter().map(|key| serde_json::json!({"key": key})));
+            serde_json::json!({"trusted": trusted})
+        }),
         slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
         stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
         disk_io_wait_stats: DiskWaits { waiters: 0, waits: 0, wait_time: 0, max_wait_time: 0 },

@@ -140,6 +140,7 @@ impl Shard {
             account: self.accounts[conn.account.index()].name.to_string(),
             name_tag: self.config.access.account(conn.account).name_tag.clone(),
             token_user: conn.basis.token_user().cloned(),
+            proxy: conn.basis.proxy.clone(),
             permissions: conn.permits.as_ref().map(|permits| permits.rules().clone()),
             websocket: conn.websocket.is_some(),
             tls: conn.tls.clone(),

@@ -15,7 +15,7 @@ pub(super) use closed::ClosedRecords;
 pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 
 use crate::auth::rights::permissions::Permissions;
-use crate::auth::{AccountNo, TokenUser};
+use crate::auth::{AccountNo, Proxy, TokenUser};
 use crate::base::clock::Moment;
 use crate::shard::memory::Figures;
 use crate::shard::neighbours::handover::LinkSettings;
@@ -288,6 +288,8 @@ pub struct ConnSnapshot {
     pub(crate) name_tag: Arc<str>,
     /// Whom a token has proved it to be.
     pub(crate) token_user: Option<Arc<TokenUser>>,
+    /// The trusted proxy of a client.
+    pub(crate) proxy: Option<Arc<Proxy>>,
     /// What it may do; everything if there are none.
     pub(crate) permissions: Option<Arc<Permissions>>,
     /// It came to the WebSocket listener.

@@ -388,6 +388,8 @@ fn occupant(connect: &Connect, id: u64) -> Occupant {
 
 fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
     let name = grant.proven_user().or_else(|| grant.basis.claim().map(connect::Claim::shown));
+    let mut user = UserInfo::new(name, grant.basis.token_user().map(AsRef::as_ref));
+    user.proxy.clone_from(&grant.basis.proxy);
     Peer {
         server_id: connect.server_id,
         server_name: connect.name,
@@ -400,7 +402,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         is_spoke: connect.is_hub,
         is_isolated: connect.isolate,
         account: grant.account,
-        user: Arc::new(UserInfo::new(name, grant.basis.token_user().map(AsRef::as_ref))),
+        user: Arc::new(user),
         limits: grant.basis.limits(),
         permitted: permitted(grant),
         denied: Flows { imports: Vec::new(), exports: connect.deny_pub },
