@@ -461,12 +461,21 @@ impl AccessTable {
     /// Who a client is that begins without CONNECT; `None` if it may not.
     #[must_use]
     pub(crate) fn without_connect(&self, kind: ConnectionType) -> Option<Grant> {
+        self.default_grant(kind).filter(|grant| !self.needs_callout(grant, kind))
+    }
+
+    /// Whether an auth callout decides about such a client.
+    pub(crate) fn delegates_without_connect(&self, kind: ConnectionType) -> bool {
+        self.default_grant(kind).is_some_and(|grant| self.needs_callout(&grant, kind))
+    }
+
+    fn default_grant(&self, kind: ConnectionType) -> Option<Grant> {
         match &self.door(kind).no_auth_user {
             _ if self.trust.is_some() => None,
             // A certificate is judged with CONNECT.
             Some(_) if self.door(kind).by_subject.is_some() => None,
             Some(user) if !user.may_use(kind) => None,
-            Some(user) => Some(Grant::without_credentials(user)).filter(|grant| !self.needs_callout(grant, kind)),
+            Some(user) => Some(Grant::without_credentials(user)),
             None if self.is_required(kind) => None,
             None => Some(Grant::open(Reason::Open(None))),
         }

@@ -38,6 +38,8 @@ pub struct Connect {
     pub(crate) proxy_sig: Option<String>,
     /// Obsolete; any use is refused.
     pub(crate) asks_for_account: bool,
+    /// The client has begun with another command.
+    pub(crate) is_implied: bool,
     /// Library language.
     pub(crate) lang: String,
     /// Library version.
@@ -63,6 +65,7 @@ impl Default for Connect {
             jwt: None,
             proxy_sig: None,
             asks_for_account: false,
+            is_implied: false,
             lang: String::new(),
             version: String::new(),
             name: String::new(),

@@ -263,7 +263,8 @@ impl Shard {
                 continue;
             }
             if !self.may_speak(io, slot, bytes[at]) {
-                return bytes.len();
+                let is_undecided = self.local.conns.get(slot).is_some_and(|conn| conn.stage == Stage::Undecided);
+                return if is_undecided { at } else { bytes.len() };
             }
             match parse(&bytes[at..], &limits) {
                 // Also before its payload, so that a large message reserves no room that others wait for.

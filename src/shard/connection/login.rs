@@ -24,7 +24,7 @@ use crate::wire::errors::{CloseReason, Lapse};
 const EXPIRY_LOOK: u64 = 3_600_000_000_000;
 
 impl Shard {
-    /// Whether the connection may send a command that begins with `first`. Closes it where it may not.
+    /// Whether the connection may send a command that begins with `first`. If not, it is closed or undecided now.
     pub(crate) fn may_speak<I: Io>(&mut self, io: &mut I, slot: ConnSlot, first: u8) -> bool {
         let Some(conn) = self.local.conns.get(slot) else { return false };
         if conn.closing.is_some() {
@@ -34,22 +34,30 @@ impl Shard {
             return true;
         }
         match self.config.access.without_connect(conn.kind()).filter(|grant| !grant.proxy_required) {
-            Some(mut grant) => {
-                let conn = &mut self.local.conns[slot];
-                conn.stage = Stage::Open;
-                let said = Connect { user: grant.user.take(), ..conn.connect_so_far() };
-                let is_admitted = self.admit(io, slot, grant);
-                self.identify(slot, said);
-                if is_admitted {
-                    self.advise_connection(slot, None);
-                }
-                is_admitted
+            Some(grant) => self.log_in_without_connect(io, slot, grant),
+            None if self.config.access.delegates_without_connect(conn.kind()) => {
+                let implied = Connect { is_implied: true, ..conn.connect_so_far() };
+                self.judge(io, slot, implied);
+                false
             }
             None => {
                 self.close(io, slot, CloseReason::AuthorizationViolation);
                 false
             }
         }
+    }
+
+    /// `false` if the account is full.
+    fn log_in_without_connect<I: Io>(&mut self, io: &mut I, slot: ConnSlot, grant: Grant) -> bool {
+        let conn = &mut self.local.conns[slot];
+        conn.stage = Stage::Open;
+        let said = Connect { user: grant.user.clone(), ..conn.connect_so_far() };
+        let is_admitted = self.admit(io, slot, grant);
+        self.identify(slot, said);
+        if is_admitted {
+            self.advise_connection(slot, None);
+        }
+        is_admitted
     }
 
     pub(crate) fn connect<I: Io>(&mut self, io: &mut I, slot: ConnSlot, json: &[u8]) {
@@ -183,7 +191,11 @@ impl Shard {
     }
 
     /// Lets a client in. Without `grant` it stays who it was.
-    fn log_in<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, grant: Option<Grant>) {
+    fn log_in<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, mut grant: Option<Grant>) {
+        if let Some(grant) = grant.take_if(|_| connect.is_implied) {
+            self.log_in_without_connect(io, slot, grant);
+            return;
+        }
         if let Some(user) = grant.as_ref().and_then(Grant::proven_user) {
             (connect.nkey, connect.user) = (None, Some(user.to_owned()));
         }

@@ -268,3 +268,22 @@ fn with_an_operator_the_service_places_users_in_the_accounts_that_it_may() {
         }
     });
 }
+
+#[test]
+fn the_service_is_asked_about_a_client_without_connect() {
+    let issuer = KeyPair::new_account();
+    side_by_side([(Leat(2), "good"), (Leat(1), "bad"), (Reference, "good")], |(kind, password)| {
+        let text = configured(&issuer, 10, "").replace("other, password: x", &format!("other, password: {password}"));
+        let site = Site::start(kind, &(text + "no_auth_user: other"));
+        let service = by_password(&site.server, &issuer, None);
+        let mut client = site.server.connect();
+        client.send("SUB a 1\r\nPING\r\n");
+        assert_eq!(service.next_request()["nats"]["connect_opts"]["user"], "other");
+        if password == "good" {
+            client.expect("+OK\r\nPONG\r\n");
+            assert_eq!(identity(&site.server, &client), ["alice", "APP"]);
+        } else {
+            client.expect_then_close(REFUSED);
+        }
+    });
+}
