@@ -158,7 +158,8 @@ impl Connection {
     /// Makes a TLS handshake as the server.
     pub(crate) async fn accept_tls(&mut self, context: &Context) -> io::Result<()> {
         let session = ServerConnection::new(context.config.clone()).map_err(io::Error::other)?;
-        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks).await
+        let facts_of = |session: &rustls::CommonState, first| context.facts(session, first);
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks, facts_of).await
     }
 
     /// Makes a TLS handshake as the client of `host`, a name or an address.
@@ -166,7 +167,8 @@ impl Connection {
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| io::Error::other(format!("{error} {host:?}")))?;
         let session = ClientConnection::new(context.config.clone(), name).map_err(io::Error::other)?;
-        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks).await
+        self.secure(Box::new(session.into()), context.timeout, &context.pinned, &context.peer_checks, TlsFacts::of)
+            .await
     }
 
     async fn secure(
@@ -175,6 +177,7 @@ impl Connection {
         time: Duration,
         pinned: &[String],
         checks: &[PeerCheck],
+        facts_of: impl FnOnce(&rustls::CommonState, bool) -> TlsFacts,
     ) -> io::Result<()> {
         // Such bytes would pass for ones that TLS has protected.
         let (Some(Link::Plain(stream)), []) = (&self.link, &self.unread[..]) else {
@@ -185,7 +188,7 @@ impl Connection {
             .await
             .unwrap_or_else(|late| Err(late.into()));
         outcome.map_err(|error| io::Error::new(error.kind(), describe(&error).text))?;
-        let facts = TlsFacts::of(&session, !self.is_used);
+        let facts = facts_of(&session, !self.is_used);
         if let Some(failure) = not_pinned(&facts, pinned) {
             tracing::debug!("{} - {}", self.peer, failure.detail.unwrap_or_default());
             return Err(io::Error::other(failure.text));

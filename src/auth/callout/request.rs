@@ -109,9 +109,9 @@ impl Callout {
     }
 }
 
-/// Of the certificates only the client's own is named: others that it has sent need not be part of the verified chain.
 fn client_tls(tls: &TlsFacts) -> Value {
-    let chains = tls.peer_der.as_deref().map(|der| [[pem(der)]]);
+    let path = tls.peer_chain.as_ref().and_then(|chain| chain.verified());
+    let chains = path.map(|path| [Vec::from_iter(path.into_iter().map(pem))]);
     json!({"version": tls.version, "cipher": tls.cipher_suite, "verified_chains": chains})
 }
 

@@ -180,7 +180,7 @@ impl Thread {
             let text = handshakes::describe(&error).text;
             Some(format!("websocket: TLS handshake error from {peer}: {text}"))
         })?;
-        let facts = TlsFacts::of(stream.get_ref().1, false);
+        let facts = tls.facts(stream.get_ref().1, false);
         if let Some(failure) = handshakes::not_pinned(&facts, &tls.pinned) {
             tracing::debug!("{peer} - {}", failure.detail.unwrap_or_default());
             return Err(Some(format!("websocket: TLS handshake error from {peer}: {}", failure.text)));

@@ -8,10 +8,12 @@ use std::time::{Duration, SystemTime};
 use rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
 use rustls::server::NoServerSessionStorage;
 use rustls::version::{TLS12, TLS13};
-use rustls::{CipherSuite, NamedGroup, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{CipherSuite, CommonState, NamedGroup, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls_pki_types::UnixTime;
 
 use super::certificate::{self, Chain};
 use super::chain::{Purpose, Verifier};
+use super::facts::{PeerChain, TlsFacts};
 use super::ocsp::{OwnCertificate, PeerCheck};
 use super::{TlsOptions, TlsVersion, algorithms};
 
@@ -133,6 +135,14 @@ impl Context {
     /// As there.
     pub(crate) fn load_without_clients(options: &TlsOptions) -> Result<Self, LoadError> {
         Self::load(&TlsOptions { verify: false, verify_and_map: false, ocsp_peer: None, ..options.clone() })
+    }
+
+    /// As [`TlsFacts::of`], for a session that was accepted with this context.
+    pub(crate) fn facts(&self, session: &CommonState, first: bool) -> TlsFacts {
+        let peer_chain = session.peer_certificates().zip(self.paths.clone()).map(|(presented, verifier)| {
+            Arc::new(PeerChain { presented: presented.to_vec(), verifier, checked_at: UnixTime::now() })
+        });
+        TlsFacts { peer_chain, ..TlsFacts::of(session, first) }
     }
 
     /// When the first of the server's certificates expires.

@@ -1,10 +1,14 @@
 //! What the rest of the broker learns of a handshake.
 
+use std::sync::Arc;
+
 use data_encoding::HEXLOWER;
 use rustls::{CommonState, ProtocolVersion};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+use super::chain::{Purpose, Verifier};
 use super::context::suite_name;
 use super::names::Subject;
 
@@ -21,9 +25,34 @@ pub(crate) struct TlsFacts {
     pub(crate) peer_certificates: Vec<PeerCertificate>,
     /// Names in the client's own certificate, if it has presented one.
     pub(crate) peer_names: Option<PeerNames>,
-    /// That certificate itself.
-    pub(crate) peer_der: Option<Box<[u8]>>,
+    /// The certificates themselves, where this server has accepted the connection.
+    pub(crate) peer_chain: Option<Arc<PeerChain>>,
 }
+
+/// What a client has presented, and what that was checked against. rustls does not keep the path that was found, and only
+/// an auth callout needs it, so it is looked for again on demand.
+#[derive(Debug)]
+pub(crate) struct PeerChain {
+    pub(super) presented: Vec<CertificateDer<'static>>,
+    pub(super) verifier: Arc<Verifier>,
+    pub(super) checked_at: UnixTime,
+}
+
+impl PeerChain {
+    /// From the client's certificate to a trusted one, with both, and without whatever else the client has sent.
+    pub(crate) fn verified(&self) -> Option<Vec<&[u8]>> {
+        let (own, others) = self.presented.split_first()?;
+        self.verifier.check(own, others, Purpose::Client, self.checked_at).ok()
+    }
+}
+
+impl PartialEq for PeerChain {
+    fn eq(&self, other: &Self) -> bool {
+        self.presented == other.presented
+    }
+}
+
+impl Eq for PeerChain {}
 
 /// A certificate that a client has presented, as `/connz` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +107,7 @@ impl TlsFacts {
             first,
             peer_certificates: certificates.iter().map(describe).collect(),
             peer_names: certificates.first().map(names),
-            peer_der: presented.first().map(|der| der.as_ref().into()),
+            peer_chain: None,
         }
     }
 }

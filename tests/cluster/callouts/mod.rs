@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 use self::service::{Service, admission, refusal, response, text, user};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::resolvers::Realm;
-use crate::cluster::sites::{Site, cluster, in_each_role, talk};
+use crate::cluster::sites::{Site, cluster, in_each_role, talk, tls};
 use crate::support::cluster::Caller;
+use crate::support::tls::{Authority, TlsStream};
 use crate::support::{Client, PATIENCE, Server, jwt, side_by_side, wait_until};
 
 const REFUSED: &str = "-ERR 'Authorization Violation'\r\n";
@@ -285,5 +286,22 @@ fn the_service_is_asked_about_a_client_without_connect() {
         } else {
             client.expect_then_close(REFUSED);
         }
+    });
+}
+
+#[test]
+fn the_service_is_told_the_verified_chain_and_no_other_certificate() {
+    let (issuer, authority) = (KeyPair::new_account(), Authority::new());
+    let [own, ca, unrelated] =
+        ["client.pem", "ca.pem", "server.pem"].map(|name| std::fs::read_to_string(authority.path(name)).unwrap());
+    std::fs::write(authority.path("client.pem"), own.clone() + &unrelated).unwrap();
+    side_by_side([Leat(1), Reference], |kind| {
+        let text = configured(&issuer, 10, "") + &tls(&authority, "server", "verify: true") + "allow_non_tls: true";
+        let site = Site::start(kind, &text);
+        let service = by_password(&site.server, &issuer, None);
+        let (_, mut stream) =
+            TlsStream::after_info(site.server.addr(), &authority.client_config(Some("client"))).unwrap();
+        stream.send(b"CONNECT {}\r\n").unwrap();
+        assert_eq!(service.next_request()["nats"]["client_tls"]["verified_chains"], json!([[own, ca]]));
     });
 }

@@ -239,7 +239,7 @@ impl Begin {
         }
         let accepted = timeout(context.timeout, TlsAcceptor::from(context.config.clone()).accept(stream)).await;
         let (stream, session) = accepted.map_err(|_| io::ErrorKind::TimedOut)??.into_inner();
-        let facts = TlsFacts::of(&session, !self.opening.greets());
+        let facts = context.facts(&session, !self.opening.greets());
         if let Some(failure) = not_pinned(&facts, &context.pinned) {
             return Ok(Outcome::Failed(failure));
         }
