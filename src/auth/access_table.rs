@@ -10,7 +10,7 @@ mod changes;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -122,6 +122,8 @@ pub(crate) struct AccountFacts {
     connections: Arc<AtomicUsize>,
     /// Its clients and its leafnodes on other servers, as those have told.
     elsewhere: Arc<[AtomicUsize; 2]>,
+    /// Somebody listened to its counts when its last connection came or went.
+    pub(crate) is_count_heard: Arc<AtomicBool>,
     pub(crate) load: Arc<AccountLoad>,
     /// What all that was made of; `None` if nothing in force describes it.
     pub(crate) settings: Option<Arc<Account>>,
@@ -560,6 +562,7 @@ impl AccountFacts {
             serves_others: false,
             connections: Arc::default(),
             elsewhere: Arc::default(),
+            is_count_heard: Arc::default(),
             load: Arc::default(),
             settings: None,
             token: None,

@@ -321,9 +321,12 @@ impl Shard {
             self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end, None);
         }
         let subjects = counts_subjects(&name);
-        if kind == ConnKind::Leafnode
-            || account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(system, &joined(parts)))
-        {
+        let is_heard =
+            account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(system, &joined(parts)));
+        if let Some(facts) = self.config.access.accounts().get(account.index()) {
+            facts.is_count_heard.store(is_heard, Ordering::Relaxed);
+        }
+        if is_heard || kind == ConnKind::Leafnode {
             self.signal(|mailbox| &mailbox.counts_changed);
         }
     }

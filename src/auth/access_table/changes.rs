@@ -92,6 +92,7 @@ impl AccessTable {
                 serves_others: former.serves_others || is_system || serving.contains(&number),
                 connections: former.connections.clone(),
                 elsewhere: former.elsewhere.clone(),
+                is_count_heard: former.is_count_heard.clone(),
                 load: former.load.clone(),
                 settings: settings.cloned(),
                 token: token.cloned(),

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -98,11 +99,12 @@ impl Schedule {
         (self.has_ended, self.due) = (true, None);
     }
 
-    /// Somebody new may be listening: everything is told soon.
+    /// Somebody new may be listening: statistics are told soon, and to other servers the counts too.
     fn hurry(&mut self) {
         let soon = Instant::now() + STATISTICS_GAP_MIN;
-        let (statistics, counts) = self.due.take().map_or((soon, soon), |due| (due.statistics, due.counts));
-        let due = Due { statistics: statistics.min(soon), gap: STATISTICS_GAP_MIN, counts: counts.min(soon) };
+        let recount = if self.has_audience { soon } else { soon + COUNTS_GAP };
+        let (statistics, counts) = self.due.take().map_or((soon, recount), |due| (due.statistics, due.counts));
+        let due = Due { statistics: statistics.min(soon), gap: STATISTICS_GAP_MIN, counts: counts.min(recount) };
         self.due = (!self.has_ended).then_some(due);
     }
 }
@@ -205,7 +207,9 @@ impl System {
                 self.publish(format!("$SYS.ACCOUNT.{}.LEAFNODE.CONNECT", account.name), &event);
             }
             let has_changed = (now.clients, now.leafnodes, now.closed) != (told.clients, told.leafnodes, told.closed);
-            if number != AccountNo::DEFAULT && (has_changed || which == Accounts::AllInUse && now.connections() > 0) {
+            // What has changed before a client subscribed is no news to it. Other servers have to catch up.
+            let is_news = has_changed && (self.schedule.has_audience || account.is_count_heard.load(Ordering::Relaxed));
+            if number != AccountNo::DEFAULT && (is_news || which == Accounts::AllInUse && now.connections() > 0) {
                 for subject in counts_subjects(&account.name) {
                     let event = CountsDocument::new(self.origin(), AccountStat::new(account, &now));
                     self.publish(subject.concat(), &event);

@@ -305,3 +305,22 @@ fn the_service_is_told_the_verified_chain_and_no_other_certificate() {
         assert_eq!(service.next_request()["nats"]["client_tls"]["verified_chains"], json!([[own, ca]]));
     });
 }
+
+#[test]
+fn a_login_changes_only_the_count_of_its_own_account() {
+    let issuer = KeyPair::new_account();
+    let site = Site::start(Leat(2), &(configured(&issuer, 10, "allowed_accounts: [APP]") + "system_account: OTHER"));
+    let _service = by_password(&site.server, &issuer, None);
+    let mut watcher = site.server.user("other");
+    watcher.subscribe("$SYS.ACCOUNT.*.SERVER.CONNS", "1");
+    watcher.send("SUB $SYS.SERVER.*.STATSZ 2\r\nUNSUB 2 1\r\n");
+    assert!(watcher.next_msg().subject.ends_with(".STATSZ"));
+    let client = admitted(knock(&site.server, json!({"user": "a", "pass": "good"})));
+    let mut expect_count = |count: u32| {
+        let event: Value = serde_json::from_str(watcher.next_msg().text()).unwrap();
+        assert_eq!((&event["acc"], &event["conns"]), (&json!("APP"), &json!(count)));
+    };
+    expect_count(1);
+    drop(client);
+    expect_count(0);
+}
