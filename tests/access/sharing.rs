@@ -630,3 +630,21 @@ fn answers_outlive_the_import(shards: usize) {
     b.send("PUB s r 0\r\n\r\nPING\r\n");
     b.expect("HMSG r 2 33 33\r\nNATS/1.0 503\r\nNats-Subject: s\r\n\r\n\r\nPONG\r\n");
 }
+
+#[test]
+fn a_single_subject_may_be_imported_under_a_wildcard() {
+    let config = Config::new(
+        r#"accounts {
+          A { users: [{user: a, password: x}], exports: [{stream: news}] }
+          B { users: [{user: b, password: x}], imports: [{stream: {account: A, subject: news}, to: "d.*"}] }
+        }"#,
+    );
+    let server = config.server().start();
+    for pattern in ["d.*", "d.>"] {
+        let mut importer = server.user("b");
+        importer.subscribe(pattern, "1");
+        let mut exporter = server.user("a");
+        exporter.publish("news", "x");
+        importer.expect("MSG d.* 1 1\r\nx\r\n");
+    }
+}

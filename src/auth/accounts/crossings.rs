@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::mapping::{Mappings, Transform};
 use crate::auth::AccountNo;
 use crate::auth::access_table::AccountFacts;
-use crate::base::subject::{PatternMap, has_wildcard, intersection, is_subset};
+use crate::base::subject::{PatternMap, has_wildcard, intersection, is_subset, matches};
 use crate::config::access::accounts::{Account, TraceSettings};
 use crate::config::access::exporters::{self, Exporter};
 use crate::config::access::exports::{ExportKind, Import, ImportKind, Latency, ResponseType, Service};
@@ -52,6 +52,7 @@ pub(crate) struct StreamImport {
     /// Their subjects in the importing one.
     pattern: Box<[u8]>,
     local: Option<Transform>,
+    is_literal: bool,
 }
 
 /// Requests that another account answers.
@@ -105,7 +106,8 @@ impl Crossings {
                 let pattern = import.local_pattern().as_bytes().into();
                 match import.kind {
                     ImportKind::Stream { allow_trace } => {
-                        let stream = StreamImport { from: *from, pattern, local };
+                        let is_literal = !has_wildcard(import.subject.as_bytes());
+                        let stream = StreamImport { from: *from, pattern, local, is_literal };
                         let stream = StreamCrossing { to: here, import: stream, allows_trace: allow_trace };
                         all.entry(here).or_default().stream_imports.push(stream.import.clone());
                         all.entry(*from).or_default().streams.push(import.subject.as_bytes(), stream);
@@ -164,12 +166,16 @@ impl StreamCrossing {
 impl StreamImport {
     /// Whether it is the import of a single subject.
     pub(crate) fn is_literal(&self) -> bool {
-        !has_wildcard(&self.pattern)
+        self.is_literal
     }
 
     /// The pattern in the exporting account of what a subscription to `pattern` gets of the stream, if it gets anything.
     #[must_use]
     pub(crate) fn upstream(&self, pattern: &[u8]) -> Option<Vec<u8>> {
+        // In the name of a single subject, a wildcard is a token like any other.
+        if self.is_literal && !matches(pattern, &self.pattern) {
+            return None;
+        }
         let part = intersection(pattern, &self.pattern)?;
         Some(self.local.as_ref().map(|local| local.invert(&part)).unwrap_or(part))
     }

@@ -14,7 +14,7 @@ use crate::config::access::exporters::{self, Exporter, Exporters};
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
 use crate::config::grammar::{Node, Value};
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Diagnostic, Item, Key, KeyDescription, KeyReader, rows};
 
 /// Something an account offers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -346,6 +346,14 @@ pub(crate) fn imports(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Imp
         match (raw.stream, raw.service) {
             (Some(_), Some(_)) => Err("Detected both a service and a stream in one import".to_owned()),
             (Some((account, subject)), None) => {
+                let is_pattern = |text: &String| subject::has_wildcard(text.as_bytes());
+                let widens = raw.to.as_ref().is_some_and(is_pattern) && !is_pattern(&subject);
+                if widens {
+                    let what = format!(
+                        "\"{subject}\" is imported under a wildcard: only subscriptions with a wildcard in that place get it"
+                    );
+                    reader.notices.push(Diagnostic { at: entry.at.clone(), what });
+                }
                 let local = match (raw.to, raw.prefix) {
                     (Some(_), Some(_)) => {
                         return Err("Stream import can not have a 'prefix' and a 'to' property".to_owned());
@@ -355,8 +363,8 @@ pub(crate) fn imports(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Imp
                     (None, None) => None,
                 };
                 let local = local.map(|to| {
-                    local_name(&subject, &to, true)
-                        .map_err(|what| format!("Error adding stream import \"{subject}\": {what}"))
+                    let name = if widens { mappings::plain_name(&to) } else { local_name(&subject, &to, true) };
+                    name.map_err(|what| format!("Error adding stream import \"{subject}\": {what}"))
                 });
                 let kind = ImportKind::Stream { allow_trace: raw.allow_trace.unwrap_or_default() };
                 Ok(Some(Import { account, local: local.transpose()?, subject, kind }))
