@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::tls::{Authority, TlsStream};
 use crate::support::{PATIENCE, Server, shard_suite, wait_until};
-use crate::transport::ws::{BINARY, CLOSE, CONNECT, PING, PONG, UPGRADE, Ws, builder, frame, plain};
+use crate::transport::ws::{BINARY, CLOSE, CONNECT, PING, PONG, UPGRADE, Ws, builder, deflated_frame, frame, plain};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     frames_carry_the_protocol,
@@ -267,4 +267,25 @@ fn requests_that_are_refused() {
         assert!(start.elapsed() < PATIENCE);
     }
     Ws::client(&server);
+}
+
+#[test]
+fn what_comes_before_a_bad_frame_in_one_write_counts() {
+    const PUB: &[u8] = b"PUB a 2\r\nhi\r\n";
+    const DEFLATE: &str = "Sec-WebSocket-Extensions: permessage-deflate\r\n";
+    let server = plain("compression: true", "", 1);
+    let mut subscriber = server.client();
+    subscriber.subscribe("a", "1");
+    for (offer, good) in [("", frame(BINARY, PUB)), (DEFLATE, frame(BINARY, PUB)), (DEFLATE, deflated_frame(PUB))] {
+        let (_, mut ws) = Ws::connect(&server, offer);
+        ws.line();
+        ws.send(&frame(BINARY, CONNECT));
+        assert_eq!(ws.line(), "PONG");
+        ws.send(&[good.clone(), frame(0x83, b"x"), good].concat());
+        assert_eq!(subscriber.next_msg().text(), "hi");
+        if server.is_leat() {
+            ws.expect_close(1002, "unknown opcode 3");
+        }
+        subscriber.expect_nothing();
+    }
 }

@@ -97,6 +97,8 @@ pub(crate) struct WebSocket {
     yields: bool,
     /// The client's close frame, or what is wrong with its frames: the body of the answer. Nothing is read any more.
     farewell: Option<Vec<u8>>,
+    /// It is the latter.
+    has_failed: bool,
 }
 
 impl WebSocket {
@@ -124,6 +126,7 @@ impl WebSocket {
             owed: 0,
             yields: false,
             farewell: None,
+            has_failed: false,
         }
     }
 
@@ -142,7 +145,7 @@ impl WebSocket {
     /// As [`Session::recv`].
     pub(crate) fn recv<W: Wire>(&mut self, wire: &mut W, read_on: bool, buf: &mut [u8], scratch: &mut Scratch) -> Recv {
         if self.farewell.is_some() && !self.holds_input {
-            return Recv::End;
+            return if self.has_failed { Recv::Failed } else { Recv::End };
         }
         self.say(wire, scratch);
         let (outcome, more) = if self.deflates {
@@ -171,8 +174,11 @@ impl WebSocket {
             Err(FrameError { code, text }) => {
                 tracing::error!("{} - websocket read error: {text}", self.peer);
                 self.farewell = Some([&code.to_be_bytes()[..], text.as_bytes()].concat());
-                (self.ahead, self.holds_input) = (Bytes::new(), false);
-                return Recv::Failed;
+                (self.ahead, self.holds_input, self.has_failed) = (Bytes::new(), false, true);
+                return match self.reader.intact_bytes() {
+                    0 => Recv::Failed,
+                    bytes => Recv::Data { bytes, more: true },
+                };
             }
         };
         self.say(wire, scratch);

@@ -73,6 +73,8 @@ pub(crate) struct FrameReader {
     inflater: Option<Box<Inflater>>,
     /// A close frame has come: whatever follows does not count.
     closed: bool,
+    /// Bytes of the stream that the last read has made of frames without fault.
+    intact: usize,
 }
 
 impl FrameReader {
@@ -91,6 +93,7 @@ impl FrameReader {
     /// What is wrong; the reader is of no use then.
     pub(crate) fn read(&mut self, bytes: &mut [u8], controls: &mut Vec<Control>) -> Result<usize, FrameError> {
         let (mut at, mut out) = (0, 0);
+        self.intact = 0;
         while at < bytes.len() && !self.closed {
             let Some((opcode, left)) = &mut self.payload else {
                 self.header_byte(bytes[at], controls)?;
@@ -105,6 +108,7 @@ impl FrameReader {
             } else {
                 bytes.copy_within(at..at + count, out);
                 out += count;
+                self.intact = out;
             }
             at += count;
             *left -= count as u64;
@@ -130,10 +134,14 @@ impl FrameReader {
         controls: &mut Vec<Control>,
     ) -> Result<(usize, usize), FrameError> {
         let (mut at, mut made) = (0, 0);
+        self.intact = 0;
         if let Some(inflater) = &mut self.inflater {
             (_, made) = inflater.inflate(&[], out)?;
         }
         while !self.closed && made < out.len() {
+            if self.inflater.is_none() {
+                self.intact = made;
+            }
             if self.finishing {
                 let Some(inflater) = &mut self.inflater else { break };
                 let (count, is_done) = inflater.finish(&mut out[made..])?;
@@ -185,6 +193,11 @@ impl FrameReader {
             }
         }
         Ok((at, made))
+    }
+
+    /// After a read that has failed: how many bytes of its output came before the fault, and still count.
+    pub(crate) fn intact_bytes(&self) -> usize {
+        self.intact
     }
 
     /// Adds a byte to a header.
