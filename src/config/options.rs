@@ -579,9 +579,8 @@ impl Options {
     /// Errors about features that these options ask for and this version lacks, where going on would leave the server
     /// unprotected or unreachable.
     fn unenforced(&self) -> Vec<String> {
-        let mut missing = Vec::from_iter(self.websocket.iter().flat_map(WebsocketOptions::unenforced));
         let has_tpm = self.jetstream.as_ref().is_some_and(|jetstream| jetstream.has_tpm);
-        missing.extend(has_tpm.then_some("the encryption key of a TPM"));
+        let mut missing = Vec::from_iter(has_tpm.then_some("the encryption key of a TPM"));
         missing.extend(self.tls_blocks().find_map(|tls| tls.store_key));
         let mut errors: Vec<String> = missing
             .into_iter()

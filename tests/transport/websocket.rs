@@ -289,3 +289,19 @@ fn what_comes_before_a_bad_frame_in_one_write_counts() {
         subscriber.expect_nothing();
     }
 }
+
+#[test]
+fn connection_rate_limit_has_no_effect() {
+    let authority = Authority::new();
+    let [cert, key] = ["server.pem", "server-key.pem"].map(|name| authority.file(name));
+    let keys = format!("tls {{ cert_file: {cert:?}, key_file: {key:?}, connection_rate_limit: 1 }}");
+    let server = builder(&authority, &keys, "", 1).start();
+    for _ in 0..3 {
+        let socket = TcpStream::connect(server.websocket_addr()).expect("the port accepts");
+        let stream = TlsStream::over(socket, &authority.client_config(None)).expect("the handshake is made");
+        assert!(Ws::over(stream.into_stream(), "").1.line().starts_with("INFO "));
+    }
+    if server.is_leat() {
+        server.await_stderr("connection_rate_limit has no effect on websocket");
+    }
+}

@@ -29,6 +29,10 @@ pub(crate) fn warnings(options: &Options) -> impl Iterator<Item = String> {
         && (operators.are_asked() || !access.has_users());
     let all = [
         (
+            websocket.and_then(|listener| listener.tls.as_ref()).is_some_and(|tls| tls.connection_rate_limit.is_some()),
+            "connection_rate_limit has no effect on websocket: it is for the listener for clients only",
+        ),
+        (
             access.proxy_required && (!has_shared || access.has_users() || operators.are_asked()),
             "proxy_required in authorization has no effect on listed users, on JWTs, or where nobody logs in: set it for each user",
         ),

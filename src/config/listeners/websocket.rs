@@ -61,15 +61,6 @@ impl WebsocketOptions {
         self.host.as_deref().unwrap_or("0.0.0.0")
     }
 
-    /// Features that these options ask for and this version lacks.
-    pub(crate) fn unenforced(&self) -> Vec<&'static str> {
-        if !self.is_on() {
-            return Vec::new();
-        }
-        let limited = self.tls.as_ref().is_some_and(|tls| tls.connection_rate_limit.is_some());
-        limited.then_some("connection_rate_limit of websocket").into_iter().collect()
-    }
-
     /// True if clients of this listener are asked for other credentials than all clients.
     #[must_use]
     pub(crate) fn has_own_credentials(&self) -> bool {
