@@ -533,6 +533,19 @@ fn split<'a>(line: &'a [u8], args: &mut [&'a [u8]]) -> Result<usize, ParseError>
     Ok(count)
 }
 
+/// The subject and the headers of an HPUB that [`parse`] has refused for its size, if all of those are in `buf`.
+pub(crate) fn head_of_oversized(buf: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (line, rest) = buf.split_at(memchr(b'\n', buf)? + 1);
+    let mut args = [&[][..]; 5];
+    let count = split(line.trim_ascii_end(), &mut args).ok()?;
+    match args[..count] {
+        [verb, subject, .., header_text, _] if verb.eq_ignore_ascii_case(b"HPUB") => {
+            Some((subject, rest.get(..number(header_text)?)?))
+        }
+        _ => None,
+    }
+}
+
 /// 1 to 9 ASCII digits.
 fn number(text: &[u8]) -> Option<usize> {
     if text.is_empty() || text.len() > 9 {

@@ -370,8 +370,9 @@ impl Shard {
                 CloseReason::ParseError
             }
             ParseError::ControlLine => CloseReason::MaximumControlLine,
-            ParseError::Payload(bytes) => {
-                tracing::error!("{label} - maximum payload exceeded: {bytes} vs {}", self.max_payload(slot));
+            ParseError::Payload(size) => {
+                tracing::error!("{label} - maximum payload exceeded: {size} vs {}", self.max_payload(slot));
+                self.trace_oversized(io, slot, bytes, size);
                 CloseReason::MaximumPayload
             }
         };

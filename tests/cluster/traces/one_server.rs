@@ -128,6 +128,26 @@ fn a_sender_needs_permission_for_the_destination() {
 }
 
 #[test]
+fn a_message_above_max_payload_has_an_event() {
+    compare(|Site { server, .. }| {
+        let mut listener = client(server, 1, "A", "listener", &["trace", "forbidden", "plain"]);
+        for destination in ["forbidden", "trace"] {
+            let mut sender = client(server, 0, "few", "sender", &[]);
+            let block = format!("NATS/1.0\r\nNats-Trace-Dest: {destination}\r\n\r\n");
+            sender.send(format!("HPUB plain inbox {} 2000000\r\n{block}begin", block.len()));
+            assert!(sender.read_to_end().ends_with(b"-ERR 'Maximum Payload Violation'\r\n"));
+        }
+        let message = listener.next_msg();
+        let mut event = super::outline(&document(&message));
+        assert_eq!(
+            (&*message.subject, event["events"][0]["error"].take()),
+            ("trace", json!("maximum payload exceeded"))
+        );
+        vec![event, subjects(&mut listener)]
+    });
+}
+
+#[test]
 fn streams_say_what_they_store_and_keep_no_destination() {
     let outcomes = compare(|Site { server, .. }| {
         let mut api = JsApi::new(server.user("A"));

@@ -33,6 +33,7 @@ use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
 use crate::wire::errors::Violation;
 use crate::wire::message::Message;
+use crate::wire::parser::head_of_oversized;
 
 const NO_ECHO: &str = "Not delivered because of no echo";
 const DENIED: &str = "Not delivered because subscription denies this subject";
@@ -42,6 +43,7 @@ const SLOW: &str = "Not delivered because fast producer not stalled and consumer
 const UNSUPPORTED_ONLY: &str = "Not delivered because remote does not support message tracing";
 const UNSUPPORTED: &str =
     "Message delivered but remote does not support message tracing so no trace event generated from there";
+const TOO_LARGE: &str = "maximum payload exceeded";
 const IMPORTED: &str = "Not traced further because the link belongs to the importing account";
 
 /// A trace, and where the message is.
@@ -118,7 +120,7 @@ impl Tracer {
     }
 
     /// Notes that the sender may not publish the message.
-    pub(crate) fn note_violation(&self, violation: &Violation<'_>) {
+    pub(crate) fn note_violation(&self, violation: &impl ToString) {
         if let Some(scope) = &self.scope {
             scope.trace.refuse(violation.to_string());
         }
@@ -242,10 +244,35 @@ impl Shard {
     #[cold]
     pub(crate) fn begin_trace(
         &mut self,
+        sender: (ConnSlot, AccountNo),
+        wish: Wish<'_>,
+        subject: &[u8],
+        (body, header_bytes): (&[u8], usize),
+    ) -> Verdict {
+        self.begin_trace_of_size(sender, wish, subject, (body, header_bytes), body.len() - 2)
+    }
+
+    /// Publishes the event of a client's message whose `size` is above `max_payload`, if the part of the `command` that has come
+    /// asks for one.
+    #[cold]
+    pub(crate) fn trace_oversized<I: Io>(&mut self, io: &mut I, slot: ConnSlot, command: &[u8], size: usize) {
+        let account = self.local.conns[slot].account;
+        let Some((subject, block)) = head_of_oversized(command) else { return };
+        let Some(wish) = self.trace_wish(account, block) else { return };
+        let body = [block, b"\r\n"].concat();
+        if let Verdict::Traced = self.begin_trace_of_size((slot, account), wish, subject, (&body, block.len()), size) {
+            self.local.tracer.note_violation(&TOO_LARGE);
+            self.end_trace(io);
+        }
+    }
+
+    fn begin_trace_of_size(
+        &mut self,
         (slot, account): (ConnSlot, AccountNo),
         wish: Wish<'_>,
         subject: &[u8],
         (body, header_bytes): (&[u8], usize),
+        size: usize,
     ) -> Verdict {
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
@@ -287,7 +314,7 @@ impl Shard {
             destination: destination.into(),
             is_only,
             headers: block.into(),
-            size: body.len() - 2,
+            size,
             hop: text(hop).into_owned(),
             ingress,
             max_payload,
