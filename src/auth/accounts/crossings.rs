@@ -169,6 +169,11 @@ impl StreamImport {
         self.is_literal
     }
 
+    /// Whether it brings messages under this subject.
+    pub(crate) fn brings(&self, subject: &[u8]) -> bool {
+        matches(&self.pattern, subject)
+    }
+
     /// The pattern in the exporting account of what a subscription to `pattern` gets of the stream, if it gets anything.
     #[must_use]
     pub(crate) fn upstream(&self, pattern: &[u8]) -> Option<Vec<u8>> {

@@ -74,10 +74,6 @@ fn outline(event: &Value) -> Value {
         let step = step.as_object_mut().expect("a record is an object");
         assert!(step.remove("ts").is_some(), "{event}");
         step.remove("cid");
-        // The reference shows a subscription to an imported stream without the prefix of the import.
-        if let Some(subject) = step.get_mut("sub") {
-            *subject = json!(subject.as_str().map(|subject| subject.trim_start_matches("b.")));
-        }
         if let Some(hop) = step.get_mut("hop") {
             *hop = json!(hop.as_str().map(|hop| hop.split('.').count()));
         }

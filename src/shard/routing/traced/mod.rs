@@ -22,7 +22,7 @@ use self::headers::{DESTINATION, HOP, ONLY, Wish};
 use super::crossing::{ANSWER_PREFIX, Owned};
 use super::deliver::{Publisher, Spread};
 use crate::auth::AccountNo;
-use crate::auth::accounts::crossings::ServiceCrossing;
+use crate::auth::accounts::crossings::{ServiceCrossing, StreamImport};
 use crate::base::clock::timestamp;
 use crate::base::subject;
 use crate::shard::connection::conn::Conn;
@@ -54,6 +54,8 @@ pub(crate) struct Scope {
     account: Option<Arc<str>>,
     /// A stream export has led there.
     is_exported: bool,
+    /// The import of that stream. Records name subscriptions by the subjects of the exporter.
+    import: Option<Arc<StreamImport>>,
     /// Where other servers publish their events in that account.
     destination: Arc<[u8]>,
 }
@@ -194,12 +196,13 @@ impl Local {
             .obstacle(slot, message, publisher)
             .or_else(|| (!is_only && !self.deliver_logged(slot, message, publisher)).then_some(SLOW));
         let sub = &self.subs[slot];
+        let upstream = scope.import.as_ref().and_then(|import| import.upstream(&sub.subject));
         scope.note_export(message.destination());
         scope.trace.note(&Record::Egress(Egress {
             to: Party::of(&self.conns[conn]),
             hop: None,
             acc: scope.account.as_deref(),
-            sub: Some(text(&sub.subject)),
+            sub: Some(text(upstream.as_deref().unwrap_or(&sub.subject))),
             queue: sub.queue.as_deref().map(text),
             error,
         }));
@@ -320,7 +323,13 @@ impl Shard {
             max_payload,
             progress: Mutex::default(),
         });
-        self.enter_trace(Scope { trace, account: None, is_exported: false, destination: destination.into() });
+        self.enter_trace(Scope {
+            trace,
+            account: None,
+            is_exported: false,
+            import: None,
+            destination: destination.into(),
+        });
         Verdict::Traced
     }
 
@@ -406,8 +415,11 @@ impl Shard {
         let Some(outer) = self.local.tracer.scope.clone().filter(|_| allows) else {
             return self.leave_trace(message, route);
         };
-        let account = Some(self.config.access.account(importer).name.clone());
-        self.within(Some(Scope { account, is_exported: true, ..outer }), |shard| route(shard, message))
+        let facts = self.config.access.account(importer);
+        let mut imports = facts.crossings.iter().flat_map(|crossings| &crossings.stream_imports);
+        let import = imports.find(|import| import.from == outer.trace.account && import.brings(message.destination()));
+        let (account, import) = (Some(facts.name.clone()), import.cloned().map(Arc::new));
+        self.within(Some(Scope { account, is_exported: true, import, ..outer }), |shard| route(shard, message))
     }
 
     /// Routes a traced `request` in the account of a service, which account `asking` has under the subject `from`.
