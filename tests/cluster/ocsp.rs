@@ -6,7 +6,7 @@ use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, in_each_role};
 use crate::support::ocsp::{Answer, Responder};
 use crate::support::tls::TlsStream;
-use crate::support::{free_port, side_by_side};
+use crate::support::{PATIENCE, free_port, side_by_side};
 
 const ALWAYS: &str = "ocsp { mode: always }\n";
 
@@ -97,4 +97,31 @@ fn hubs_and_leafnodes_check_each_other() {
             }
         }
     });
+}
+
+#[test]
+fn a_revocation_in_the_cache_of_the_reference_holds_until_it_is_taken_back() {
+    let responder = Responder::start();
+    let text = responder
+        .tls("server", "verify: true, ocsp_peer { verify: true, ca_timeout: 60, allow_when_ca_unreachable: true }")
+        + &format!("ocsp_cache {{ type: local, local_store: {:?} }}", responder.authority.file("cache"));
+    let get_in = |site: &Site| {
+        ["server", "client"].map(|name| {
+            let stream = TlsStream::after_info(site.server.addr(), &responder.authority.client_config(Some(name)));
+            stream.and_then(|(_, stream)| stream.login()).is_ok()
+        })
+    };
+    responder.revoke("client");
+    responder.answer(Answer::Timed { age: 100, lifetime: 3600 });
+    let mut reference = Site::start(Reference, &text);
+    assert_eq!(get_in(&reference), [true, false]);
+    reference.server.signal(libc::SIGINT);
+    reference.server.wait_exit(PATIENCE).expect("it saves its cache and ends");
+
+    responder.answer(Answer::Down);
+    let site = Site::start(Leat(1), &text);
+    assert_eq!(get_in(&site), [true, false]);
+    responder.set_good("client", Some(true));
+    responder.answer(Answer::Timed { age: 50, lifetime: 3600 });
+    assert_eq!(get_in(&site), [true, true]);
 }

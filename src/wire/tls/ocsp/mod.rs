@@ -4,11 +4,13 @@
 //! handshakes send along with an own certificate; a [`PeerCheck`] says what has to be asked about a peer, and a
 //! [`Cache`] keeps the answers. Asking is the business of `io`.
 
+mod inherited;
 mod options;
 mod peers;
 mod query;
 mod staple;
 
+pub(crate) use inherited::Inherited;
 pub(crate) use options::{CacheOptions, PeerOptions, StaplingMode, StaplingOptions};
 pub(crate) use peers::{Cache, Entry, Failure, PeerCheck};
 pub(crate) use query::{Query, Response, Status};

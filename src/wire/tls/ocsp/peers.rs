@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
 
 use super::query::responders;
-use super::{CacheOptions, PeerOptions, Query, Response, Status};
+use super::{CacheOptions, Inherited, PeerOptions, Query, Response, Status};
 use crate::wire::tls::chain::{Purpose, Verifier};
 use crate::wire::tls::link::Link;
 
@@ -67,6 +67,7 @@ impl PeerCheck {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cache {
     pub(crate) options: CacheOptions,
+    pub(crate) inherited: Option<Arc<Inherited>>,
     entries: Arc<Mutex<HashMap<[u8; 32], SharedEntry>>>,
     hits: Arc<AtomicU64>,
     misses: Arc<AtomicU64>,

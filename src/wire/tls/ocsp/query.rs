@@ -37,6 +37,8 @@ pub(crate) struct Query {
     pub(crate) responders: Vec<String>,
     /// What they are sent.
     pub(crate) request: Vec<u8>,
+    /// SHA-256 of the certificate.
+    pub(super) fingerprint: [u8; 32],
     /// How a response may name the certificate.
     ids: [CertId; 2],
     issuer: Vec<u8>,
@@ -76,6 +78,7 @@ impl Query {
             subject: Subject::of(certificate.certificate.subject()).to_string().replace(char::is_control, " "),
             responders: if urls.is_empty() { responders(&certificate) } else { urls.to_vec() },
             request: request.to_der().map_err(unfit)?,
+            fingerprint: Sha256::digest(certificate.der).into(),
             ids,
             issuer: issuer.der.to_vec(),
         })

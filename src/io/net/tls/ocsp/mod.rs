@@ -14,7 +14,7 @@ mod stapling;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, never};
 
@@ -22,7 +22,9 @@ pub(crate) use peers::check_peer;
 
 use crate::config::Options;
 use crate::io::disk::layout;
-use crate::wire::tls::ocsp::{Cache, OwnCertificate, PeerCheck, StaplingMode, StaplingOptions};
+use crate::wire::tls::ocsp::{
+    Cache, CacheOptions, Inherited, OwnCertificate, PeerCheck, StaplingMode, StaplingOptions,
+};
 use crate::wire::tls::{ClientContext, Context, LoadError, TlsOptions};
 use stapling::{Renewal, Renewals};
 
@@ -55,6 +57,8 @@ pub(crate) struct Ocsp {
     /// Where staples outlive the process.
     directory: Option<PathBuf>,
     cache: Cache,
+    /// nats-server's file beside the cache, read when the first context checks peers.
+    cache_file: OnceLock<Option<Arc<Inherited>>>,
     /// One for each certificate, however many blocks name it.
     staples: Vec<Arc<Renewal>>,
     /// Those of the configuration before, so that a reload does not depend on the responder.
@@ -74,6 +78,7 @@ impl Ocsp {
             options: options.ocsp.clone(),
             directory: of_jetstream.or(options.store_dir.as_ref()).map(|store| store.join(layout::OCSP)),
             cache,
+            cache_file: OnceLock::new(),
             staples: Vec::new(),
             inherited: before.map(|before| before.staples.clone()).unwrap_or_default(),
             _renewals: None,
@@ -140,7 +145,10 @@ impl Ocsp {
     }
 
     fn share_cache(&self, checks: &mut [PeerCheck]) {
-        checks.iter_mut().for_each(|check| check.cache = self.cache.clone());
+        for check in checks {
+            check.cache = self.cache.clone();
+            check.cache.inherited.clone_from(self.cache_file.get_or_init(|| read_cache_file(&self.cache.options)));
+        }
     }
 
     /// Gives staples to those of `certificates` that are to have one. Whether there are any.
@@ -172,6 +180,16 @@ impl Ocsp {
         }
         Ok(has_any)
     }
+}
+
+fn read_cache_file(options: &CacheOptions) -> Option<Arc<Inherited>> {
+    let file = options.is_on.then(|| options.directory.join(Inherited::FILE))?;
+    let loaded = Inherited::load(&file).inspect_err(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!("Unable to load the OCSP revocations in {}: {error}", file.display());
+        }
+    });
+    loaded.ok().map(Arc::new)
 }
 
 fn find<'a>(among: &'a [Arc<Renewal>], certificate: &OwnCertificate) -> Option<&'a Arc<Renewal>> {

@@ -88,6 +88,12 @@ async fn ask(check: &PeerCheck, query: &Query, entry: &mut Entry) -> Result<Resp
     {
         entry.response = Some(stored);
     }
+    // That file outlasts a revocation that is taken back, so it counts only until something is known.
+    if entry.response.is_none()
+        && let Some((written, der)) = check.cache.inherited.as_ref().and_then(|file| file.revocation(query))
+    {
+        entry.response = Some(read_revocation(check, query, written, der));
+    }
     let (now, revocation) = (SystemTime::now(), entry.response.filter(|_| entry.is_revoked()));
     let outcome = match read {
         Err(failure) => Err(failure),
@@ -128,12 +134,16 @@ async fn stored_revocation(check: &PeerCheck, query: &Query) -> Option<Response>
     let file = check.cache.file(query)?;
     let stored = spawn_blocking(move || Some((fs::metadata(&file).ok()?.modified().ok()?, fs::read(file))));
     let (written, der) = stored.await.ok()??;
-    let said = der.ok().and_then(|der| query.read_stored(&der)).map(|response| response.this_update);
-    Some(Response {
+    Some(read_revocation(check, query, written, der.ok()))
+}
+
+fn read_revocation(check: &PeerCheck, query: &Query, written: SystemTime, der: Option<Vec<u8>>) -> Response {
+    let said = der.and_then(|der| query.read_stored(&der)).map(|response| response.this_update);
+    Response {
         status: Status::Revoked,
         this_update: said.map_or(written, |said| believed(said, written, check)),
         next_update: None,
-    })
+    }
 }
 
 /// The time of a revocation. One in the future would make all later responses seem older.
