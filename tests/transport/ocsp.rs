@@ -4,7 +4,12 @@
 use std::net::TcpStream;
 use std::thread;
 
-use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd};
+use rcgen::{
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SigningKey as _, date_time_ymd,
+};
+use x509_cert::der::asn1::{Any, BitString, OctetString};
+use x509_cert::der::{Decode as _, Encode as _, Tag, Tagged as _};
+use x509_ocsp::OcspResponse;
 
 use crate::support::config::Config;
 use crate::support::ocsp::{Answer, Responder, must_staple};
@@ -141,6 +146,45 @@ fn a_revocation_stops_the_server_unless_the_certificate_has_been_replaced() {
     responder.revoke("next");
     assert_eq!(server.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
     server.await_stderr("next.pem': revoked");
+}
+
+#[test]
+fn a_revocation_is_stapled_in_the_default_mode() {
+    let responder = Responder::start();
+    responder.issue("must", must_staple);
+    responder.answer(BRIEF);
+    let config = Config::new(&stapling(&responder, "must", ""));
+    let server = config.server().start();
+    responder.revoke("must");
+    wait_until("the staple is renewed", PATIENCE, || staple(&responder, &server) == "revoked");
+}
+
+/// The last response without its status, and signed again.
+fn without_status(responder: &Responder) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    let key = KeyPair::from_pem(&std::fs::read_to_string(responder.authority.path("ca-key.pem"))?)?;
+    let mut response = OcspResponse::from_der(&responder.last_response())?;
+    let body = &mut response.response_bytes.as_mut().ok_or("no body")?.response;
+    let mut basic = Vec::<Any>::from_der(body.as_bytes())?;
+    let mut data = Vec::<Any>::from_der(&basic[0].to_der()?)?;
+    let list = data.iter_mut().find(|field| field.tag() == Tag::Sequence).ok_or("no list")?;
+    let mut singles = Vec::<Vec<Any>>::from_der(&list.to_der()?)?;
+    singles[0].remove(1);
+    *list = Any::encode_from(&singles)?;
+    basic[0] = Any::encode_from(&data)?;
+    basic[2] = Any::encode_from(&BitString::from_bytes(&key.sign(&data.to_der()?)?)?)?;
+    *body = OctetString::new(basic.to_der()?)?;
+    Ok(response.to_der()?)
+}
+
+#[test]
+fn a_response_without_a_status_is_a_revocation() {
+    let responder = Responder::start();
+    let config = Config::new(&(checking(&responder, "") + "ocsp_cache: false"));
+    let server = config.server().start();
+    assert!(gets_in(&responder, &server, "client"));
+    responder.answer(Answer::Fixed(without_status(&responder).expect("the response is well-formed")));
+    assert!(!gets_in(&responder, &server, "client"));
+    server.await_stderr("with CA status [revoked]");
 }
 
 #[test]

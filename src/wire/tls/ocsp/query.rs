@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustls_pki_types::UnixTime;
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
-use x509_cert::der::asn1::{Null, ObjectIdentifier, OctetString};
+use x509_cert::der::asn1::{Any, Null, ObjectIdentifier, OctetString};
 use x509_cert::der::oid::AssociatedOid as _;
-use x509_cert::der::{Decode as _, Encode as _};
+use x509_cert::der::{Decode as _, Encode as _, Tag, TagNumber, Tagged as _};
 use x509_cert::serial_number::SerialNumber;
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_ocsp::{
@@ -107,7 +107,7 @@ impl Query {
         let basic = basic.ok_or("the OCSP response is of an unknown type")?.response;
         let signed = signed_part(basic.as_bytes());
         let signed = signed.ok_or("the OCSP response is not signed by the issuer or by its responder")?;
-        let data = ResponseData::from_der(signed).map_err(malformed)?;
+        let data = response_data(signed).map_err(malformed)?;
         let is_own = |id: &CertId| {
             // Parameters of the hash are absent or empty.
             let parts = |id: &CertId| (id.hash_algorithm.oid, id.issuer_name_hash.clone(), id.issuer_key_hash.clone());
@@ -145,6 +145,24 @@ impl Query {
         let responders = certificates.iter().take(RESPONDERS_MAX).filter_map(|der| Link::read(der).ok());
         responders.filter(is_responder).any(|link| link.has_signed(signed, algorithm, signature)).then_some(signed)
     }
+}
+
+/// Go's library writes a revocation that was given no time without any status, and reads it back as one. Taking that for
+/// malformed would keep the last "good" in force.
+fn response_data(signed: &[u8]) -> x509_cert::der::Result<ResponseData> {
+    const REVOKED: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N1 };
+    let mut fields = Vec::<Any>::from_der(signed)?;
+    if let Some(list) = fields.iter_mut().find(|field| field.tag() == Tag::Sequence) {
+        let mut responses = Vec::<Vec<Any>>::from_der(&list.to_der()?)?;
+        for single in &mut responses {
+            if let Some(this_update) = single.get(1).filter(|field| field.tag() == Tag::GeneralizedTime) {
+                let status = Any::new(REVOKED, this_update.to_der()?)?;
+                single.insert(1, status);
+            }
+        }
+        *list = Any::encode_from(&responses)?;
+    }
+    ResponseData::from_der(&fields.to_der()?)
 }
 
 impl Response {
