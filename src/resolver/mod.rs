@@ -124,8 +124,9 @@ impl Resolver {
         };
         resolver.store.serves_jetstream_to_others = options.jetstream.is_some() && options.has_links();
         resolver.reload(options)?;
-        let system =
-            system.filter(|key| resolver.kind().is_some() && !resolver.store.has(key) && !resolver.store.has_file(key));
+        // A cache that has other servers to ask must not let in a user whom those know to be revoked.
+        let needs_push = resolver.is_full() || resolver.kind().is_some() && !options.has_links();
+        let system = system.filter(|key| needs_push && !resolver.store.has(key) && !resolver.store.has_file(key));
         if let Some((key, operator)) = system.zip(options.access.operators.keys().next()) {
             tracing::info!("Using bootstrapping system account");
             if options.access.operators.requires_signing_keys(operator) {

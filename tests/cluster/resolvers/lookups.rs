@@ -92,19 +92,13 @@ fn a_cache_looks_up_what_its_clients_need() {
 }
 
 #[test]
-fn an_empty_cache_lets_the_system_user_in_until_it_knows_better() {
+fn an_empty_cache_lets_the_system_user_in_only_if_it_has_nobody_to_ask() {
     let realm = Realm::new();
-    let (system, port) = (&realm.world.account, free_port());
-    let cache = Site::start(
-        Leat(1),
-        &realm.text_with(&format!("resolver {{ type: cache, dir: jwt }}\n{}", cluster("", &[port]))),
-    );
-    let mut client = realm.log_in(&cache.server, system);
     let text =
-        realm.text("type: full", &cluster("", &[cache.route])).replace(&realm.system_jwt, &realm.revoking(system));
-    let _full = Site::start_at(Leat(1), port, &text);
-    client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
-    realm.expect_refused(&cache.server, system);
+        |more: &str| realm.text_with(&format!("resolver {{ type: cache, dir: jwt, timeout: \"100ms\" }}\n{more}"));
+    let alone = Site::start(Leat(1), &text(""));
+    realm.push(&mut realm.admin(&alone.server), &realm.system_jwt);
+    realm.expect_refused(&Site::start(Leat(1), &text(&cluster("", &[]))).server, &realm.world.account);
 }
 
 #[test]
