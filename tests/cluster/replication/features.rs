@@ -187,3 +187,13 @@ fn a_restored_stream_in_memory_goes_on_empty_after_a_crash() {
     (0..2).for_each(|server| cluster.restart(server));
     ["ONE", "TWO"].iter().for_each(|name| fill(&mut cluster.caller(0), name, 1..=1));
 }
+
+#[test]
+fn a_repeated_compare_and_set_is_a_duplicate() {
+    let cluster = Cluster::start(&[1, 1, 1]);
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({}));
+    let [first, again, other] = ["Nats-Msg-Id: 1", "Nats-Msg-Id: 1", "Nats-Msg-Id: 2"]
+        .map(|id| caller.insist("S", &[id, "Nats-Expected-Last-Subject-Sequence: 0"], ""));
+    assert_eq!(json!([first["seq"], again["seq"], again["duplicate"], error_of(&other)]), json!([1, 1, true, 10071]));
+}

@@ -374,6 +374,15 @@ impl Home {
             Err(Rejection::Later) => return Err(Objection::Later),
             Err(Rejection::Quota(error)) => return Err(error.into()),
             Err(Rejection::Refused { why, after, .. }) => {
+                // Who repeats a compare-and-set after a failover has outdated its expectation. Without a subject nothing is stored.
+                let probe = Inbound { id: message.id, ..Inbound::default() };
+                let is_outdated = matches!(why, RefusalReason::LastSubjectSeq { .. } | RefusalReason::LastSeq { .. });
+                if is_outdated
+                    && self.streams[&of].config.replicas() > 1
+                    && let Ok(duplicate) = self.append(context, of, Messages::One(&probe), Origin::Gap)
+                {
+                    return Ok((duplicate, None));
+                }
                 let objection = objection.filter(|_| why == RefusalReason::BadSubject);
                 let error = objection.unwrap_or_else(|| self.refusal(context, of, why));
                 return Err(Objection::Refused(error, after));
