@@ -1,0 +1,351 @@
+"""The differences that the manual admits. Each row quotes its entry, and says where and when it shows."""
+
+import itertools
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from faults.machine import ROOT
+
+from .answers import Difference
+from .moment import Moment, matches
+from .places import PLACES
+
+MANUAL = ROOT / "src/cli/manual/compatibility.md"
+# The path under which a step is judged before it is played, for those that break the reference.
+NOT_PLAYED = "not played"
+
+
+class Case:
+    """A difference, with the stream or consumer that it is about."""
+
+    def __init__(self, now: Moment, difference: Difference) -> None:
+        self.now, self.step, (self.path, self.reference, self.leat) = now, now.step, difference
+        self.name = self.path.split("/")[1] if self.path.startswith("state") else now.step.target
+        self.stream = self.name.partition(".")[0]
+        self.config, self.limits = now.config(self.name), now.config(self.stream)
+        self.retention = now.retention(self.stream)
+        self.history = [moment for moment in now.history() if moment.step.stream == self.stream]
+
+    def after(self, verb: str, field: str = "") -> bool:
+        return any(past.step.verb == verb and (not field or field in past.step.body) for past in self.history)
+
+    def after_purge(self) -> bool:
+        """To nats-server, a rollup is one too."""
+        return self.after("STREAM.PURGE") or any(past.has_header("Nats-Rollup") for past in self.history)
+
+    def leat_has_more(self) -> bool:
+        return bool(len(self.leat) > len(self.reference) if isinstance(self.leat, list) else self.leat > self.reference)
+
+    def has_new_filters(self) -> bool:
+        return any(past.changes_filters() and past.step.target.startswith(self.name) for past in self.history)
+
+
+@dataclass(frozen=True)
+class Known:
+    quote: str
+    paths: str
+    """A regular expression that is found in the path of the difference."""
+    applies: Callable[[Case], object]
+    diverges: bool = True
+    """The servers hold different things from there on, which ends the session."""
+
+
+def no_message_between(case: Case) -> bool:
+    low, high = sorted(seq - case.path.endswith("reset_seq") for seq in (case.reference, case.leat))
+    lives = itertools.takewhile(lambda past: case.name in past.state, case.now.history())
+    floors = [past.state[case.name].get("ack_floor", {}) for past in lives]
+    # What lies before its start is not for it either.
+    start = next((floor["stream_seq"] for floor in floors if floor.get("consumer_seq") == 0), 0)
+    skipped = start if case.reference == 0 and case.config.get("deliver_policy") else 0
+    return not any(max(low, skipped) < seq <= high for seq in case.now.wanted(case.name))
+
+
+def began_beyond(case: Case) -> bool:
+    starts = {"consumer": "opt_start_seq", "CONSUMER.RESET": "seq"}
+    moves = (past for past in case.history if past.step.verb in starts and past.step.target.startswith(case.name))
+    return any(past.step.body.get(starts[past.step.verb], 0) > past.last_seq(case.stream) + 1 for past in moves)
+
+
+def redelivers_more(case: Case) -> bool:
+    theirs, ours = (
+        [entry.get("seq") for entry in side if entry.get("times", 0) > 1] for side in (case.reference, case.leat)
+    )
+    return len(theirs) < len(ours)
+
+
+def lost_last_filter(case: Case) -> bool:
+    """In an interest stream, nats-server then takes the consumer's messages for unwanted."""
+    changed = {past.step.target for past in case.history if past.changes_filters()}
+    return case.retention == "interest" and any(
+        case.now.filters(name) == [">"] for name in changed & case.now.configs.keys()
+    )
+
+
+def matched_twice(case: Case) -> bool:
+    """When the message is removed, nats-server also takes it off twice."""
+    subjects = {message.get("subject", "") for past in case.history for message in past.stored(case.stream).values()}
+    return any(sum(matches(pattern, subject) for pattern in case.now.filters(case.name)) > 1 for subject in subjects)
+
+
+def became_interest(case: Case) -> bool:
+    earlier = {past.retention(case.stream) for past in case.history if case.stream in past.configs}
+    return case.retention == "interest" and "limits" in earlier
+
+
+def has_total_limit(case: Case) -> bool:
+    return any(case.limits.get(key, 0) > 0 for key in ("max_msgs", "max_bytes"))
+
+
+MESSAGES = r"^state/\w/(messages|stored/\d+)$"
+UNACKED = r"/(num_ack_pending|num_redelivered)$"
+DELIVERIES = r"/num_pending$|^answer/messages$|/pushed$"
+OUTCOME = r"^answer/outcome$"
+
+KNOWN = [
+    Known(
+        "may differ by numbers that have no message for it",
+        r"/(delivered|ack_floor)/stream_seq$|/reset_seq$",
+        no_message_between,
+        diverges=False,
+    ),
+    Known(
+        "Each purge and each start moves them up to the stream's first message",
+        r"/ack_floor/consumer_seq$",
+        lambda case: any(past.removed(case.stream) for past in case.history),
+        diverges=False,
+    ),
+    Known(
+        "when `consumer_limits` of their stream are lowered",
+        OUTCOME,
+        lambda case: case.step.verb == "update" and "change to limits violates consumers" in case.reference,
+    ),
+    Known(
+        "a removed message leaves those before it unacknowledged",
+        f"{UNACKED}|/ack_floor/stream_seq$",
+        lambda case: (
+            case.config.get("ack_policy") == "all"
+            and (case.now.removed(case.stream) or case.after("STREAM.PURGE", "filter"))
+        ),
+    ),
+    Known(
+        "a consumer with new filters gets what they match behind the last message",
+        DELIVERIES + "|/delivered/stream_seq$",
+        lambda case: case.now.changes_filters() and ("stream_seq" in case.path or case.leat_has_more()),
+    ),
+    Known(
+        "may answer with a higher `reset_seq`",
+        r"/reset_seq$",
+        lambda case: not case.step.body and case.reference > case.leat,
+        diverges=False,
+    ),
+    Known(
+        "keeps an unacknowledged message when its consumer gets filters that do not match it",
+        MESSAGES,
+        lambda case: case.retention == "interest" and case.now.changes_filters(),
+    ),
+    Known(
+        "a consumer does not wait for the acknowledgement of a removed message",
+        UNACKED,
+        lambda case: (
+            case.reference > case.leat
+            and case.now.removed(case.stream)
+            and (case.has_new_filters() or "filter" in case.step.body or case.now.has_header("Nats-Rollup"))
+        ),
+    ),
+    Known("the change to `retention: interest` removes what no consumer's filter matches", MESSAGES, became_interest),
+    Known(
+        "an acknowledgement of a message that a reset has passed",
+        MESSAGES,
+        lambda case: case.step.verb == "ack" and case.retention != "limits" and case.after("CONSUMER.RESET"),
+    ),
+    Known("a consumer that begins, or is reset to, beyond the last message", f"/num_pending$|{MESSAGES}", began_beyond),
+    Known(
+        "a fetch goes on past a removed message that `last_per_subject` had chosen",
+        r"^answer/messages$",
+        lambda case: (
+            case.config.get("deliver_policy") == "last_per_subject"
+            and case.leat_has_more()
+            and any(past.removed(case.stream) for past in case.history)
+        ),
+    ),
+    Known(
+        "`num_pending` counts every message that is still to be delivered",
+        r"/num_pending$",
+        lambda case: (
+            case.config.get("deliver_policy") == "last_per_subject"
+            and (case.after_purge() or case.now.removed(case.stream))
+        ),
+    ),
+    Known(
+        "a rollup in a full stream removes only what it replaces",
+        MESSAGES,
+        lambda case: case.now.has_header("Nats-Rollup") and has_total_limit(case),
+    ),
+    Known(
+        "applies the limit per subject first",
+        MESSAGES,
+        lambda case: (
+            case.step.verb == "update"
+            and "max_msgs_per_subject" in case.step.body
+            and case.step.body.keys() & {"max_msgs", "max_bytes"}
+        ),
+    ),
+    Known(
+        "a message that replaces another of its subject needs room only for the difference",
+        OUTCOME,
+        lambda case: (
+            case.reference.startswith("10077")
+            and case.leat == "ok"
+            and (
+                case.limits.get("max_msgs_per_subject", 0) > 0
+                or (case.step.verb == "batch" and case.retention == "interest")
+            )
+        ),
+    ),
+    Known(
+        "expects the last sequence of a wildcard subject that an earlier message of the batch matches",
+        OUTCOME,
+        lambda case: (
+            case.step.verb == "batch"
+            and "wrong last sequence" in case.leat
+            and case.now.has_header("Nats-Expected-Last-Subject-Sequence-Subject")
+        ),
+    ),
+    Known(
+        "and that counts for `max_msg_size`",
+        OUTCOME,
+        lambda case: case.step.body.get("commit") == "eob" and case.leat.startswith("10054"),
+    ),
+    Known(
+        "`multi_last` with an `up_to_seq` beyond the last message",
+        r"^answer/messages",
+        lambda case: case.step.body.get("up_to_seq", 0) > case.now.last_seq(case.stream),
+        diverges=False,
+    ),
+    Known(
+        'get "no responders". nats-server stays silent',
+        r"^answer/(end/|messages/0/)?outcome$",
+        lambda case: (
+            (case.reference, case.leat) == ("no answer", "503") and not case.step.has_responder(case.now.configs)
+        ),
+        diverges=False,
+    ),
+    Known(
+        "lists sequence 0 as deleted",
+        r"/(num_)?deleted$",
+        lambda case: case.leat is None and case.now.last_seq(case.stream) == 0,
+        diverges=False,
+    ),
+    Known(
+        "counts a message twice in `num_pending` if two filters match it",
+        r"/num_pending$",
+        matched_twice,
+        diverges=False,
+    ),
+    Known(
+        "does not notice new messages after the last filter of a consumer was removed",
+        DELIVERIES,
+        lambda case: case.has_new_filters() and case.now.filters(case.name) == [">"] and case.leat_has_more(),
+    ),
+    Known(
+        "ends with 404 or 408 by chance",
+        r"^answer/end/outcome$",
+        lambda case: (
+            case.now.place.replicas
+            and (case.reference[:3], case.leat[:3]) == ("408", "404")
+            and case.now.answer["messages"]
+        ),
+        diverges=False,
+    ),
+    Known(
+        "a wrong `Nats-Expected-Last-Msg-Id` stops a replicated stream",
+        NOT_PLAYED,
+        lambda case: (
+            case.step.verb == "publish"
+            and case.limits.get("num_replicas", 1) > 1
+            and case.now.has_header("Nats-Expected-Last-Msg-Id")
+        ),
+        diverges=False,
+    ),
+    Known(
+        "may go on counting a consumer that it has refused",
+        r"/consumer_count$",
+        lambda case: (
+            case.reference > case.leat and case.step.verb in ("consumer", "change") and "error" in case.now.answer
+        ),
+    ),
+    Known(
+        "an empty message does not end a pull through a service import",
+        r"^answer/end/outcome$",
+        lambda case: (
+            case.now.place is PLACES["import"]
+            and case.reference == "no answer"
+            and any(not message["data"] for message in case.now.answer["messages"])
+        ),
+    ),
+    Known(
+        "lets an update make the filters of a work queue overlap",
+        OUTCOME,
+        lambda case: case.reference == "ok" and case.leat.startswith(("10099", "10100")) and case.config,
+    ),
+    Known(
+        "a push consumer without acknowledgements does not inherit `max_ack_pending`",
+        OUTCOME,
+        lambda case: case.reference.startswith("10082") and "max_ack_pending" not in case.step.body,
+    ),
+    Known(
+        "forgets a `-NAK` until the ack wait is over",
+        r"^answer/messages$",
+        lambda case: case.step.verb == "fetch" and case.after_purge() and redelivers_more(case),
+    ),
+    Known(
+        "goes on counting purged messages in `num_pending`",
+        r"/num_pending$",
+        lambda case: case.reference > case.leat and case.after_purge() and case.now.filters(case.name) != [">"],
+        diverges=False,
+    ),
+    Known(
+        "does not push into the room that a purge has made",
+        r"/pushed$",
+        lambda case: case.leat_has_more() and case.after_purge() and case.now.removed(case.stream),
+    ),
+    Known(
+        "may move `ack_floor` past unacknowledged messages",
+        r"/ack_floor/stream_seq$",
+        lambda case: (
+            case.reference > case.leat
+            and case.after("STREAM.MSG.DELETE")
+            and case.now.state[case.name]["num_ack_pending"]
+        ),
+        diverges=False,
+    ),
+    Known(
+        "and an interest stream drops them",
+        r"^state/\w/(messages|last_seq)$",
+        lambda case: case.step.verb in ("publish", "batch") and lost_last_filter(case),
+    ),
+    Known(
+        "count for the maximum of `UNSUB` together with all others",
+        r"^answer/(near|beside) \d$",
+        lambda case: (
+            case.now.place is PLACES["import"]
+            and case.leat is None
+            and any(
+                "max" in past.step.body and case.path.endswith(f"{past.step.target} {past.step.body['sid']}")
+                for past in case.now.history()
+            )
+        ),
+    ),
+]
+
+
+def explain(now: Moment, difference: Difference) -> Known | None:
+    case = Case(now, difference)
+    return next((known for known in KNOWN if re.search(known.paths, case.path) and known.applies(case)), None)
+
+
+def unlisted() -> list[str]:
+    """The quotes that the manual does not have."""
+    text = " ".join(MANUAL.read_text().split())
+    return [known.quote for known in KNOWN if known.quote not in text]
