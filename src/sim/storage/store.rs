@@ -738,10 +738,15 @@ fn crowded_subjects_do_not_suspend_state_and_expiry() {
         let message = Inbound { subject: subject.as_bytes(), payload: &[0; 1000], expires, ..Default::default() };
         world.store.publish(&Clock::at(world.now), of, &message).unwrap().seq
     };
+    // These take all the memory for the oldest messages of subjects, so that the others have to be searched for.
+    for subject in (0..SUBJECTS).map(|number| format!("old.{number}")) {
+        publish_when_settled(&mut world, of, &Inbound { subject: subject.as_bytes(), ..Default::default() });
+    }
     for number in 0..70 * SUBJECTS {
         publish(&mut world, number, None);
     }
     world.settle();
+    publish_when_settled(&mut world, of, &Inbound { subject: b"0", ..Default::default() });
     let expires = Some(world.now + 500_000_000);
     let (brief, mut barrier) = (publish(&mut world, 0, expires), Barrier::default());
     let is_served = (0..300).any(|round| {
