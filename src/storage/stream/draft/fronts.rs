@@ -20,6 +20,8 @@ const SUBJECT_BYTES: usize = 128;
 const READ_BYTES_MAX: u64 = 256 << 20;
 /// Removed messages that may stay listed beside as many as live.
 const STALE_MAX: u64 = if cfg!(test) { 4 } else { 1024 };
+/// More listed messages are too many to look at in one turn. Those that live are read again when they are needed.
+const SIFTED_MAX: u64 = 32 * STALE_MAX;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -147,10 +149,17 @@ impl Decider<'_> {
         true
     }
 
-    /// Begins anew when most of the listed messages have gone for other reasons, which pays for reading the rest again.
+    /// Forgets the listed messages that have gone for other reasons, when they are most.
     pub(super) fn forget_stale_fronts(&mut self) {
-        if self.draft.fronts.as_ref().is_some_and(|it| it.messages > 2 * self.live_in(1..=it.upto) + STALE_MAX) {
-            self.draft.fronts = None;
+        let is_stale =
+            self.draft.fronts.as_ref().is_some_and(|it| it.messages > 2 * self.live_in(1..=it.upto) + STALE_MAX);
+        let Some(stale) = self.draft.fronts.take_if(|_| is_stale).filter(|it| it.messages <= SIFTED_MAX) else {
+            return;
+        };
+        let mut fronts = Fronts::default();
+        for (subject, list) in &stale.lists {
+            list.iter().filter(|kept| self.is_live(kept.seq)).for_each(|kept| fronts.push(subject, *kept));
         }
+        self.draft.fronts = Some(Box::new(Fronts { upto: stale.upto, ..fronts }));
     }
 }
