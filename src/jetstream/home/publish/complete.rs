@@ -7,7 +7,7 @@
 use super::append::{Origin, Rejection};
 use super::counters::Counters;
 use super::{Altered, Objection, Publish, WaitingPublish, checks_of, hash};
-use crate::base::subject::{SubjectList, has_wildcard};
+use crate::base::subject::{SubjectList, has_wildcard, tokens};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
@@ -192,9 +192,10 @@ fn check_expectations(before: &Checked<'_>, checks: &Checks<'_>, last: u64, step
     }
     let Some(expected) = checks.last_subject_seq else { return Ok(()) };
     if has_wildcard(expected.filter) {
-        // The engine compares it with the later messages too. A token may take a step, and have only two bytes.
+        // The engine compares it with the later messages too. Each token counts as 32 more bytes.
         let mut candidates = before.subjects.candidates(expected.filter, usize::MAX);
-        candidates.try_for_each(|(_, subject)| spend_comparison(steps, 16 * subject.len()))?;
+        candidates
+            .try_for_each(|(_, subject)| spend_comparison(steps, subject.len() + 32 * tokens(subject).count()))?;
     }
     if before.writes(expected.filter) { Err(errors::WRONG_LAST_SEQUENCE) } else { Ok(()) }
 }
