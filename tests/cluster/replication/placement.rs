@@ -140,6 +140,8 @@ fn a_stream_counts_against_the_tier_of_its_replicas() {
     let watcher = json!({"stream_name": "S", "config": {"durable_name": "w", "num_replicas": 1}});
     let shown = caller.expect("CONSUMER.CREATE.S.w", &watcher)["cluster"].take();
     assert_eq!([&shown["replicas"], &shown["traffic_account"]], [&Value::Null, &json!(system.public_key())]);
+    let scaled = json!({"stream_name": "S", "config": {"durable_name": "w", "num_replicas": 3}});
+    assert_eq!(error_of(&caller.request("CONSUMER.CREATE.S.w", &scaled)), 10026);
 
     fill(&mut caller, "ONE", 1..=1);
     let payload = "x".repeat(12_000);

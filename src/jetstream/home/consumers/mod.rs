@@ -334,11 +334,11 @@ impl Home {
             let keys = entry.consumers.values().map(|number| ConsumerKey { stream: *of, number: *number });
             keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.consumers.get(&key)?.config))
         };
-        if known.is_none() {
-            if *action == Action::Update {
-                return Err(errors::CONSUMER_MISSING);
-            }
-            let count = (entry.consumers.len() - entry.copiers) as i64;
+        if known.is_none() && *action == Action::Update {
+            return Err(errors::CONSUMER_MISSING);
+        }
+        if known.is_none_or(|key| self.consumers[&key].replicas != config.replicas(entry.config.replicas())) {
+            let count = (entry.consumers.len() - entry.copiers) as i64 - i64::from(known.is_some());
             if !config.copies() && !admits_consumer(server, asker.account, &entry.config, config, (count, others())) {
                 return Err(errors::MAX_CONSUMERS);
             }
