@@ -440,8 +440,7 @@ impl World {
 
     pub(super) fn admit_batch(&mut self, messages: &[Inbound<'_>]) -> Result<Admitted, BatchRefused> {
         self.settle();
-        let now = Clock::at(self.now);
-        let answer = self.decide(|decider, log| decider.admit_batch(&now, messages, log))?;
+        let answer = self.decide_batch(messages)?;
         self.model.admit_batch(self.now, messages);
         assert_eq!(answer.seq, self.model.last);
         Ok(answer)
@@ -449,11 +448,15 @@ impl World {
 
     /// Admits a batch that replaces older messages, which the model does not know.
     pub(super) fn admit_rollups(&mut self, messages: &[Inbound<'_>]) -> Admitted {
+        self.decide_batch(messages).unwrap()
+    }
+
+    fn decide_batch(&mut self, messages: &[Inbound<'_>]) -> Result<Admitted, BatchRefused> {
         let now = Clock::at(self.now);
         loop {
             match self.decide(|decider, log| decider.admit_batch(&now, messages, log)) {
                 Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => self.settle(),
-                answer => return answer.unwrap(),
+                answer => return answer,
             }
         }
     }
