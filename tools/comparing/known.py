@@ -295,7 +295,7 @@ KNOWN = [
         lambda case: case.reference.startswith("10082") and "max_ack_pending" not in case.step.body,
     ),
     Known(
-        "forgets a `-NAK` until the ack wait is over",
+        "forgets a NAK until the ack wait is over",
         r"^answer/messages$",
         lambda case: case.step.verb == "fetch" and case.after_purge() and redelivers_more(case),
     ),
