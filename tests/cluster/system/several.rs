@@ -145,7 +145,7 @@ fn the_newest_connections_go_where_there_are_too_many() {
         wait_until("the leafnode is refused", PATIENCE, || {
             site.server.stderr().matches("maximum account active connections exceeded").count() >= 3
         });
-        assert_eq!(site.server.get_json("/leafz")["leafnodes"], 0);
+        wait_until("its connection is gone", PATIENCE, || site.server.get_json("/leafz")["leafnodes"] == 0);
     }
 }
 
