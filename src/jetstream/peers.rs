@@ -46,7 +46,9 @@ impl JetStream {
         frame: &[u8],
         out: &mut Outbox,
     ) {
-        if self.with_cluster(now, logs, out, |cluster, desk| cluster.frame(desk, from, frame)).is_none() {
+        if !self.handover_frame(now, logs, from, frame, out)
+            && self.with_cluster(now, logs, out, |cluster, desk| cluster.frame(desk, from, frame)).is_none()
+        {
             cluster::pass_on(from, frame, out);
         }
     }
@@ -61,6 +63,9 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         self.with_cluster(now, logs, out, |cluster, desk| cluster.link_changed(desk, peer, is_up));
+        if !is_up {
+            self.link_lost(now, logs, peer, out);
+        }
     }
 
     /// The servers with which this one can replicate have changed.

@@ -30,10 +30,22 @@ const MIRROR: u8 = KINDS + 17;
 const FENCE_RAISED: u8 = KINDS + 18;
 const ROUTE: u8 = KINDS + 19;
 const CLAIMS: u8 = KINDS + 20;
-const PAUSE: u8 = KINDS + 21;
-const RESUME: u8 = KINDS + 22;
-const FOR_FOLLOWER: u8 = KINDS + 23;
-const RESUME_PULLS: u8 = KINDS + 24;
+const HANDOVER: u8 = KINDS + 21;
+const FOR_FOLLOWER: u8 = KINDS + 22;
+const RESUME_PULLS: u8 = KINDS + 23;
+
+/// What all shards hear of a group that changes its leader.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(super) enum HandoverNews {
+    /// Its clients are to wait. Each shard confirms that.
+    Pause(Box<PausedSubjects>),
+    /// Each shard is to confirm it again.
+    Sync,
+    /// All servers have done so for this one.
+    Synced,
+    /// The clients go on: because the change `is_over`, or because it takes too long.
+    Resume { is_over: bool },
+}
 
 /// A message as a client has sent it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,10 +108,8 @@ pub(super) enum RelayMessage<'a> {
     Route(RouteProgress),
     /// To all: other servers have taken up these requests.
     Claims(Vec<Claim>),
-    /// To all: the group with this number is changing its leader, and its clients are to wait.
-    Pause(u64, Box<PausedSubjects>),
-    /// To all: that is over.
-    Resume(u64),
+    /// To all, of the group with this number.
+    Handover(u64, HandoverNews),
     /// To all: these streams have got a leader.
     ResumePulls(Vec<LeaderChange>),
 }
@@ -184,11 +194,10 @@ impl<'a> RelayMessage<'a> {
                 out.push(CLAIMS);
                 serde_json::to_writer(out, claims).expect("plain strings and numbers always serialise");
             }
-            Self::Pause(number, subjects) => {
-                out.push(PAUSE);
-                serde_json::to_writer(out, &(number, subjects)).expect("plain strings and numbers always serialise");
+            Self::Handover(number, news) => {
+                out.push(HANDOVER);
+                serde_json::to_writer(out, &(number, news)).expect("plain strings and numbers always serialise");
             }
-            Self::Resume(number) => out.extend([&[RESUME], &number.to_le_bytes()[..]].concat()),
             Self::ResumePulls(changes) => {
                 out.push(RESUME_PULLS);
                 serde_json::to_writer(out, changes).expect("plain strings and numbers always serialise");
@@ -255,8 +264,7 @@ impl<'a> RelayMessage<'a> {
             FENCE_RAISED => Self::FenceRaised,
             ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),
             CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
-            PAUSE => serde_json::from_slice(rest).map(|(number, subjects)| Self::Pause(number, subjects)).ok()?,
-            RESUME => Self::Resume(u64::from_le_bytes(*rest.first_chunk()?)),
+            HANDOVER => serde_json::from_slice(rest).map(|(number, news)| Self::Handover(number, news)).ok()?,
             RESUME_PULLS => Self::ResumePulls(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),

@@ -21,6 +21,8 @@ impl ConnSlot {
     pub(crate) const SERVICE_REQUEST: Self = Self(u32::MAX - 3);
     /// This and the two below it: another server as the [sender](super::service::Purpose::routed_slot).
     pub(crate) const ROUTED: Self = Self(u32::MAX - 4);
+    /// A client whose message the former leader of a stream has forwarded.
+    pub(crate) const FORWARDED: Self = Self(u32::MAX - 7);
     /// Marks the connections of [replication links](super::peers), which are numbered apart from the others.
     const LINK: u32 = 1 << 31;
 

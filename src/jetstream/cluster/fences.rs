@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::clock::Tick;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{Outbox, RouteEvent, Source};
 
@@ -32,6 +33,25 @@ pub(in crate::jetstream) struct RouteProgress {
     is_hub: bool,
     /// `None` when it has closed.
     passed: Option<Fence>,
+}
+
+/// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
+#[derive(Debug, Default)]
+pub(in crate::jetstream) struct Overdue(Fence);
+
+impl Overdue {
+    pub(in crate::jetstream) fn is_wait_over(
+        &mut self,
+        fences: &Fences,
+        now: Tick,
+        fence: Fence,
+        deadline: Tick,
+    ) -> bool {
+        if deadline <= now {
+            self.0 = self.0.max(fence);
+        }
+        fences.is_passed(fence, self.0)
+    }
 }
 
 /// What one shard knows.
@@ -93,7 +113,8 @@ impl Fences {
 
     /// Whether a message has come from another server.
     pub(in crate::jetstream) fn is_route(&self, source: Source) -> bool {
-        source.purpose().is_none() && self.route(source.shard, source.cid).is_some()
+        source == Source::forwarded(source.shard, None)
+            || source.purpose().is_none() && self.route(source.shard, source.cid).is_some()
     }
 
     pub(super) fn is_hub(&self, source: Source) -> bool {

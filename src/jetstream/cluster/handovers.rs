@@ -8,19 +8,19 @@
 //! A server that loses its link to a leader begins a pause by itself. Every wait has a timeout, and safety depends on none.
 //!
 //! A request that is paused is not copied, so it keeps its sender, its permissions and its place in the client's order, and the
-//! usual way of a message stays as it is. Forwarding would have to carry all that, and to tell its copies from those that routes bring.
+//! usual way of a message stays as it is. What comes from senders that cannot be paused is forwarded (`home/forwarding`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::directory::Directory;
 use super::messages::Message;
 use super::peers::{Peer, Peers};
-use super::{Desk, Fence};
+use super::{Desk, Fence, Overdue};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::listening;
-use crate::jetstream::relay::RelayMessage;
+use crate::jetstream::relay::{HandoverNews, RelayMessage};
 use crate::shard::service::PausedSubjects;
 
 /// Stands for the meta group among the numbers of streams.
@@ -33,27 +33,23 @@ const ELECTION_TIMEOUT_NS: i64 = 500_000_000;
 /// The longest wait for the answers of servers, or of routes.
 const ANSWER_TIMEOUT_NS: i64 = 250_000_000;
 
-/// Of a group that is led here.
+/// What a leader asks of all shards of all servers. Behind their answers and a fence it has all that they sent before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(in crate::jetstream) enum Round {
+    Pause,
+    /// Only to answer.
+    Sync,
+}
+
+/// Of a group that is handed over here.
 #[derive(Debug)]
 struct Handover {
-    /// The servers that have not paused yet.
+    round: Round,
+    /// The servers that have not answered yet.
     awaited: Vec<ServerId>,
     /// Raised after that.
     fence: Option<Fence>,
     deadline: Tick,
-}
-
-/// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
-#[derive(Debug, Default)]
-struct Overdue(Fence);
-
-impl Overdue {
-    fn is_wait_over(&mut self, desk: &Desk<'_>, fence: Fence, deadline: Tick) -> bool {
-        if deadline <= desk.now.tick() {
-            self.0 = self.0.max(fence);
-        }
-        desk.server.fences.is_passed(fence, self.0)
-    }
 }
 
 /// Of the clients here.
@@ -63,6 +59,7 @@ struct Pause {
     shards: u16,
     /// The leader that waits for them.
     requester: Option<ServerId>,
+    is_planned: bool,
     /// Raised when the next leader was heard of, and how long that is waited for.
     fence: Option<(Fence, Tick)>,
     deadline: Tick,
@@ -72,7 +69,7 @@ struct Pause {
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
     /// Until the other servers have been asked.
-    planned: Vec<u64>,
+    planned: Vec<(u64, Round)>,
     own: BTreeMap<u64, Handover>,
     pauses: BTreeMap<u64, Pause>,
     overdue: Overdue,
@@ -82,8 +79,8 @@ pub(super) struct Handovers {
 
 impl Handovers {
     /// A group that is led here has a successor.
-    pub(super) fn plan(&mut self, number: u64) {
-        self.planned.push(number);
+    pub(super) fn plan(&mut self, number: u64, round: Round) {
+        self.planned.push((number, round));
     }
 
     pub(super) fn server_paused(&mut self, number: u64, server: ServerId) {
@@ -100,11 +97,32 @@ impl Handovers {
         requester: Option<ServerId>,
     ) {
         let pause = self.pauses.entry(number).or_insert_with(|| {
-            RelayMessage::Pause(number, Box::new(subjects_of(desk, directory, number))).broadcast(desk.out);
+            let subjects = Box::new(subjects_of(desk, directory, number));
+            RelayMessage::Handover(number, HandoverNews::Pause(subjects)).broadcast(desk.out);
             let timeout_ns = if requester.is_some() { HANDOVER_TIMEOUT_NS } else { ELECTION_TIMEOUT_NS };
-            Pause { shards: desk.places.shards(), requester, fence: None, deadline: desk.now.tick() + timeout_ns }
+            Pause {
+                shards: desk.places.shards(),
+                requester,
+                is_planned: false,
+                fence: None,
+                deadline: desk.now.tick() + timeout_ns,
+            }
         });
-        (pause.requester, pause.fence) = (requester, None);
+        (pause.requester, pause.is_planned, pause.fence) = (requester, requester.is_some(), None);
+    }
+
+    /// Confirms a pause once more, when each shard has had a turn.
+    pub(super) fn sync(&mut self, desk: &mut Desk<'_>, peers: &Peers, number: u64, requester: ServerId) {
+        let Some(pause) = self.pauses.get_mut(&number) else {
+            return peers.send(requester, &Message::Paused(number), desk.out);
+        };
+        (pause.shards, pause.requester) = (pause.shards.saturating_add(desk.places.shards()), Some(requester));
+        RelayMessage::Handover(number, HandoverNews::Sync).broadcast(desk.out);
+    }
+
+    /// Whether the former leader of a stream forwards requests to the next.
+    pub(super) fn is_planned(&self, number: u64) -> bool {
+        self.pauses.get(&number).is_some_and(|pause| pause.is_planned)
     }
 
     /// Pauses the clients of those groups of a lost server that can elect another leader.
@@ -147,15 +165,16 @@ impl Handovers {
 
     /// Confirms the pauses that hold, and ends those that are over.
     pub(super) fn review_pauses(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
+        let now = desk.now.tick();
         self.pauses.retain(|number, pause| {
-            let ends = pause.deadline <= desk.now.tick()
-                || pause.fence.is_some_and(|(fence, deadline)| self.overdue.is_wait_over(desk, fence, deadline))
-                || !can_elect(directory, peers, *number);
+            let is_led = |(fence, deadline)| self.overdue.is_wait_over(&desk.server.fences, now, fence, deadline);
+            let is_over = pause.fence.is_some_and(is_led) || !can_elect(directory, peers, *number);
+            let ends = is_over || pause.deadline <= now;
             if let Some(requester) = pause.requester.take_if(|_| pause.shards == 0 || ends) {
                 peers.send(requester, &Message::Paused(*number), desk.out);
             }
             if ends {
-                RelayMessage::Resume(*number).broadcast(desk.out);
+                RelayMessage::Handover(*number, HandoverNews::Resume { is_over }).broadcast(desk.out);
             }
             !ends
         });
@@ -164,16 +183,19 @@ impl Handovers {
     /// Returns the groups that may yield now. The other servers have to know by now what is led here: that news ends a pause.
     pub(super) fn take_ready(&mut self, desk: &mut Desk<'_>, peers: &Peers, is_meta_leader_busy: bool) -> Vec<u64> {
         if desk.server.membership.version < ClusterVersion::PAUSES {
-            return std::mem::take(&mut self.planned);
+            return self.planned.drain(..).map(|(number, _)| number).collect();
         }
         let now = desk.now.tick();
-        for number in self.planned.drain(..) {
-            peers.broadcast(&Message::Pause(number), desk.out);
+        for (number, round) in self.planned.drain(..) {
+            peers.broadcast(
+                &if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) },
+                desk.out,
+            );
             let awaited = peers.hellos().map(|(id, _)| id).filter(|id| !self.silent.contains(id)).collect();
-            self.own.insert(number, Handover { awaited, fence: None, deadline: now + ANSWER_TIMEOUT_NS });
+            self.own.insert(number, Handover { round, awaited, fence: None, deadline: now + ANSWER_TIMEOUT_NS });
         }
         let (mut raised, mut ready) = (None, Vec::new());
-        self.own.retain(|number, Handover { awaited, fence, deadline }| {
+        self.own.retain(|number, Handover { round, awaited, fence, deadline }| {
             awaited.retain(|server| peers.is_online(*server));
             if fence.is_none() && (awaited.is_empty() || *deadline <= now) {
                 self.silent.extend(awaited.drain(..));
@@ -181,8 +203,13 @@ impl Handovers {
                 *deadline = now + ANSWER_TIMEOUT_NS;
             }
             let is_busy = *number == META_GROUP && is_meta_leader_busy && now < *deadline;
-            let is_ready = !is_busy && fence.is_some_and(|fence| self.overdue.is_wait_over(desk, fence, *deadline));
-            ready.extend(is_ready.then_some(*number));
+            let is_ready = !is_busy
+                && fence.is_some_and(|fence| self.overdue.is_wait_over(&desk.server.fences, now, fence, *deadline));
+            match round {
+                _ if !is_ready => {}
+                Round::Pause => ready.push(*number),
+                Round::Sync => RelayMessage::Handover(*number, HandoverNews::Synced).broadcast(desk.out),
+            }
             !is_ready
         });
         ready

@@ -44,9 +44,11 @@ pub(super) enum Message {
     Claims(Vec<Claim>),
     /// To all: the sender is about to [hand over](super::handovers) the group with this number.
     Pause(u64),
-    /// Back to who has sent that.
+    /// To all: the same sender wants a [`Round::Sync`](super::handovers::Round::Sync).
+    Sync(u64),
+    /// Back to who has sent one of those.
     Paused(u64),
-    /// To all: the sender is elected for this stream, and has yet to open many consumers.
+    /// To all: the sender is elected for this stream, and does not serve it yet.
     Opening(u64),
     /// From the leader of a stream to its servers.
     Pulls(PullChanges),

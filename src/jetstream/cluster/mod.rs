@@ -77,9 +77,9 @@ pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::errands::{Errands, Part};
 use self::failovers::Failovers;
-pub(super) use self::fences::{Fence, FenceCount, Fences, RouteProgress};
+pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
-use self::handovers::{Handovers, META_GROUP};
+use self::handovers::{Handovers, META_GROUP, Round};
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
@@ -127,7 +127,7 @@ pub(super) const META: &[u8] = b"jetstream meta group";
 pub(super) enum HomeReport {
     Leads { number: u64, is_leading: bool },
     RestoreEnded { number: u64, is_complete: bool },
-    HandoverPlanned(u64),
+    Round(u64, Round),
     Paused(u64),
     Opening(u64),
     Stalled { number: u64, is_stalled: bool },
@@ -150,7 +150,12 @@ pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
 
 /// Has all servers pause the clients of a stream. [`Command::Yield`] follows.
 pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::HandoverPlanned(number));
+    report(out, HomeReport::Round(number, Round::Pause));
+}
+
+/// Has the home of a stream that is handed over told when it has all that the shards of the cluster have sent so far.
+pub(super) fn sync_shards(out: &mut Outbox, number: u64) {
+    report(out, HomeReport::Round(number, Round::Sync));
 }
 
 /// Has the clients of a stream stay paused while its new leader opens it.
@@ -444,7 +449,7 @@ impl Cluster {
                     system::announce(desk, account, self.peers.me, &status);
                 }
             }
-            Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP),
+            Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP, Round::Pause),
             Event::Follows(_) => self.cease_to_lead(desk),
             Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
@@ -584,6 +589,7 @@ impl Cluster {
                 self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
             }
             Message::Pause(number) => self.handovers.pause(desk, &self.directory, number, Some(from)),
+            Message::Sync(number) => self.handovers.sync(desk, &self.peers, number, from),
             Message::Paused(number) => self.handovers.server_paused(number, from),
             Message::Opening(number) => self.handovers.prolong(desk.now.tick(), number),
             Message::Recover(verdict) => self.recover(desk, verdict),
@@ -686,7 +692,7 @@ impl Cluster {
             HomeReport::RestoreEnded { number, is_complete } => {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
             }
-            HomeReport::HandoverPlanned(number) => self.handovers.plan(number),
+            HomeReport::Round(number, round) => self.handovers.plan(number, round),
             HomeReport::Paused(number) => self.handovers.shard_paused(number),
             HomeReport::Pulls(changes) => {
                 // They count only from a server that is known to lead.

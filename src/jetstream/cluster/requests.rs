@@ -4,7 +4,7 @@
 //!
 //! | Request | Answered by |
 //! |---|---|
-//! | about a stream that has a leader | that leader, so nobody here |
+//! | about a stream that has a leader, or is handed to one | that leader, so nobody here |
 //! | any other, while the meta group has a leader | the meta leader |
 //! | any other | the server with the lowest id among those that reach each other, with error 10008 |
 //!
@@ -114,7 +114,8 @@ impl Cluster {
         // The home has passed it on before it began to lead, or is restoring the stream.
         let is_led_here = stream.is_some_and(|stream| self.replicas.leads(stream.number));
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
-        if !is_led_here && (is_led_elsewhere || !self.answers_for_all(desk)) {
+        let is_forwarded = stream.is_some_and(|stream| self.handovers.is_planned(stream.number));
+        if !is_led_here && (is_led_elsewhere || is_forwarded || !self.answers_for_all(desk)) {
             return;
         }
         Fingerprint::of(desk.server, source, &call, passed).into_iter().for_each(|request| request.claim(desk.out));

@@ -4,6 +4,7 @@
 //! leads brings the stream's record up to it. That record is replicated, so each revision is announced by one leader.
 //! A stream that has never had more than one server is a plain stream of the store, and is always led here.
 
+use super::forwarding::Offer;
 use super::operations::Operation;
 use super::quota::Held;
 use super::relocation::group_of;
@@ -14,7 +15,7 @@ use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::errors;
-use crate::jetstream::cluster::{self, Assignment, Origin};
+use crate::jetstream::cluster::{self, Assignment, Fence, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::Birth;
@@ -38,6 +39,7 @@ pub(super) struct Assigned {
     pub(super) conversion: Option<Set>,
     /// What commits its inheritance, if it has got one since the start.
     pub(super) inherited: Pending,
+    pub(super) offer: Option<Offer>,
 }
 
 impl Assigned {
@@ -50,6 +52,7 @@ impl Assigned {
             held: Held::default(),
             conversion: None,
             inherited: Pending::NONE,
+            offer: None,
         }
     }
 }
@@ -104,7 +107,8 @@ impl Home {
 
     /// Tells the cluster that a stream is led here, unless it cannot answer yet.
     pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: Incarnation) {
-        if !self.streams[&of].is_restoring_consumers() && self.leader.tenures.opening_in(of).is_none() {
+        let is_opening = self.leader.tenures.opening_in(of).is_some() || self.forwarding.is_taking_over(of);
+        if !self.streams[&of].is_restoring_consumers() && !is_opening {
             cluster::leads(context.out, self.assigned[&of].number, true);
         }
     }
@@ -218,6 +222,7 @@ impl Home {
     /// Serves a stream of the cluster, and announces it if no leader has done that.
     pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let is_first = entry.fence == Fence::default();
         (entry.fence, entry.widening) = (context.server.fences.raise(context.out), None);
         if entry.revision.is_some() {
             self.serve(context, of, account, Occasion::Found(Pending::NONE));
@@ -226,6 +231,9 @@ impl Home {
             let (config, pending) = (entry.config.clone(), save_record(context, of, entry));
             self.serve(context, of, account, Occasion::Configured(pending));
             self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
+        }
+        if is_first {
+            self.begin_takeover(context, of, account);
         }
         self.reconcile(context, of);
     }
@@ -284,6 +292,7 @@ impl Home {
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
     pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
+        self.end_forwarding(context, of);
         if !self.streams.contains_key(&of) {
             return self.discard(context, of);
         }

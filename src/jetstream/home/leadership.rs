@@ -43,9 +43,7 @@ impl Home {
             }
             Event::Yields(_) => {
                 self.abandon_opening(context, of);
-                if let Some((entry, account)) = self.streams.get(&of).and_then(|entry| Some((entry, entry.account?))) {
-                    self.resubscribe(context, account, of, Some(&entry.config), None);
-                }
+                self.stop_taking(context, of);
             }
             Event::Drained(_) => self.hand_over_pulls(context, of),
             Event::Follows(_) => {
@@ -56,6 +54,7 @@ impl Home {
             }
             Event::MembersChanged(_) => self.check_members(context, of),
             Event::QuorumLost(_) => {
+                self.end_forwarding(context, of);
                 cluster::stalled(context.out, number, true);
                 self.leader.tenures.announce(context, of, false);
             }
@@ -124,6 +123,18 @@ impl Home {
         self.end_throttle(context, of);
     }
 
+    /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.
+    pub(super) fn clients_paused(&mut self, context: &mut Context<'_>, number: u64) {
+        if let Some(of) = self.numbers.get(&number).copied().filter(|of| context.groups.has_handover(*of)) {
+            self.stop_taking(context, of);
+            self.leader.yielding.push(of);
+        }
+    }
+
+    fn stop_taking(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        context.groups.group_of(of).into_iter().for_each(|group| self.begin_forwarding(context, of, group));
+    }
+
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
         let Leader { yielding, undecided, tasks, scans, held, .. } = &mut self.leader;
@@ -132,7 +143,9 @@ impl Home {
                 .get(&of)
                 .is_some_and(|entry| tasks.iter().chain(scans.tasks()).any(|task| task.is_about(of, entry)))
         };
-        let is_finished = |of: &mut Incarnation| !undecided.contains(of) && !held.has(*of) && !has_tasks(*of);
+        let is_finished = |of: &mut Incarnation| {
+            !undecided.contains(of) && !held.has(*of) && !has_tasks(*of) && !self.forwarding.is_taking_over(*of)
+        };
         yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));
     }
 

@@ -23,6 +23,7 @@
 //! |---|---|---|
 //! | [`Positions`], [`Notes`] | [`Home`] | how far sources are copied and when schedules are due, in the store |
 //! | [`Assigned`] | [`Home`] | a stream of the cluster, whether or not this server leads it |
+//! | [`Forwarding`] | [`Home`] | messages that come while their stream is between two leaders |
 //! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
 //! | [`Definitions`] | [`StreamEntry`] | what the meta group has of the consumers of a stream in memory |
 //! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
@@ -46,6 +47,7 @@ mod batches;
 mod channels;
 mod consumers;
 mod definitions;
+mod forwarding;
 mod inheritance;
 mod leadership;
 mod messages;
@@ -86,6 +88,8 @@ pub(super) use self::consumers::pull::{Asked, status};
 use self::consumers::pull_totals::PullTotals;
 use self::consumers::shared_pulls::SharedPulls;
 use self::definitions::{Definitions, HeldAnswer};
+use self::forwarding::Forwarding;
+pub(super) use self::forwarding::{HandoverFrame, Kept, Released};
 use self::inheritance::Preparation;
 use self::messages::Get;
 use self::notes::Notes;
@@ -392,6 +396,7 @@ pub(crate) struct Home {
     /// Streams that have changed in size.
     grown: Vec<Incarnation>,
     leader: Leader,
+    forwarding: Forwarding,
     /// It has learnt the accounts once.
     has_started: bool,
     /// For texts that are put together.
@@ -606,7 +611,7 @@ impl Home {
         figures[Use::Unflushed] +=
             self.intakes(&self.leader.undecided).map(|intake| intake.backlog.bytes()).sum::<usize>();
         figures[Use::Batches] += self.leader.pacing.bytes();
-        figures[Use::Unflushed] += self.leader.held.bytes();
+        figures[Use::Unflushed] += self.leader.held.bytes() + self.forwarding.bytes();
         figures[Use::Batches] +=
             self.intakes(&self.leader.batching).map(|intake| intake.batches.bytes()).sum::<usize>();
     }

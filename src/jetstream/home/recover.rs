@@ -65,6 +65,7 @@ impl Home {
             unfinished: unfinished.into_iter().map(|(of, _)| of).filter(is_certain).collect(),
             grown: replicas.iter().map(|(of, _)| *of).collect(),
             leader: Default::default(),
+            forwarding: super::Forwarding::default(),
             has_started: false,
             scratch: Vec::new(),
         }

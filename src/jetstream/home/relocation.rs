@@ -57,7 +57,7 @@ impl Home {
             }
             return;
         }
-        let (number, Some(entry)) = (assignment.number, self.streams.get(&of)) else { return };
+        let (group, Some(entry)) = (group_of(context, assignment), self.streams.get(&of)) else { return };
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
@@ -66,9 +66,10 @@ impl Home {
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
         let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
         self.assigned.get_mut(&of).expect("it has an assignment").conversion = conversion;
-        // To its clients this is an election.
+        // To its clients this is a handover.
+        self.begin_forwarding(context, of, group);
         self.close(context, of);
-        cluster::leads(context.out, number, false);
+        cluster::leads(context.out, group.number, false);
         self.go_on_converting(context, of);
     }
 

@@ -241,7 +241,7 @@ impl Home {
                     Pending::NONE
                 }
                 Command::Yield { number, .. } => {
-                    self.leader.yielding.extend(self.numbers.get(&number));
+                    self.clients_paused(context, number);
                     Pending::NONE
                 }
                 other => unreachable!("{other:?} names the number of an account"),
@@ -342,7 +342,7 @@ impl Home {
         subjects.chain(of_leader.map(|(kind, pattern)| (tag | OF_LEADER | kind, pattern))).collect()
     }
 
-    /// Listens to what a stream takes with the configuration `new`, instead of `old`.
+    /// Listens to what a stream takes with the configuration `new`, instead of `old`. In a handover the subscriptions stay.
     pub(super) fn resubscribe(
         &self,
         context: &mut Context<'_>,
@@ -351,6 +351,9 @@ impl Home {
         old: Option<&StreamConfig>,
         new: Option<&StreamConfig>,
     ) {
+        if self.forwarding.is_forwarding(of) {
+            return;
+        }
         let patterns = |config| self.patterns(context.server, account, of, config);
         let [old, new] = [old, new].map(|config| config.map(patterns).unwrap_or_default());
         for (tag, pattern) in without(&new, &old).cloned() {

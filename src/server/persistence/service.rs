@@ -198,7 +198,7 @@ impl Service for Persistence {
             due.again |= next.again || limit < cache.limit.min(cache.bytes);
             due.deadline = [due.deadline, next.deadline, size.kept_until()].into_iter().flatten().min();
         }
-        self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(&mut self.logs, due))
+        self.jetstream.as_ref().map_or(due, |jetstream| jetstream.goes_on(now.tick(), &mut self.logs, due))
     }
 
     fn take_requests(&mut self, requests: &mut Vec<(LogId, Request)>) {

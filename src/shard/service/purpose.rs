@@ -60,6 +60,11 @@ impl Purpose {
 }
 
 impl Source {
+    /// The sender of a message that the former leader of a stream has forwarded to `shard`.
+    pub(crate) fn forwarded(shard: u16, purpose: Option<Purpose>) -> Self {
+        Self { shard, conn: purpose.map_or(ConnSlot::FORWARDED, Purpose::routed_slot), cid: 0 }
+    }
+
     /// Why the server has sent the message; `None` if a client or another server has.
     #[inline]
     pub(crate) fn purpose(self) -> Option<Purpose> {

@@ -12,6 +12,8 @@ use super::{MS, SECOND};
 
 /// The name of its stream, and the subject.
 const STREAM: &str = "W";
+/// The same of a stream into which that republishes.
+const COPY: &str = "R";
 /// It begins no further requests while so many are open.
 const OPEN_MAX: usize = 32;
 /// By then all shards of the other servers know of a kill, also behind the slowest connections.
@@ -92,7 +94,8 @@ impl Witness {
 fn call_witness(world: &mut World, max_ack_pending: i64) -> usize {
     let own = world.any(world.running());
     let client = Client::connect(&mut world.network, &mut world.servers[own], APP, Owner::Nobody);
-    let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true});
+    let republish = json!({"src": STREAM, "dest": COPY});
+    let stream = json!({"name": STREAM, "num_replicas": 3, "allow_direct": true, "republish": republish});
     client.subscribe(&mut world.network, "jobs");
     world.insist("a stream", |world| world.ask(APP, "STREAM.CREATE.W", &stream));
     for (name, subject) in [("push", "jobs"), ("pull", "")] {
@@ -116,9 +119,9 @@ fn witness(world: &mut World) -> &mut Witness {
     world.witness.as_mut().expect("it has been called")
 }
 
-fn step_down(world: &mut World) {
+fn step_down(world: &mut World, stream: &str) {
     world.note("step down");
-    world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &Value::Null));
+    world.insist("a step-down", |world| world.ask(APP, &format!("STREAM.LEADER.STEPDOWN.{stream}"), &Value::Null));
 }
 
 /// Ends the publishing. All requests have to be answered, and all jobs after this one to come.
@@ -134,11 +137,13 @@ fn await_rest(world: &mut World, after: u64) {
 
 /// Leaders step down and servers restart, but for that of the witness.
 pub(super) fn change_leaders_unnoticed(world: &mut World) {
+    world.insist("a stream", |world| world.ask(APP, "STREAM.CREATE.R", &json!({"name": COPY, "num_replicas": 3})));
     let own = call_witness(world, 16);
     for _ in 0..6 {
         let server = world.any(world.running());
         if server == own || world.rng().bool() {
-            step_down(world);
+            let stream = [STREAM, COPY][world.rng().usize(..2)];
+            step_down(world, stream);
         } else {
             world.stop(server);
             world.start(server);
@@ -147,6 +152,10 @@ pub(super) fn change_leaders_unnoticed(world: &mut World) {
         world.run_a_while(SECOND);
     }
     await_rest(world, 0);
+    world.insist("each republished message once", |world| {
+        let (info, published) = (world.ask(APP, "STREAM.INFO.R", &Value::Null)?, witness(world).published);
+        (info["state"]["messages"] == published).then_some(()).ok_or_else(|| format!("{published} gave {info}"))
+    });
 }
 
 /// Leaders are killed. No job comes twice, both consumers go on by themselves, and later requests wait for the next leader.
@@ -157,7 +166,7 @@ pub(super) fn kill_leaders(world: &mut World) {
         let info = world.insist("a leader", |world| world.ask(APP, "STREAM.INFO.W", &Value::Null));
         let is_leader = |server: &usize| info["cluster"]["leader"] == world.name_of(*server);
         let Some(leader) = world.running().into_iter().find(is_leader).filter(|leader| *leader != own) else {
-            step_down(world);
+            step_down(world, STREAM);
             continue;
         };
         witness(world).excused = u64::MAX;

@@ -382,6 +382,11 @@ impl Groups {
             && self.step_down(now, of, Some(successor)).is_ok()
     }
 
+    /// Whether a replica leads, and is giving that up.
+    pub(crate) fn has_handover(&self, of: Incarnation) -> bool {
+        self.group(of).is_some_and(Group::has_handover)
+    }
+
     /// Asks for [`Event::HandoverPlanned`] before each handover.
     pub(crate) fn announce_handovers(&mut self) {
         self.common.announces_handovers = true;

@@ -31,6 +31,12 @@ impl History {
         id == ORIGIN || term == Some(id.term) && self.0.last().is_some_and(|(_, last)| id.index <= *last)
     }
 
+    /// The term that has committed entries before the last one did.
+    pub(crate) fn term_before_last(&self) -> Option<u64> {
+        let (last, _) = self.0.last()?;
+        self.0.iter().map(|(term, _)| *term).rfind(|term| term < last)
+    }
+
     /// Whether it reaches as far as an entry, and is not known to have that.
     pub(crate) fn has_passed_by(&self, id: EntryId) -> bool {
         self.0.last().is_some_and(|(_, last)| id.index <= *last) && !self.has(id)

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use async_nats::jetstream::consumer::push;
@@ -10,13 +11,14 @@ use async_nats::jetstream::{self, Context};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::{create, info};
+use super::{config, contents, create, info, texts};
+use crate::cluster::nodes::{Kind, Node};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::config::Config;
 use crate::support::node_scripts::node_script;
 use crate::support::python_scripts::python_script;
 use crate::support::scripts::run_case_with;
-use crate::support::{Server, free_port, skip_on_peer, wait_for};
+use crate::support::{Client, Server, free_port, skip_on_peer, wait_for, wait_until};
 
 /// Returns the next leader of the stream `S`.
 fn step_down(cluster: &Cluster, request: &Value) -> usize {
@@ -109,6 +111,85 @@ fn a_client_of_a_leafnode_notices_neither() -> Result<(), async_nats::Error> {
     let edge = Server::builder().args(&["-c", config.path()]).start();
     info(&mut Caller::new(edge.requester()), "S");
     work_through_changes(&mut cluster, &edge.url())
+}
+
+#[test]
+fn a_client_of_a_routed_nats_server_notices_neither() -> Result<(), async_nats::Error> {
+    skip_on_peer("it has no responders meanwhile");
+    let mut cluster = Cluster::start_with(&[2, 1, 2, 1], |server, it| {
+        if server == 3 {
+            (it.builder, it.jetstream) = (Node::builder(Kind::Reference), None);
+        }
+    });
+    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
+    info(&mut cluster.caller(3), "S");
+    let url = cluster[3].url();
+    work_through_changes(&mut cluster, &url)
+}
+
+#[test]
+fn a_client_of_a_hub_notices_neither() -> Result<(), async_nats::Error> {
+    skip_on_peer("it has no responders meanwhile");
+    let port = free_port();
+    let config =
+        Config::new(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\ndefault_js_domain {{ \"$G\": \"\" }}"));
+    let hub = Node::builder(Kind::Reference).args(&["-c", config.path()]).start();
+    let mut cluster = Cluster::start_with(&[2, 1, 2], |_, it| {
+        it.top += &format!("\nleafnodes {{ remotes: [{{ url: \"nats://127.0.0.1:{port}\", account: A }}] }}");
+        it.top += "\ndefault_js_domain { A: \"\" }";
+    });
+    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
+    info(&mut Caller::new(hub.requester()), "S");
+    work_through_changes(&mut cluster, &hub.url())
+}
+
+/// Sends the numbers from 1 on while `change` runs. The stream `S` has to get each once, in order.
+fn assert_all_arrive(
+    cluster: &mut Cluster,
+    mut send: impl FnMut(&str) + Send + 'static,
+    change: impl FnOnce(&mut Cluster),
+) {
+    let (running, is_running) = std::sync::mpsc::channel::<()>();
+    let sender = std::thread::spawn(move || {
+        let goes_on = |_: &u64| is_running.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout);
+        (1..).take_while(goes_on).inspect(|number| send(&number.to_string())).last().expect("it has had the time")
+    });
+    change(cluster);
+    drop(running);
+    let (count, mut caller) = (sender.join().expect("all were sent"), cluster.caller(0));
+    wait_until("all have come", ELECTION, || info(&mut caller, "S")["state"]["messages"].as_u64() >= Some(count));
+    assert_eq!(contents(&mut caller, "S"), texts(1..=count));
+}
+
+#[test]
+fn what_is_republished_into_a_stream_arrives() {
+    let mut cluster = start("\nserver_tags: [stays]");
+    let mut caller = cluster.caller(0);
+    let origin = json!({"num_replicas": 1, "placement": {"tags": ["stays"]}, "republish": {"src": "O", "dest": "S"}});
+    create(&mut caller, "O", &origin);
+    assert_all_arrive(&mut cluster, move |text| _ = caller.store("O", text), change_leaders);
+}
+
+#[test]
+fn what_is_imported_arrives_while_a_stream_gets_replicas_and_other_leaders() {
+    skip_on_peer("it drops some");
+    let mut cluster = Cluster::start_with(&[2, 1, 2], |_, it| {
+        let sharing = "B { users: [{user: B, password: x}], exports: [{stream: S}] }
+            A { imports: [{stream: {account: B, subject: S}}],";
+        it.top = it.top.replace("A {", sharing);
+    });
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
+    let mut exporter = Client::connect(cluster[0].addr()).login(&json!({"verbose": false, "user": "B", "pass": "x"}));
+    let send = move |text: &str| {
+        exporter.publish("S", text);
+        exporter.expect_nothing();
+    };
+    assert_all_arrive(&mut cluster, send, |cluster| {
+        let mut caller = cluster.caller(0);
+        caller.expect("STREAM.UPDATE.S", &config("S", &json!({})));
+        wait_until("it has them", ELECTION, || info(&mut caller, "S")["cluster"]["desired"].is_null());
+        change_leaders(cluster);
+    });
 }
 
 #[test]

@@ -15,7 +15,7 @@ use memchr::memmem;
 use crate::wire::headers::header_fields;
 
 pub(super) const DESTINATION: &str = "Nats-Trace-Dest";
-pub(super) const HOP: &str = "Nats-Trace-Hop";
+pub(crate) const HOP: &str = "Nats-Trace-Hop";
 pub(super) const ONLY: &str = "Nats-Trace-Only";
 /// A destination that says: no trace.
 pub(super) const DISABLED: &[u8] = b"trace disabled";

@@ -82,6 +82,10 @@ impl Group {
         able.max_by_key(|id| (Some(*id) == preferred, self.fitness_of(links, *id), has(*id), Reverse(distance(*id))))
     }
 
+    pub(in crate::storage::replication) fn has_handover(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.handover.is_some())
+    }
+
     /// Whether it leads, and is giving that up or could.
     pub(in crate::storage::replication) fn can_hand_over(&self, now: Tick, links: &Links) -> bool {
         self.leading

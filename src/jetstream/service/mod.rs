@@ -8,7 +8,7 @@ use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
 use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode};
-use super::home::{Asked, Asker, COPIES, Context, Home, Outlet, StoreView, refuse, status};
+use super::home::{Asked, Asker, COPIES, Context, Home, Kept, Outlet, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
@@ -96,6 +96,8 @@ struct AckPlace {
 enum Hop {
     First,
     Last,
+    /// It has waited in its home for the end of a handover.
+    Released,
 }
 
 /// Borrows what a home needs, and leaves `homes` free.
@@ -126,6 +128,9 @@ macro_rules! office {
         }
     };
 }
+
+// Behind the macros, which it uses.
+mod handovers;
 
 impl JetStream {
     /// The instance of a shard with these logs. It serves the streams that are `named`, and the channels.
@@ -280,6 +285,11 @@ impl JetStream {
     /// Takes a message.
     #[inline]
     pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
+        self.take(now, logs, mail, Hop::First, out);
+    }
+
+    #[inline]
+    fn take(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, hop: Hop, out: &mut Outbox) {
         let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;
         if tag & STREAMS != 0 {
             let (place, of) = stream_of(tag);
@@ -288,7 +298,11 @@ impl JetStream {
             if tag & (OF_LEADER | COPIES) == COPIES {
                 return home.copied(context, of, mail);
             }
-            if self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
+            let kept = || Kept::of_message(tag & (OF_LEADER | KINDS), mail);
+            if home.has_handovers() && hop != Hop::Released && home.keep(context, of, source, kept) {
+                return;
+            }
+            if hop != Hop::Released && self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
                 return context.out.refuse(account, source, subject, reply);
             }
             if tag & OF_LEADER == 0 {
@@ -428,11 +442,7 @@ impl JetStream {
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
             Some(RelayMessage::Claims(claims)) => _ = self.claims.add(now.tick(), claims),
-            Some(RelayMessage::Pause(number, subjects)) => {
-                out.pause_clients(number, subjects);
-                self.new_pauses.push(number);
-            }
-            Some(RelayMessage::Resume(number)) => out.resume_clients(number),
+            Some(RelayMessage::Handover(number, news)) => self.handover_news(now, logs, number, news, out),
             Some(RelayMessage::ResumePulls(changes)) => out.resume_pulls(changes),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
@@ -637,7 +647,7 @@ impl JetStream {
             return out.refuse(account, source, subject, reply);
         }
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
-        let shard = if hop == Hop::Last { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };
+        let shard = if hop != Hop::First { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };
         let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
         // It comes here first, if it has come from a client of this shard.
         let is_first = hop == Hop::First && source.shard == self.shard && !is_for_messages;
@@ -655,6 +665,14 @@ impl JetStream {
         }
         // Any home can say that it does not have a stream.
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
+        if let Some(home) = self.homes.get_mut(place).filter(|home| home.has_handovers())
+            && !is_for_messages
+            && hop != Hop::Released
+            && let Some(of) = call.at_home_of().and_then(|stream| home.find_in_handover(account, stream))
+            && home.keep(context!(self, now, logs[place], out), of, source, || Kept::of_request(source, passed))
+        {
+            return;
+        }
         let is_led = |stream: &str| {
             let home = &self.homes[place];
             let fence = || home.fence(account, stream);
@@ -792,6 +810,7 @@ impl JetStream {
         self.new_pauses.drain(..).for_each(|number| cluster::paused(out, number));
         let mut deadline =
             self.with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest)).flatten();
+        self.forward(now, logs, around, out);
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
             deadline = [deadline, next].into_iter().flatten().min();
@@ -801,9 +820,12 @@ impl JetStream {
     }
 
     /// Whether there is something to do at once, after what the stores have given out.
-    pub(crate) fn goes_on(&self, logs: &mut [SharedLog], due: Due) -> Due {
-        let again = due.again || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
-        let deadline = self.homes.iter().filter_map(Home::pulls_due).chain(due.deadline).min();
+    pub(crate) fn goes_on(&self, now: Tick, logs: &mut [SharedLog], due: Due) -> Due {
+        let forwarding = self.homes.iter().filter_map(|home| home.forwarding_due(now)).min();
+        let again = due.again
+            || forwarding.is_some_and(|due| due <= now)
+            || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
+        let deadline = self.homes.iter().filter_map(Home::pulls_due).chain(due.deadline).chain(forwarding).min();
         let mut homes = self.homes.iter().zip(logs);
         Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), deadline }
     }

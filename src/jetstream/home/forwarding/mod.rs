@@ -1,0 +1,284 @@
+//! Handovers in which somebody always listens: the former leader stays subscribed until the next one is, and forwards.
+//!
+//! Clients of the cluster are paused meanwhile. This is for all other senders: republishing, advisories, stream imports, hubs and
+//! servers without JetStream. They know nothing of the handover, so for a moment they send each message to both leaders.
+//! The next leader takes all that is forwarded first, and tells the copies that it got itself by their content.
+//!
+//! | Step | From | Is sent | Says |
+//! |---|---|---|---|
+//! | `Offer` | former | when it takes nothing more | it keeps what comes |
+//! | `Listening` | next | behind a fence | all senders know its subscriptions |
+//! | `Overlapping` | former | behind a fence | all that it gets from now on reaches the next leader too |
+//! | `Stop` | next | behind a fence | all that it has got so far reaches the former leader too |
+//! | `Stopped` | former | behind a fence, or for `Overlapping` if nothing has come | it has forwarded all, and listens no longer |
+//!
+//! So of each message that both get, one of them is certain that it has a copy, and only then is one dropped. Where equal messages
+//! follow each other, some can be taken twice, but none is mistaken for a copy.
+//!
+//! An offer holds for the leader of the very next term, before it serves: any other could repeat what one in between has done.
+
+mod forwarder;
+mod frame;
+mod queue;
+mod takeover;
+
+use std::collections::BTreeMap;
+
+use self::forwarder::Forwarder;
+pub(in crate::jetstream) use self::frame::HandoverFrame;
+use self::frame::{HandoverId, Step};
+pub(in crate::jetstream) use self::queue::Kept;
+use self::takeover::Takeover;
+use super::{Context, Home};
+use crate::auth::AccountNo;
+use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
+use crate::base::server_id::ServerId;
+use crate::jetstream::cluster::{Fence, Overdue};
+use crate::shard::service::{Source, Surroundings};
+use crate::storage::log::Incarnation;
+use crate::storage::replication::GroupId;
+
+/// The longest wait for routes. Four of them leave a paused client the time to get its answer.
+const FENCE_TIMEOUT_NS: i64 = 750_000_000;
+/// So much is forwarded or released in a turn.
+const SLICE_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Copy, Debug)]
+struct FenceWait {
+    fence: Fence,
+    deadline: Tick,
+}
+
+impl FenceWait {
+    fn of(now: Tick, fence: Fence) -> Self {
+        Self { fence, deadline: now + FENCE_TIMEOUT_NS }
+    }
+
+    fn raise(context: &mut Context<'_>) -> Self {
+        Self::of(context.now.tick(), context.server.fences.raise(context.out))
+    }
+
+    fn is_over(self, context: &Context<'_>, overdue: &mut Overdue) -> bool {
+        overdue.is_wait_over(&context.server.fences, context.now.tick(), self.fence, self.deadline)
+    }
+}
+
+/// The handovers of one home. A stream that is handed on at once has both parts: what the one releases, the other keeps.
+#[derive(Debug, Default)]
+pub(super) struct Forwarding {
+    forwarders: BTreeMap<Incarnation, Forwarder>,
+    /// The same by the numbers and names of their streams, whose replicas may be gone.
+    numbers: BTreeMap<u64, Incarnation>,
+    names: BTreeMap<(AccountNo, String), Incarnation>,
+    takeovers: BTreeMap<Incarnation, Takeover>,
+    overdue: Overdue,
+}
+
+/// Who has last offered to forward for a stream.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Offer(ServerId, HandoverId);
+
+/// A message that has waited, and is to be taken now.
+#[derive(Debug)]
+pub(in crate::jetstream) struct Released {
+    pub(in crate::jetstream) account: AccountNo,
+    /// `None` for a request that every server takes.
+    pub(in crate::jetstream) tag: Option<u64>,
+    pub(in crate::jetstream) source: Source,
+    pub(in crate::jetstream) kept: Kept,
+}
+
+impl Forwarding {
+    pub(super) fn is_forwarding(&self, of: Incarnation) -> bool {
+        self.forwarders.contains_key(&of)
+    }
+
+    pub(super) fn is_taking_over(&self, of: Incarnation) -> bool {
+        self.takeovers.contains_key(&of)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.forwarders.values().map(|it| it.queue.bytes()).chain(self.takeovers.values().map(Takeover::bytes)).sum()
+    }
+
+    fn remove(&mut self, of: Incarnation) -> Option<Forwarder> {
+        let forwarder = self.forwarders.remove(&of)?;
+        self.numbers.remove(&forwarder.id.group.number);
+        self.names.remove(&(forwarder.account, forwarder.config.name.clone()));
+        Some(forwarder)
+    }
+
+    fn numbered(&mut self, number: u64) -> Option<&mut Forwarder> {
+        self.forwarders.get_mut(self.numbers.get(&number)?)
+    }
+}
+
+impl Home {
+    /// Whether any stream is between two leaders.
+    #[inline]
+    pub(in crate::jetstream) fn has_handovers(&self) -> bool {
+        !self.forwarding.forwarders.is_empty() || !self.forwarding.takeovers.is_empty()
+    }
+
+    /// The stream of that name, also if this server has just ceased to lead it.
+    pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
+        self.find(account, name.as_bytes()).or_else(|| self.forwarding.names.get(&(account, name.to_owned())).copied())
+    }
+
+    /// Takes a message if its stream is between two leaders. Returns whether it is.
+    #[cold]
+    pub(in crate::jetstream) fn keep(
+        &mut self,
+        context: &Context<'_>,
+        of: Incarnation,
+        source: Source,
+        kept: impl FnOnce() -> Kept,
+    ) -> bool {
+        match (self.forwarding.takeovers.get_mut(&of), self.forwarding.forwarders.get_mut(&of)) {
+            (Some(takeover), _) => takeover.keep(context, source, kept()),
+            (None, Some(forwarder)) => forwarder.keep(context, source, kept()),
+            (None, None) => return false,
+        }
+        true
+    }
+
+    /// From now on, what comes for a stream is for its next leader.
+    pub(super) fn begin_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation, group: GroupId) {
+        let entry = self.streams.get(&of).filter(|_| !self.forwarding.is_forwarding(of));
+        let Some((entry, account)) = entry.and_then(|entry| Some((entry, entry.account?))) else { return };
+        if entry.is_replica && context.server.membership.version < ClusterVersion::PAUSES {
+            return self.resubscribe(context, account, of, Some(&entry.config), None);
+        }
+        let id = HandoverId { group, term: context.groups.term(of).unwrap_or(0) };
+        let me = ServerId::of(&context.server.name);
+        for voter in context.groups.members(of).iter().flat_map(|members| &members.voters).filter(|id| **id != me) {
+            id.send(context.out, *voter, Step::Offer);
+        }
+        let fence = entry.widening.as_ref().map_or(entry.fence, |widening| widening.fence.max(entry.fence));
+        let forwarder = Forwarder::new(context.now.tick(), id, account, entry.config.clone(), fence);
+        self.forwarding.numbers.insert(group.number, of);
+        self.forwarding.names.insert((account, entry.config.name.clone()), of);
+        self.forwarding.forwarders.insert(of, forwarder);
+    }
+
+    /// Ceases to listen for a stream that is handed over, and drops what is left.
+    pub(super) fn end_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(forwarder) = self.forwarding.remove(of) else { return };
+        self.resubscribe(context, forwarder.account, of, Some(&forwarder.config), None);
+        forwarder.close(context);
+    }
+
+    /// A stream has just been served for the first time in this leadership.
+    pub(super) fn begin_takeover(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
+        self.forwarding.takeovers.remove(&of).into_iter().for_each(|earlier| earlier.close(context));
+        let (now, entry) = (context.now.tick(), &self.streams[&of]);
+        let term_before = context.groups.history(of).and_then(|history| history.term_before_last());
+        let new = |id| Takeover::new(now, id, (account, &entry.config.name), entry.fence);
+        let offer = self.assigned.get_mut(&of).and_then(|assigned| assigned.offer.take());
+        let offer = offer.filter(|Offer(_, id)| Some(id.term) == term_before);
+        let mut takeover = offer.map(|Offer(from, id)| new(id).after(now, from));
+        if let Some(own) = self.forwarding.remove(of) {
+            assert_eq!(own.account, account, "an account keeps its number");
+            self.resubscribe(context, account, of, Some(&own.config), Some(&entry.config));
+            if own.id.term == 0 || Some(own.id.term) == term_before {
+                takeover = Some(new(own.id).continuing(own.fence, own.queue));
+            } else {
+                own.close(context);
+            }
+        }
+        self.forwarding.takeovers.extend(takeover.map(|takeover| (of, takeover)));
+    }
+
+    /// Takes a frame for a stream of this home, which is on `shard`.
+    pub(in crate::jetstream) fn hear_handover(
+        &mut self,
+        context: &mut Context<'_>,
+        shard: u16,
+        from: ServerId,
+        frame: HandoverFrame<'_>,
+    ) {
+        let (id, of) = (frame.id, self.numbers.get(&frame.id.group.number));
+        match frame.step {
+            Step::Offer => {
+                let assigned = of.and_then(|of| self.assigned.get_mut(of));
+                if let Some(assigned) = assigned.filter(|it| it.offer.is_none_or(|known| known.1.term < id.term)) {
+                    assigned.offer = Some(Offer(from, id));
+                }
+            }
+            Step::Listening | Step::Stop => match self.forwarding.numbered(id.group.number) {
+                Some(forwarder) if forwarder.id == id => forwarder.hear(context, from, frame.step),
+                _ => id.send(context.out, from, Step::Stopped),
+            },
+            Step::Messages | Step::Overlapping | Step::Stopped => {
+                if let Some(takeover) = of.and_then(|of| self.forwarding.takeovers.get_mut(of)) {
+                    takeover.hear(context, shard, from, frame);
+                }
+            }
+        }
+    }
+
+    /// See [`crate::jetstream::cluster::sync_shards`].
+    pub(in crate::jetstream) fn shards_synced(&mut self, number: u64) {
+        self.forwarding.numbered(number).into_iter().for_each(Forwarder::shards_synced);
+    }
+
+    /// A stream has a leader again, or cannot get one. Nobody will come who has not asked for its messages by now.
+    pub(in crate::jetstream) fn handover_ended(&mut self, context: &mut Context<'_>, number: u64) {
+        if self.forwarding.numbered(number).is_some_and(|it| it.successor().is_none() && it.id.term > 0) {
+            self.end_forwarding(context, self.forwarding.numbers[&number]);
+        }
+    }
+
+    /// Frames to and from a peer may have been lost.
+    pub(in crate::jetstream) fn link_lost(&mut self, context: &mut Context<'_>, peer: ServerId) {
+        self.assigned.values_mut().for_each(|assigned| _ = assigned.offer.take_if(|offer| offer.0 == peer));
+        self.forwarding.takeovers.values_mut().for_each(|takeover| takeover.link_lost(context, peer));
+        let cut_off = self.forwarding.forwarders.iter().filter(|(_, it)| it.successor() == Some(peer));
+        Vec::from_iter(cut_off.map(|(of, _)| *of)).into_iter().for_each(|of| self.end_forwarding(context, of));
+    }
+
+    /// Goes on with the handovers. What it returns has to be taken before anything else.
+    pub(in crate::jetstream) fn forward(
+        &mut self,
+        context: &mut Context<'_>,
+        around: &Surroundings<'_>,
+    ) -> Vec<Released> {
+        let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
+        let (mut released, mut bytes) = (Vec::new(), SLICE_BYTES);
+        let taken_over = Vec::from_iter(takeovers.extract_if(.., |of, takeover| {
+            let (account, mut forwarder) = (takeover.account, forwarders.get_mut(of));
+            if forwarder.is_none() && self.streams.get(of).is_none_or(|entry| entry.account.is_none()) {
+                return true;
+            }
+            takeover.turn(context, overdue);
+            takeover.release(&mut bytes, |source, kept| match &mut forwarder {
+                Some(forwarder) => forwarder.keep(context, source, kept),
+                None => {
+                    let tag = kept.kind.map(|kind| self.tag | kind | of.get());
+                    released.push(Released { account, tag, source, kept });
+                }
+            })
+        }));
+        let free = forwarders.iter_mut().filter(|(of, _)| !takeovers.contains_key(of));
+        let ended = Vec::from_iter(free.filter_map(|(of, it)| it.turn(context, around, overdue).then_some(*of)));
+        ended.into_iter().for_each(|of| self.end_forwarding(context, of));
+        for (of, takeover) in taken_over {
+            if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
+                forwarder.fence = forwarder.fence.max(takeover.fence());
+            } else if let Some(entry) = self.streams.get_mut(&of) {
+                entry.fence = entry.fence.max(takeover.fence());
+                self.tell_lead(context, of);
+            }
+            takeover.close(context);
+        }
+        released
+    }
+
+    /// When [`Home::forward`] has something to do.
+    pub(in crate::jetstream) fn forwarding_due(&self, now: Tick) -> Option<Tick> {
+        let Forwarding { forwarders, takeovers, .. } = &self.forwarding;
+        let free = forwarders.iter().filter(|(of, _)| !takeovers.contains_key(of));
+        free.map(|(_, it)| it.due(now)).chain(takeovers.values().map(|it| it.due(now))).min()
+    }
+}
