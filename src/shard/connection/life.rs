@@ -322,14 +322,13 @@ impl Shard {
 
     /// Keeps what `/connz` shows of a connection that is about to be closed.
     fn record(&mut self, slot: ConnSlot, reason: CloseReason) {
-        if self.config.closed_records == 0 || !self.local.conns[slot].role().has_account() {
+        let conn = &self.local.conns[slot];
+        if self.config.closed_records == 0 || !conn.role().has_account() {
             return;
         }
-        let mut record = self.conn_snapshot(slot, &Want::default());
         // Copying more would hold up the shard.
-        if (1..=PLACES_AT_ONCE as u64).contains(&record.subscription_count) {
-            record = self.conn_snapshot(slot, &Want { subscriptions: true, ..Want::default() });
-        }
+        let subscriptions = conn.subscription_count() <= PLACES_AT_ONCE as u64;
+        let mut record = self.conn_snapshot(slot, &Want { subscriptions, ..Want::default() });
         record.stop = Some(Moment::now());
         record.reason = Some(reason.monitor_text());
         self.closed.push(record, self.config.closed_records);

@@ -145,10 +145,14 @@ impl Neighbour {
             Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.user.user.clone()),
             _ => (settings.server_id.clone(), None),
         };
-        for interest in self.heard.snapshots(lists_subscriptions) {
-            conn.subscription_count += interest.subscription_count;
-            conn.subscriptions.extend(interest.subscriptions);
+        if lists_subscriptions {
+            conn.subscriptions
+                .extend(self.heard.snapshots(true).into_iter().flat_map(|interest| interest.subscriptions));
         }
+    }
+
+    pub(crate) fn subscription_count(&self) -> u64 {
+        self.heard.snapshots(false).iter().map(|interest| interest.subscription_count).sum()
     }
 
     /// What the log calls the connection's id, and the connection.

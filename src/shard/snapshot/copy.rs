@@ -132,7 +132,7 @@ impl Shard {
             in_bytes: conn.traffic.in_bytes,
             out_bytes: conn.traffic.out_bytes,
             stalls: conn.traffic.stalls,
-            subscription_count: conn.subs.len() as u64,
+            subscription_count: conn.subscription_count(),
             name: identity.name,
             lang: identity.lang,
             version: identity.version,
@@ -150,6 +150,13 @@ impl Shard {
             neighbour.describe(&mut snapshot, want.subscriptions);
         }
         snapshot
+    }
+}
+
+impl Conn {
+    /// With those that a neighbour has told of.
+    pub(in crate::shard) fn subscription_count(&self) -> u64 {
+        self.subs.len() as u64 + self.neighbour.as_ref().map_or(0, |neighbour| neighbour.subscription_count())
     }
 }
 
