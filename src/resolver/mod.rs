@@ -379,11 +379,10 @@ impl Resolver {
     /// from, lest their first requests find no service, and then until all is in force.
     fn settle(&mut self, logins: Vec<Login>, now: Instant) {
         for login in logins {
-            if self.store.find(&login.account).is_none() {
+            if !self.store.want_if_found(&login.account) {
                 (login.waiter)(false);
                 continue;
             }
-            self.store.want(&login.account);
             if let Some(exporter) = self.awaited_exporter(&login.account).filter(|_| now < login.deadline) {
                 self.rests_until = self.rests_until.max(now + self.timeout);
                 self.found.extend(self.lookups.join(&exporter, login, now).err());

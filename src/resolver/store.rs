@@ -256,20 +256,27 @@ impl Store {
 
     /// An account is in use from now on.
     pub(super) fn want(&mut self, key: &str) {
-        if !self.has(key) && self.wanted.len() >= self.entries.len() + MISSING_MAX {
-            return;
+        if self.has(key) || self.wanted.len() < self.entries.len() + MISSING_MAX {
+            self.wanted.insert(key.to_owned());
+            self.want_if_found(key);
         }
-        let is_new = self.wanted.insert(key.to_owned());
-        if !is_new && self.is_in_use(key) || self.find(key).is_none() {
-            return;
+    }
+
+    /// The same, but only if its JWT is [found](Store::find). Gives whether it was.
+    pub(super) fn want_if_found(&mut self, key: &str) -> bool {
+        if self.is_in_use(key) {
+            return true;
         }
-        let Some((token, entry)) = self.get(key).zip(self.entries.get_mut(key)) else { return };
+        let token = self.find(key).and_then(|text| decode(key, &text).ok());
+        let Some((token, entry)) = token.zip(self.entries.get_mut(key)) else { return false };
+        self.wanted.insert(key.to_owned());
         entry.jwt = Jwt::Loaded(token.clone());
         self.changed.insert(key.to_owned());
         if let Err(what) = claims::account(&token) {
             tracing::warn!("The resolver leaves out account [{key}]: {}", Rejection::Invalid(what));
             self.remove_entry(key);
         }
+        true
     }
 
     fn is_in_use(&self, key: &str) -> bool {
