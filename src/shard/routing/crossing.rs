@@ -266,8 +266,10 @@ impl Asker {
 pub(crate) fn fast_batch_reply<'a>(reply: &'a [u8], headers: &[u8]) -> Option<Cow<'a, [u8]>> {
     reply.strip_suffix(FAST_BATCH_SUFFIX).map(Cow::Borrowed).or_else(|| {
         let is_imported = !headers.is_empty() && without_prefix(reply).starts_with(ANSWER_PREFIX);
-        let asker: Asker =
-            serde_json::from_slice(is_imported.then(|| header_value(headers, "Nats-Request-Info"))??).ok()?;
+        let info = is_imported.then(|| header_value(headers, "Nats-Request-Info"))??;
+        // Most imported publishes are in no batch, and need not be parsed.
+        memchr::memmem::find(info, FAST_BATCH_SUFFIX)?;
+        let asker: Asker = serde_json::from_slice(info).ok()?;
         Some(asker.reply?.as_bytes().strip_suffix(FAST_BATCH_SUFFIX)?.to_vec().into())
     })
 }
