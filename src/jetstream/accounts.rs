@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::auth::accounts::load::AccountLoad;
 use crate::auth::{AccessTable, AccountNo};
 use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
+use crate::shard::service::interest::imports_service;
 
 /// The name of the limits for streams with so many replicas.
 pub(crate) fn tier_name(replicas: usize) -> &'static str {
@@ -276,9 +277,7 @@ impl Accounts {
     /// Whether an account without streams of its own has what answers a request from another one.
     pub(crate) fn is_answered_elsewhere(&self, number: AccountNo, subject: &[u8]) -> bool {
         let has_none = self.get(number).is_some_and(|account| account.limits.is_none());
-        let facts = self.access.as_ref().filter(|_| has_none).and_then(|access| access.accounts().get(number.index()));
-        let crossings = facts.and_then(|facts| facts.crossings.as_ref());
-        crossings.is_some_and(|crossings| !crossings.services.matching(subject).is_empty())
+        has_none && self.access.as_ref().is_some_and(|access| imports_service(access, number, subject))
     }
 
     /// The most copies of a message that stream imports bring into one other account; at least 1.
