@@ -367,22 +367,15 @@ impl Home {
         if altered.is_some() {
             said = PublishHeaders::parse(publish.headers);
         }
-        let (message, objection) = entry.inbound(context, of, &publish, &said)?;
+        let (mut message, objection) = entry.inbound(context, of, &publish, &said)?;
+        // Who repeats a compare-and-set after a failover has outdated its expectation.
+        message.checks.waived_for_duplicate = entry.config.replicas() > 1;
         let admitted = match self.append(context, of, Messages::One(&message), Origin::Client) {
             Ok(admitted) if admitted.duplicate => return Ok((admitted, None)),
             Ok(admitted) => admitted,
             Err(Rejection::Later) => return Err(Objection::Later),
             Err(Rejection::Quota(error)) => return Err(error.into()),
             Err(Rejection::Refused { why, after, .. }) => {
-                // Who repeats a compare-and-set after a failover has outdated its expectation. Without a subject nothing is stored.
-                let probe = Inbound { id: message.id, ..Inbound::default() };
-                let is_outdated = matches!(why, RefusalReason::LastSubjectSeq { .. } | RefusalReason::LastSeq { .. });
-                if is_outdated
-                    && self.streams[&of].config.replicas() > 1
-                    && let Ok(duplicate) = self.append(context, of, Messages::One(&probe), Origin::Gap)
-                {
-                    return Ok((duplicate, None));
-                }
                 let objection = objection.filter(|_| why == RefusalReason::BadSubject);
                 let error = objection.unwrap_or_else(|| self.refusal(context, of, why));
                 return Err(Objection::Refused(error, after));
@@ -666,6 +659,7 @@ fn checks_of<'a>(said: &PublishHeaders<'a>, subject: &'a [u8]) -> Checks<'a> {
         last_subject_seq: said.expected_last_subject_seq.map(|seq| SubjectSeq { filter, seq }),
         last_seq: said.expected_last_seq,
         last_id: said.expected_last_id.map(hash),
+        waived_for_duplicate: false,
     }
 }
 

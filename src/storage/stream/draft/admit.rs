@@ -190,6 +190,11 @@ impl Decider<'_> {
         ahead: Option<&Ahead<'_>>,
     ) -> Result<Passed, RefusalReason> {
         let checks = &message.checks;
+        let id = message.id.filter(|_| self.draft.config.duplicate_window > 0);
+        let original = id.and_then(|id| self.original(now, id));
+        if let Some(seq) = original.filter(|_| checks.waived_for_duplicate) {
+            return Ok(Passed::Duplicate { seq });
+        }
         if let Some(expected) = &checks.last_subject_seq {
             let last = self.last_matching(expected.filter, ahead)?;
             if last != expected.seq {
@@ -200,11 +205,11 @@ impl Decider<'_> {
         if checks.last_seq.is_some_and(|expected| expected != last) {
             return Err(RefusalReason::LastSeq { last });
         }
-        if let Some(id) = message.id.filter(|_| self.draft.config.duplicate_window > 0) {
+        if let Some(id) = id {
             if ahead.is_some_and(|ahead| ahead.ids.contains(&id)) {
                 return Err(RefusalReason::DuplicateInBatch { original: None });
             }
-            if let Some(seq) = self.original(now, id) {
+            if let Some(seq) = original {
                 return Ok(Passed::Duplicate { seq });
             }
             if last >= DISTANCE_MAX && self.has_id_before(now, last + 1 - DISTANCE_MAX) {
