@@ -3,8 +3,8 @@
 //! That would be lost in the sender's buffers if it ended now, although a leafnode's clients have flushed it. So the shard goes on
 //! reading. After the pause, reads take from here first, in their usual portions.
 //!
-//! The connection is *behind* until its socket is empty too. Until then neither pings, a failed write nor a leafnode's next
-//! connection close it, and a stop waits for it.
+//! The connection is *behind* until its socket is empty too. Until then a failed write does not close it, and a stop waits
+//! for it. A leafnode also outlasts unanswered pings and its own next connection; a client is excused from pings only while paused.
 
 use std::collections::VecDeque;
 
