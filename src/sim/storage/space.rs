@@ -98,7 +98,9 @@ impl Filler {
     /// Whether the next message is taken.
     fn publish(&mut self) -> bool {
         let World { store, now, .. } = &mut self.world;
-        let subject = format!("{:03000}", store.draft(self.of).expect("is there").last_seq() % self.subjects);
+        let number = store.draft(self.of).expect("is there").last_seq() % self.subjects;
+        // A format pads one character at a time, which would be most of the work of these tests.
+        let subject = format!("{}{number:020}", "0".repeat(2980));
         let message = Inbound { subject: subject.as_bytes(), ..Default::default() };
         let outcome = store.publish(&Clock::at(*now), self.of, &message);
         outcome.inspect_err(|refused| assert_eq!(refused.why, RefusalReason::Full)).is_ok()
