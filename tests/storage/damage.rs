@@ -1,7 +1,6 @@
 //! Files that are damaged while nobody looks: a store opens all the same and says what is wrong, every message that it
 //! serves is what was published, and none is missing without a word.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +18,8 @@ struct Whole {
     dir: tempfile::TempDir,
     streams: [Incarnation; 2],
     messages: [Vec<u64>; 2],
+    /// Subject and payload of all that was published, from number 1 on. Making them takes longer than reading them.
+    published: [Vec<(String, Vec<u8>)>; 2],
 }
 
 /// Publishes until there are some segments. `clean` is how it ends: with a checkpoint, or as if it had been killed.
@@ -46,6 +47,9 @@ fn whole(clean: bool) -> Whole {
         let state = state(&mut engine, &mut face, of);
         (state.first_seq..=state.last_seq).filter(|seq| get(&mut engine, &mut face, of, *seq).is_some()).collect()
     });
+    let published = [0, 1].map(|name| {
+        (1..=state(&mut engine, &mut face, streams[name]).last_seq).map(|seq| message(name, seq)).collect()
+    });
     match clean {
         true => engine.stop(&mut face).unwrap(),
         false => {
@@ -55,7 +59,7 @@ fn whole(clean: bool) -> Whole {
         }
     }
     assert!(face.notices.is_empty());
-    Whole { dir, streams, messages }
+    Whole { dir, streams, messages, published }
 }
 
 /// What became of a damaged store.
@@ -135,17 +139,18 @@ impl Whole {
                 lost += self.messages[name].len();
                 continue;
             }
-            let mut there = BTreeMap::new();
+            let mut there = Vec::new();
             let last = engine.store().stream(of).unwrap().last_seq();
             for seq in 1..=last.max(*self.messages[name].last().unwrap()) {
                 if let Some(found) = get(&mut engine, &mut face, of, seq) {
-                    assert!(found == message(name, seq), "{context}: message {seq} of stream {name} has changed");
-                    there.insert(seq, ());
+                    let published = self.published[name].get(seq as usize - 1);
+                    assert!(Some(&found) == published, "{context}: message {seq} of stream {name} has changed");
+                    there.push(seq);
                 }
             }
-            lost += self.messages[name].iter().filter(|seq| !there.contains_key(seq)).count();
+            lost += self.messages[name].iter().filter(|seq| there.binary_search(seq).is_err()).count();
             // What was removed may be back only if the record of the removal is among what is named.
-            let back = there.keys().filter(|seq| !self.messages[name].contains(seq)).count();
+            let back = there.iter().filter(|seq| self.messages[name].binary_search(seq).is_err()).count();
             let records = report.repairs.iter().any(|repair| match repair {
                 Repair::DamagedRun { run, .. } => run.kind != Kind::Messages,
                 repair => repair.is_damage(),
