@@ -133,6 +133,9 @@ impl Home {
             self.remove_consumer(context, older);
         }
         let acks_by_flow = of_consumer.ack_policy == AckPolicy::FlowControl;
+        if of_consumer.ack_policy == AckPolicy::All && !of_consumer.copies() {
+            context.store.with_consumer(key, |consumer| consumer.redeliver_after_crash());
+        }
         self.add_consumer(context, key, &name, of_consumer, created);
         let awaits_reset = acks_by_flow
             && self.renumbered_at(key).is_some()

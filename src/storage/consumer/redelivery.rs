@@ -110,6 +110,22 @@ impl Consumer {
         self.queue = seqs;
     }
 
+    /// It has been opened, and acknowledgements are cumulative. A crash may have kept recorded deliveries from arriving, so
+    /// they come again before any whose acknowledgement would cover them. Returns whether there has been a crash.
+    pub(crate) fn redeliver_after_crash(&mut self) -> bool {
+        // A clean stop gives back the numbers that are reserved.
+        if self.next_consumer_seq == self.delivered.consumer_seq + 1 {
+            return false;
+        }
+        for (seq, deliveries, _) in Vec::from_iter(self.ack_pending()) {
+            let stays = self.delays.contains_key(&seq) || self.config.used_up(deliveries);
+            if !stays && self.ledger.find(seq).is_some_and(|place| self.ledger.queue(place)) {
+                self.enqueue(seq);
+            }
+        }
+        true
+    }
+
     /// Puts a message that was just marked as queued behind the others.
     pub(super) fn enqueue(&mut self, seq: u64) {
         self.queue.push_back(seq);

@@ -57,6 +57,58 @@ fn a_running_job_outlasts_a_single_server() {
     });
 }
 
+/// `change` kills the leader, or ends its lead as planned for SIGTERM. It returns a client of the next one.
+fn assert_ack_all_skips_nothing(mut caller: Caller, mut change: impl FnMut(i32) -> Caller) {
+    let config = json!({"durable_name": "w", "ack_policy": "all", "ack_wait": HOUR_NS});
+    caller.expect("CONSUMER.CREATE.S.w", &json!({"stream_name": "S", "config": config}));
+    fill(&mut caller, "S", 1..=5);
+    let take = |mut caller: Caller, expected: &[[&str; 2]]| {
+        for count_and_seq in expected {
+            let message = fetch(&mut caller, "S", "w");
+            assert_eq!(numbers(&message)[..2], *count_and_seq);
+            // Its confirmation says that the delivery is recorded.
+            let subject = message.reply.as_deref().expect("it is a delivery");
+            assert!(caller.reply_to(subject, &[], "+WPI", ELECTION).is_some_and(|it| it.headers.is_none()));
+        }
+    };
+    take(caller, &[["1", "1"], ["1", "2"], ["1", "3"]]);
+    take(change(libc::SIGKILL), &[["2", "1"]]);
+    take(change(libc::SIGKILL), &[["3", "1"]]);
+    take(change(libc::SIGTERM), &[["2", "2"], ["2", "3"], ["1", "4"]]);
+    take(change(libc::SIGTERM), &[["1", "5"]]);
+}
+
+#[test]
+fn ack_all_skips_nothing_that_a_killed_leader_may_not_have_sent() {
+    skip_on_peer("it goes on with new messages");
+    let mut cluster = Cluster::start(&[1, 2, 1]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    assert_ack_all_skips_nothing(cluster.caller(0), |signal| {
+        let leader = cluster.await_current("S");
+        if signal == libc::SIGKILL {
+            cluster.kill(leader);
+            cluster.restart(leader);
+        } else {
+            cluster.make_leader("S", (leader + 1) % 3);
+        }
+        cluster.caller(cluster.await_current("S"))
+    });
+}
+
+#[test]
+fn ack_all_skips_nothing_that_a_killed_single_server_may_not_have_sent() {
+    skip_on_peer("it goes on with new messages");
+    let mut server = Server::builder().args(&["-js", "-sd", "data"]).start();
+    let mut caller = Caller::new(server.requester());
+    create(&mut caller, "S", &json!({"num_replicas": 1}));
+    assert_ack_all_skips_nothing(caller, |signal| {
+        server.signal(signal);
+        assert!(server.wait_exit(ELECTION).is_some());
+        server.restart_same_port();
+        Caller::new(server.requester())
+    });
+}
+
 #[test]
 fn a_worker_that_leaves_before_the_commit_uses_up_no_attempt() {
     skip_on_peer("it counts such a delivery");

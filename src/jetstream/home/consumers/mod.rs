@@ -479,7 +479,7 @@ impl Home {
         let scope =
             if context.server.has_scoped_acks { ack_scope(context.server, &of.account_name) } else { String::new() };
         let mut entry = ConsumerEntry::new(account, &scope, &of.config, name, config, created, flow);
-        // With the policy `all`, a later acknowledgement would cover a delivery that a crash has kept from leaving.
+        // With the policy `all`, order counts: a delivery that a crash has kept from leaving cannot wait for `ack_wait`.
         let has_jobs = entry.config.ack_policy == AckPolicy::Explicit && !entry.config.copies();
         // Who chooses early acknowledgements wants no wait for the disk.
         let is_committed = of.is_replica || context.draft(key.stream).config().durability == Durability::Flushed;

@@ -114,10 +114,14 @@ impl Consumer {
     /// Adds to `out` what has happened since the last call. What it returns goes to [`Consumer::flushed`] when those
     /// bytes are on disk.
     pub(crate) fn take_delta(&mut self, out: &mut Vec<u8>) -> Mark {
+        self.take_delta_with(&[], out)
+    }
+
+    fn take_delta_with(&mut self, more_waits: &[(u64, Delay)], out: &mut Vec<u8>) -> Mark {
         self.check_accounts();
         let mut parts = self.changes.parts();
         let has_new_waits = parts & ENTRIES != 0 && self.records_waits();
-        parts |= if has_new_waits { DELAYS } else { 0 };
+        parts |= if has_new_waits || !more_waits.is_empty() { DELAYS } else { 0 };
         self.begin(parts, out);
         if parts & RESET != 0 {
             put(out, self.changes.reset);
@@ -172,6 +176,7 @@ impl Consumer {
             let wait_of = |seq| self.ledger.find(seq).and_then(|place| self.wait_of(self.ledger.get(place)));
             let mut waits = self.waits_from(first_new);
             waits.extend(delayed.iter().map(|seq| (*seq, wait_of(*seq).unwrap_or_default())));
+            waits.extend_from_slice(more_waits);
             waits.sort_by_key(|(seq, _)| *seq);
             put_delays(waits.into_iter(), out);
         }
@@ -259,7 +264,7 @@ impl Consumer {
     pub(crate) fn stop(&mut self, out: &mut Vec<u8>) {
         self.reserved = self.next_consumer_seq - 1;
         self.changes.reserve();
-        self.take_delta(out);
+        self.take_delta_with(&self.ended_waits(), out);
         self.changes.recording = false;
         // Records that are still on their way reserve nothing any more: what they reserved is free again on disk.
         self.changes.epoch += 1;

@@ -6,7 +6,7 @@
 use smallvec::SmallVec;
 
 use crate::base::clock::{Clock, Tick, Time};
-use crate::storage::consumer::config::RestartDeadline;
+use crate::storage::consumer::config::{AckPolicy, RestartDeadline};
 use crate::storage::consumer::ledger::{NEVER, PendingAck};
 use crate::storage::consumer::redelivery::Delay;
 use crate::storage::consumer::state::Consumer;
@@ -68,6 +68,14 @@ impl Consumer {
             run_since = since;
         }
         waits
+    }
+
+    /// What a stop has to add, so that the next opening finishes what [`Consumer::redeliver_after_crash`] has begun.
+    pub(super) fn ended_waits(&self) -> Vec<(u64, Delay)> {
+        if self.config.ack != AckPolicy::All || self.ledger.queued() == 0 {
+            return Vec::new();
+        }
+        self.waits_from(0).into_iter().filter(|(_, wait)| wait.since == LONG_AGO).collect()
     }
 
     pub(super) fn replay_wait(&mut self, seq: u64, wait: Delay) {

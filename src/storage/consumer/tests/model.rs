@@ -24,6 +24,9 @@ pub(super) struct Model {
     pub(super) config: Config,
     pub(super) pending: BTreeMap<u64, Held>,
     pub(super) exhausted: BTreeSet<u64>,
+    /// Messages whose last delivery may be on its way, and those for which a crash has ended that way.
+    pub(super) in_flight: BTreeSet<u64>,
+    pub(super) missed: BTreeSet<u64>,
     pub(super) next_seq: u64,
     pub(super) delivered: Pair,
     pub(super) floor: Pair,
@@ -37,6 +40,8 @@ impl Model {
             config,
             pending: BTreeMap::new(),
             exhausted: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
+            missed: BTreeSet::new(),
             next_seq: 1,
             delivered: Pair::default(),
             floor: Pair::default(),
@@ -81,6 +86,23 @@ impl Model {
         let first = self.pending[&seq].consumer_seq;
         let held = Held { consumer_seq: first, deliveries, deadline, delayed_until: None, owner, key, assigned: false };
         self.pending.insert(seq, held);
+    }
+
+    /// Whether it is like JetStream's consumers with the ack policy `all`.
+    pub(super) fn redelivers_after_crash(&self) -> bool {
+        let Config { ack, sharing, restart_deadline, .. } = self.config;
+        (ack, sharing, restart_deadline) == (AckPolicy::All, Sharing::Single, RestartDeadline::FromDelivery)
+    }
+
+    pub(super) fn arrived(&mut self, seq: u64) {
+        self.in_flight.remove(&seq);
+        self.missed.remove(&seq);
+    }
+
+    /// A message with attempts left that has not arrived, and that an acknowledgement of `seq` would cover.
+    pub(super) fn missed_below(&self, seq: u64) -> Option<u64> {
+        let is_owed = |seq: &u64| self.pending.get(seq).is_some_and(|held| !self.config.used_up(held.deliveries));
+        self.missed.range(..seq).copied().find(is_owed)
     }
 
     pub(super) fn ack(&mut self, seq: u64) {
@@ -159,6 +181,7 @@ impl Model {
         stored: impl Fn(u64) -> Option<Time>,
         restored: impl Fn(u64) -> Option<Tick>,
     ) {
+        self.missed.append(&mut self.in_flight);
         let model = self.clone();
         for (seq, held) in &mut self.pending {
             if model.config.counts == Counts::Forgotten {

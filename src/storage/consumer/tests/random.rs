@@ -2,7 +2,8 @@
 //!
 //! Promises: what is stored comes once at least unless it is acknowledged, terminated, removed or used up; first
 //! deliveries come in order; credit and limits hold; the choice is fair; numbers never go back; floors and counters are
-//! the model's; after a crash the state is the one of the last record that survived.
+//! the model's; after a crash the state is the one of the last record that survived, and no cumulative acknowledgement can
+//! cover what the crash has kept from arriving.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -192,6 +193,7 @@ impl World {
             Op::Nak(which, delay) => {
                 if let Some(seq) = self.pending(which) {
                     self.rig.nak(seq, delay);
+                    self.model.arrived(seq);
                     let held = self.model.pending.get_mut(&seq).unwrap();
                     held.deadline = (delay > 0).then_some(now + delay);
                     held.delayed_until = held.deadline;
@@ -200,6 +202,7 @@ impl World {
             Op::Progress(which) => {
                 if let Some(seq) = self.pending(which) {
                     self.rig.consumer.progress(now, seq);
+                    self.model.arrived(seq);
                     let deadline = now + self.model.wait(self.model.pending[&seq].deliveries);
                     let held = self.model.pending.get_mut(&seq).unwrap();
                     (held.deadline, held.delayed_until) = (Some(deadline), None);
@@ -281,11 +284,14 @@ impl World {
                 let mut bytes = Vec::new();
                 let next = self.rig.consumer.next_consumer_seq;
                 self.rig.consumer.stop(&mut bytes);
+                self.model.in_flight.clear();
+                let has_delivered = self.last_number.is_some();
                 let mark = self.records[0].mark;
                 self.records.push(Record { bytes, mark, model: self.model.clone() });
                 self.flushed = self.records.len();
                 self.crash(u16::MAX, true)?;
                 prop_assert_eq!(self.rig.consumer.next_consumer_seq, next, "a clean stop loses no number");
+                prop_assert!(!has_delivered || !self.rig.consumer.redeliver_after_crash(), "nor is it a crash");
             }
             Op::Reset(which) => {
                 let seq = self.first + u64::from(which) % (self.rig.last + 2 - self.first);
@@ -402,6 +408,11 @@ impl World {
         for seq in waiting.into_iter().filter(|seq| !self.rig.messages.contains_key(seq)) {
             consumer.removed(seq, seq);
             self.model.removed(seq);
+        }
+        if self.model.redelivers_after_crash() && consumer.redeliver_after_crash() {
+            for held in self.model.pending.values_mut() {
+                held.deadline.take_if(|_| held.delayed_until.is_none() && !self.model.config.used_up(held.deliveries));
+            }
         }
         consumer.set_num_pending(self.undelivered() as u64);
         consumer.drain_events().for_each(drop);
@@ -525,6 +536,12 @@ impl World {
             }
         };
         let key = self.members.iter().find(|member| Some(member.id) == owner).map_or(0, |member| member.key);
+        // Only NATS Streaming suspends members, which then get new messages alone.
+        if self.model.redelivers_after_crash() && self.members.iter().all(is_there) {
+            prop_assert_eq!(self.model.missed_below(seq), None, "{} overtakes it", seq);
+        }
+        self.model.missed.remove(&seq);
+        self.model.in_flight.insert(seq);
         match again {
             Some(held) => {
                 prop_assert!(self.model.is_due(&held, now + self.model.config.timer_slack_ns), "{seq} is not due");
