@@ -105,10 +105,11 @@ impl Home {
         pending
     }
 
-    /// Tells the cluster that a stream is led here, unless it cannot answer yet.
+    /// Tells the cluster that a stream is led here, unless it cannot answer yet. In a handover the news would pass for
+    /// that of the successor.
     pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: Incarnation) {
         let is_opening = self.leader.tenures.opening_in(of).is_some() || self.forwarding.is_taking_over(of);
-        if !self.streams[&of].is_restoring_consumers() && !is_opening {
+        if !self.streams[&of].is_restoring_consumers() && !is_opening && !context.groups.has_handover(of) {
             cluster::leads(context.out, self.assigned[&of].number, true);
         }
     }

@@ -215,6 +215,8 @@ struct StreamEntry {
     is_replica: bool,
     /// Raised when this server of a cluster began to serve it.
     fence: Fence,
+    /// It has left its subscriptions to the [`Forwarding`].
+    has_yielded: bool,
     /// No client could come before.
     served_since: Tick,
     widening: Option<Box<Widening>>,

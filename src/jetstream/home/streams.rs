@@ -133,6 +133,7 @@ impl StreamEntry {
             revision: None,
             is_replica: false,
             fence: Fence::default(),
+            has_yielded: false,
             widening: None,
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),

@@ -171,6 +171,23 @@ fn what_is_republished_into_a_stream_arrives() {
 }
 
 #[test]
+fn what_is_published_arrives_while_a_single_replica_moves() {
+    skip_on_peer("it drops some");
+    let mut cluster = Cluster::start_with(&[1, 2, 1], |server, it| it.top += &format!("\nserver_tags: [rack{server}]"));
+    let on = |server: usize| json!({"num_replicas": 1, "placement": {"tags": [format!("rack{server}")]}});
+    let mut publisher = cluster.caller(0);
+    create(&mut publisher, "S", &on(1));
+    assert_all_arrive(
+        &mut cluster,
+        move |text| publisher.client.publish("S", text),
+        |cluster| {
+            cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &on(2)));
+            wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
+        },
+    );
+}
+
+#[test]
 fn what_is_imported_arrives_while_a_stream_gets_replicas_and_other_leaders() {
     skip_on_peer("it drops some");
     let mut cluster = Cluster::start_with(&[2, 1, 2], |_, it| {

@@ -145,8 +145,10 @@ impl Home {
 
     /// From now on, what comes for a stream is for its next leader.
     pub(super) fn begin_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation, group: GroupId) {
-        let entry = self.streams.get(&of).filter(|_| !self.forwarding.is_forwarding(of));
-        let Some((entry, account)) = entry.and_then(|entry| Some((entry, entry.account?))) else { return };
+        let entry = self.streams.get_mut(&of).filter(|entry| !entry.has_yielded);
+        let Some((account, entry)) = entry.and_then(|entry| Some((entry.account?, entry))) else { return };
+        entry.has_yielded = true;
+        let entry = &self.streams[&of];
         if entry.is_replica && context.server.membership.version < ClusterVersion::PAUSES {
             return self.resubscribe(context, account, of, Some(&entry.config), None);
         }
@@ -266,7 +268,7 @@ impl Home {
         for (of, takeover) in taken_over {
             if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
                 forwarder.fence = forwarder.fence.max(takeover.fence());
-            } else if let Some(entry) = self.streams.get_mut(&of) {
+            } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
                 entry.fence = entry.fence.max(takeover.fence());
                 self.tell_lead(context, of);
             }
