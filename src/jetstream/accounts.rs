@@ -288,6 +288,18 @@ impl Accounts {
         importers.chunk_by(u32::eq).map(<[_]>::len).max().unwrap_or(1)
     }
 
+    /// Whether a message of one account can come to another, through any imports.
+    pub(crate) fn may_reach(&self, from: AccountNo, to: AccountNo) -> bool {
+        let (mut reached, mut open) = (std::collections::BTreeSet::from([from]), vec![from]);
+        while let Some(account) = open.pop().filter(|_| !reached.contains(&to)) {
+            let facts = self.access.as_ref().and_then(|access| access.accounts().get(account.index()));
+            let Some(crossings) = facts.and_then(|facts| facts.crossings.as_ref()) else { continue };
+            let next = crossings.streams.values().map(|it| it.to).chain(crossings.services.values().map(|it| it.to));
+            open.extend(next.filter(|account| reached.insert(*account)));
+        }
+        reached.contains(&to)
+    }
+
     /// Whether an account has been removed, or is not in force.
     pub(crate) fn is_gone(&self, number: AccountNo) -> bool {
         self.access.as_ref().is_some_and(|access| !access.account(number).is_configured())

@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::jetstream::Server;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::{Outbox, RouteEvent, Source};
 
@@ -30,7 +32,7 @@ pub(in crate::jetstream) type FenceCount = Arc<AtomicU64>;
 pub(in crate::jetstream) struct RouteProgress {
     shard: u16,
     cid: u64,
-    is_hub: bool,
+    hub_of: Option<AccountNo>,
     /// `None` when it has closed.
     passed: Option<Fence>,
 }
@@ -40,9 +42,11 @@ pub(in crate::jetstream) struct RouteProgress {
 pub(in crate::jetstream) struct Overdue(Fence);
 
 impl Overdue {
+    /// Leaves out the hubs that cannot send to `account`: one tenant's slow link must not hold up the others.
     pub(in crate::jetstream) fn is_wait_over(
         &mut self,
-        fences: &Fences,
+        server: &Server,
+        account: Option<AccountNo>,
         now: Tick,
         fence: Fence,
         deadline: Tick,
@@ -50,7 +54,8 @@ impl Overdue {
         if deadline <= now {
             self.0 = self.0.max(fence);
         }
-        fences.is_passed(fence, self.0)
+        let is_unrelated = |(from, to)| !server.accounts.may_reach(from, to);
+        server.fences.behind(fence, self.0).all(|route| route.hub_of.zip(account).is_some_and(is_unrelated))
     }
 }
 
@@ -90,18 +95,17 @@ impl Fences {
 
     /// Tells all shards what has happened to a route of this one.
     pub(in crate::jetstream) fn tell(&self, shard: u16, cid: u64, event: RouteEvent, out: &mut Outbox) {
-        let passed = match event {
-            RouteEvent::Opened { .. } => Some(self.latest()),
-            RouteEvent::Answered(number) => Some(Fence(number)),
-            RouteEvent::Closed => None,
+        let (hub_of, passed) = match event {
+            RouteEvent::Opened { hub_of } => (hub_of, Some(self.latest())),
+            RouteEvent::Answered(number) => (None, Some(Fence(number))),
+            RouteEvent::Closed => (None, None),
         };
-        let is_hub = event == RouteEvent::Opened { is_hub: true };
-        let progress = RelayMessage::Route(RouteProgress { shard, cid, is_hub, passed });
+        let progress = RelayMessage::Route(RouteProgress { shard, cid, hub_of, passed });
         out.relay(None, Source::of_service(shard), |bytes| progress.encode(bytes));
     }
 
     pub(in crate::jetstream) fn learn(&mut self, mut progress: RouteProgress) {
-        progress.is_hub |= self.route(progress.shard, progress.cid).is_some_and(|known| known.is_hub);
+        progress.hub_of = progress.hub_of.or_else(|| self.route(progress.shard, progress.cid)?.hub_of);
         self.routes.retain(|route| (route.shard, route.cid) != (progress.shard, progress.cid));
         self.routes.extend(progress.passed.map(|_| progress));
         self.slowest = self.routes.iter().filter_map(|route| route.passed).min();
@@ -118,7 +122,7 @@ impl Fences {
     }
 
     pub(super) fn is_hub(&self, source: Source) -> bool {
-        source.purpose().is_none() && self.route(source.shard, source.cid).is_some_and(|route| route.is_hub)
+        source.purpose().is_none() && self.route(source.shard, source.cid).is_some_and(|route| route.hub_of.is_some())
     }
 
     /// Whether a message that has just come to this shard may have been sent before a fence was raised.
@@ -132,6 +136,10 @@ impl Fences {
 
     /// Whether all routes have passed a fence, but for those that have not even passed `overdue`.
     pub(in crate::jetstream) fn is_passed(&self, fence: Fence, overdue: Fence) -> bool {
-        self.routes.iter().filter_map(|route| route.passed).all(|passed| passed >= fence || passed < overdue)
+        self.behind(fence, overdue).next().is_none()
+    }
+
+    fn behind(&self, fence: Fence, overdue: Fence) -> impl Iterator<Item = &RouteProgress> {
+        self.routes.iter().filter(move |route| route.passed.is_some_and(|passed| (overdue..fence).contains(&passed)))
     }
 }

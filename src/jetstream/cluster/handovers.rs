@@ -16,6 +16,7 @@ use super::directory::Directory;
 use super::messages::Message;
 use super::peers::{Peer, Peers};
 use super::{Desk, Fence, Overdue};
+use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -55,6 +56,7 @@ struct Handover {
 /// Of the clients here.
 #[derive(Debug)]
 struct Pause {
+    account: Option<AccountNo>,
     /// Those on which it does not hold yet.
     shards: u16,
     /// The leader that waits for them.
@@ -98,9 +100,11 @@ impl Handovers {
     ) {
         let pause = self.pauses.entry(number).or_insert_with(|| {
             let subjects = Box::new(subjects_of(desk, directory, number));
+            let account = subjects.account;
             RelayMessage::Handover(number, HandoverNews::Pause(subjects)).broadcast(desk.out);
             let timeout_ns = if requester.is_some() { HANDOVER_TIMEOUT_NS } else { ELECTION_TIMEOUT_NS };
             Pause {
+                account,
                 shards: desk.places.shards(),
                 requester,
                 is_planned: false,
@@ -167,7 +171,8 @@ impl Handovers {
     pub(super) fn review_pauses(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
         let now = desk.now.tick();
         self.pauses.retain(|number, pause| {
-            let is_led = |(fence, deadline)| self.overdue.is_wait_over(&desk.server.fences, now, fence, deadline);
+            let is_led =
+                |(fence, deadline)| self.overdue.is_wait_over(desk.server, pause.account, now, fence, deadline);
             let is_over = pause.fence.is_some_and(is_led) || !can_elect(directory, peers, *number);
             let ends = is_over || pause.deadline <= now;
             if let Some(requester) = pause.requester.take_if(|_| pause.shards == 0 || ends) {
@@ -202,9 +207,10 @@ impl Handovers {
                 *fence = Some(*raised.get_or_insert_with(|| desk.server.fences.raise(desk.out)));
                 *deadline = now + ANSWER_TIMEOUT_NS;
             }
+            let account = self.pauses.get(number).and_then(|pause| pause.account);
             let is_busy = *number == META_GROUP && is_meta_leader_busy && now < *deadline;
             let is_ready = !is_busy
-                && fence.is_some_and(|fence| self.overdue.is_wait_over(&desk.server.fences, now, fence, *deadline));
+                && fence.is_some_and(|fence| self.overdue.is_wait_over(desk.server, account, now, fence, *deadline));
             match round {
                 _ if !is_ready => {}
                 Round::Pause => ready.push(*number),

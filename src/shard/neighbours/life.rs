@@ -54,7 +54,8 @@ impl Shard {
         let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
         self.timers.set(at, (slot, id, Timer::Ping));
         let is_hub = matches!(self.local.neighbour(slot).role(), Role::Leafnode(_));
-        self.report_route(slot, RouteEvent::Opened { is_hub });
+        let hub_of = is_hub.then_some(self.local.conns[slot].account);
+        self.report_route(slot, RouteEvent::Opened { hub_of });
         self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
         self.keep(slot, &unread, used);

@@ -233,8 +233,8 @@ pub enum LagState {
 pub enum RouteEvent {
     /// Comes before its first message.
     Opened {
-        /// It leads to a hub.
-        is_hub: bool,
+        /// Its account, if it leads to a hub.
+        hub_of: Option<AccountNo>,
     },
     /// It has answered the [PING](Outbox::ping_routes) with this number: what it brings from now on was sent after that.
     Answered(u64),

@@ -123,19 +123,15 @@ impl Forwarder {
         self.id.send_messages(context.out, to, &bytes);
         self.phase = match self.phase {
             Phase::Collecting { wait, is_synced }
-                if wait.is_over(context, overdue) && (is_synced || wait.deadline <= now) =>
+                if wait.is_over(context, self.account, overdue) && (is_synced || wait.deadline <= now) =>
             {
-                if self.has_kept {
-                    Phase::Lingering { until: now + OVERLAP_NS }
-                } else {
-                    Phase::Stopped
-                }
+                if self.has_kept { Phase::Lingering { until: now + OVERLAP_NS } } else { Phase::Stopped }
             }
             Phase::Lingering { until } if until <= now => {
                 self.id.send(context.out, to, Step::Overlapping);
                 Phase::Overlapping
             }
-            Phase::Stopping(wait) if wait.is_over(context, overdue) => Phase::Stopped,
+            Phase::Stopping(wait) if wait.is_over(context, self.account, overdue) => Phase::Stopped,
             same => same,
         };
         matches!(self.phase, Phase::Stopped) && self.queue.is_empty()

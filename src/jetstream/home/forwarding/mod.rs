@@ -59,8 +59,8 @@ impl FenceWait {
         Self::of(context.now.tick(), context.server.fences.raise(context.out))
     }
 
-    fn is_over(self, context: &Context<'_>, overdue: &mut Overdue) -> bool {
-        overdue.is_wait_over(&context.server.fences, context.now.tick(), self.fence, self.deadline)
+    fn is_over(self, context: &Context<'_>, account: AccountNo, overdue: &mut Overdue) -> bool {
+        overdue.is_wait_over(context.server, Some(account), context.now.tick(), self.fence, self.deadline)
     }
 }
 

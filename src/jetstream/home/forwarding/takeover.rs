@@ -162,10 +162,10 @@ impl Takeover {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, overdue: &mut Overdue) {
         let now = context.now.tick();
         match self.phase {
-            Phase::Subscribing(wait) if wait.is_over(context, overdue) => {
+            Phase::Subscribing(wait) if wait.is_over(context, self.account, overdue) => {
                 self.phase = Phase::Before(Step::Listening, FenceWait::raise(context));
             }
-            Phase::Before(step, wait) if wait.is_over(context, overdue) => {
+            Phase::Before(step, wait) if wait.is_over(context, self.account, overdue) => {
                 self.send(context, step);
                 cluster::prolong_pause(context.out, self.id.group.number);
                 self.stop_fence = (step == Step::Stop).then_some(wait.fence);
@@ -176,7 +176,7 @@ impl Takeover {
                 self.stop_waiting(context);
             }
             // A route that is still behind may yet bring copies.
-            Phase::Closing(wait) if wait.is_over(context, overdue) => {
+            Phase::Closing(wait) if wait.is_over(context, self.account, overdue) => {
                 (self.fence, self.phase) = (wait.fence, Phase::Releasing);
             }
             _ => {}
