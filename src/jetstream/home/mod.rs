@@ -238,11 +238,18 @@ struct StreamEntry {
 }
 
 /// The latest update by which a stream of a cluster has got other subjects.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Widening {
     fence: Fence,
     /// The subscriptions that the fence does not concern.
     former: Vec<Pattern>,
+}
+
+impl Widening {
+    /// `None` for a subject that the stream has had before.
+    fn fence_of(&self, subject: &[u8]) -> Option<Fence> {
+        (!self.former.iter().any(|(_, pattern)| subject::matches(pattern, subject))).then_some(self.fence)
+    }
 }
 
 /// What is on its way into a stream, and what is remembered of that to save reads.
@@ -493,8 +500,7 @@ impl Home {
     /// The same for what comes by one of its subscriptions, which may be newer.
     pub(super) fn fence_of_subject(&self, of: Incarnation, subject: &[u8]) -> Fence {
         let Some(entry) = self.streams.get(&of) else { return Fence::default() };
-        let is_new = |it: &&Widening| !it.former.iter().any(|(_, pattern)| subject::matches(pattern, subject));
-        entry.widening.as_deref().filter(is_new).map_or(entry.fence, |widening| widening.fence)
+        entry.widening.as_ref().and_then(|widening| widening.fence_of(subject)).unwrap_or(entry.fence)
     }
 
     /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream

@@ -12,7 +12,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::cluster::{self, Fence, Overdue};
-use crate::jetstream::home::Context;
+use crate::jetstream::home::{Context, StreamEntry, Widening};
 use crate::shard::service::{Source, Surroundings};
 
 /// The longest wait for the next leader.
@@ -50,6 +50,7 @@ pub(super) struct Forwarder {
     pub(super) config: Arc<StreamConfig>,
     /// What may be older than this was not for this leader either.
     pub(super) fence: Fence,
+    widening: Option<Box<Widening>>,
     pub(super) queue: Queue,
     successor: Option<ServerId>,
     phase: Phase,
@@ -59,12 +60,13 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn new(now: Tick, id: HandoverId, account: AccountNo, config: Arc<StreamConfig>, fence: Fence) -> Self {
+    pub(super) fn new(now: Tick, id: HandoverId, account: AccountNo, entry: &StreamEntry) -> Self {
         Self {
             id,
             account,
-            config,
-            fence,
+            config: entry.config.clone(),
+            fence: entry.fence,
+            widening: entry.widening.clone(),
             queue: Queue::new(account),
             successor: None,
             phase: Phase::Offered,
@@ -79,7 +81,9 @@ impl Forwarder {
     }
 
     pub(super) fn keep(&mut self, context: &Context<'_>, source: Source, mut kept: Kept) {
-        if !matches!(self.phase, Phase::Stopped) && !context.server.fences.may_predate(source, || self.fence) {
+        let widening = self.widening.as_ref().filter(|_| kept.kind.is_some());
+        let fence = || widening.and_then(|widening| widening.fence_of(&kept.subject)).unwrap_or(self.fence);
+        if !matches!(self.phase, Phase::Stopped) && !context.server.fences.may_predate(source, fence) {
             self.has_kept = true;
             kept.has_copy = matches!(self.phase, Phase::Overlapping | Phase::Stopping(_));
             self.queue.push(context.server, source, kept);

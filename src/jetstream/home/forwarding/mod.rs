@@ -157,8 +157,7 @@ impl Home {
         for voter in context.groups.members(of).iter().flat_map(|members| &members.voters).filter(|id| **id != me) {
             id.send(context.out, *voter, Step::Offer);
         }
-        let fence = entry.widening.as_ref().map_or(entry.fence, |widening| widening.fence.max(entry.fence));
-        let forwarder = Forwarder::new(context.now.tick(), id, account, entry.config.clone(), fence);
+        let forwarder = Forwarder::new(context.now.tick(), id, account, entry);
         self.forwarding.numbers.insert(group.number, of);
         self.forwarding.names.insert((account, entry.config.name.clone()), of);
         self.forwarding.forwarders.insert(of, forwarder);

@@ -28,7 +28,7 @@ pub(in crate::jetstream) struct Kept {
     #[prost(bytes, tag = "2")]
     purpose: Vec<u8>,
     #[prost(bytes, tag = "3")]
-    subject: Vec<u8>,
+    pub(super) subject: Vec<u8>,
     #[prost(bytes, optional, tag = "4")]
     shown: Option<Vec<u8>>,
     #[prost(bytes, tag = "5")]
