@@ -3,12 +3,17 @@
 use super::{Hop, JetStream};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
-use crate::jetstream::home::{Context, HandoverFrame, Released, StoreView};
+use crate::jetstream::home::{Context, HandoverFrame, Home, Released, StoreView};
 use crate::jetstream::relay::{HandoverNews, RelayMessage};
 use crate::shard::service::{Outbox, Source, Surroundings};
 use crate::storage::shared::{PlaceKey, SharedLog};
 
 impl JetStream {
+    /// Whether messages may wait here for the next leader of their stream.
+    pub(crate) fn has_handovers(&self) -> bool {
+        self.homes.iter().any(Home::has_handovers)
+    }
+
     pub(super) fn handover_news(
         &mut self,
         now: &Clock,

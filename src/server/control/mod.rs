@@ -54,7 +54,7 @@ use signals::ControlEvent;
 use system::{ReloadRequest, Steering};
 
 /// Longest waits of a stop: for other servers to take over the streams that this one leads, and for queued output.
-const HANDOVER_TIME: Duration = Duration::from_secs(5);
+const HANDOVER_TIME: Duration = Duration::from_secs(10);
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Signals that wait for the control thread; more of one kind merge.
 const EVENTS_QUEUED: usize = 16;

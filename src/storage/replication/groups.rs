@@ -387,6 +387,11 @@ impl Groups {
         self.group(of).is_some_and(Group::has_handover)
     }
 
+    /// The users of a replica are busy until then, so the time that a handover gives them begins later.
+    pub(crate) fn postpone_handover(&mut self, of: Incarnation, until: Tick) {
+        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.postpone_handover(until));
+    }
+
     /// Asks for [`Event::HandoverPlanned`] before each handover.
     pub(crate) fn announce_handovers(&mut self) {
         self.common.announces_handovers = true;

@@ -31,10 +31,11 @@ impl History {
         id == ORIGIN || term == Some(id.term) && self.0.last().is_some_and(|(_, last)| id.index <= *last)
     }
 
-    /// The term that has committed entries before the last one did.
-    pub(crate) fn term_before_last(&self) -> Option<u64> {
-        let (last, _) = self.0.last()?;
-        self.0.iter().map(|(term, _)| *term).rfind(|term| term < last)
+    /// Whether `term` is an earlier one, and no leader between that and the last has committed more than its election.
+    pub(crate) fn is_unchanged_since(&self, term: u64) -> bool {
+        let Some(at) = self.0.iter().rposition(|(known, _)| *known == term) else { return false };
+        let later = &self.0[at + 1..];
+        !later.is_empty() && later.windows(2).all(|ids| ids[0].0 == ids[1].0 || ids[0].1 + 1 == ids[1].1)
     }
 
     /// Whether it reaches as far as an entry, and is not known to have that.

@@ -15,7 +15,7 @@
 //! So of each message that both get, one of them is certain that it has a copy, and only then is one dropped. Where equal messages
 //! follow each other, some can be taken twice, but none is mistaken for a copy.
 //!
-//! An offer holds for the leader of the very next term, before it serves: any other could repeat what one in between has done.
+//! An offer holds only until a later leader has changed the stream, which the log shows: else its messages could be taken twice.
 
 mod forwarder;
 mod frame;
@@ -174,15 +174,17 @@ impl Home {
     pub(super) fn begin_takeover(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
         self.forwarding.takeovers.remove(&of).into_iter().for_each(|earlier| earlier.close(context));
         let (now, entry) = (context.now.tick(), &self.streams[&of]);
-        let term_before = context.groups.history(of).and_then(|history| history.term_before_last());
+        let history = context.groups.history(of);
+        let is_valid =
+            |id: HandoverId| id.term == 0 || history.as_ref().is_some_and(|it| it.is_unchanged_since(id.term));
         let new = |id| Takeover::new(now, id, (account, &entry.config.name), entry.fence);
         let offer = self.assigned.get_mut(&of).and_then(|assigned| assigned.offer.take());
-        let offer = offer.filter(|Offer(_, id)| Some(id.term) == term_before);
+        let offer = offer.filter(|Offer(_, id)| is_valid(*id));
         let mut takeover = offer.map(|Offer(from, id)| new(id).after(now, from));
         if let Some(own) = self.forwarding.remove(of) {
             assert_eq!(own.account, account, "an account keeps its number");
             self.resubscribe(context, account, of, Some(&own.config), Some(&entry.config));
-            if own.id.term == 0 || Some(own.id.term) == term_before {
+            if is_valid(own.id) && offer.is_none_or(|Offer(_, id)| id.term < own.id.term) {
                 takeover = Some(new(own.id).continuing(own.fence, own.queue));
             } else {
                 own.close(context);
@@ -253,6 +255,7 @@ impl Home {
                 return true;
             }
             takeover.turn(context, overdue);
+            context.groups.postpone_handover(*of, takeover.due(context.now.tick()));
             takeover.release(&mut bytes, |source, kept| match &mut forwarder {
                 Some(forwarder) => forwarder.keep(context, source, kept),
                 None => {

@@ -100,6 +100,13 @@ impl Group {
         }
     }
 
+    pub(in crate::storage::replication) fn postpone_handover(&mut self, busy_until: Tick) {
+        let handover = self.leading.as_mut().and_then(|leading| leading.handover.as_mut());
+        if let Some(Handover { phase: Phase::Announced { .. }, until, .. }) = handover {
+            *until = busy_until + HANDOVER_NS;
+        }
+    }
+
     fn set_handover(&mut self, handover: Handover) {
         self.leading.iter_mut().for_each(|leading| leading.handover = Some(handover));
     }
