@@ -23,6 +23,8 @@ pub(crate) enum Flow {
     Cut,
     /// Each piece is held back for [`DELAY`].
     Late,
+    /// The same for a fifth of that, as between continents.
+    Distant,
     /// They vanish. That breaks the protocol, so `Down` has to follow.
     Lost,
     /// Connections end at once, new ones too.
@@ -107,6 +109,7 @@ async fn carry(
                 continue;
             }
             Flow::Late => tokio::time::sleep(DELAY).await,
+            Flow::Distant => tokio::time::sleep(DELAY / 5).await,
             Flow::Free | Flow::Slow | Flow::Cut => {}
         }
         to.write_all(&buffer[..bytes]).await.ok()?;

@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::{config, contents, create, info, texts};
+use crate::cluster::network::{Flow, Network};
 use crate::cluster::nodes::{Kind, Node};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::config::Config;
@@ -127,19 +128,28 @@ fn a_client_of_a_routed_nats_server_notices_neither() -> Result<(), async_nats::
     work_through_changes(&mut cluster, &url)
 }
 
-#[test]
-fn a_client_of_a_hub_notices_neither() -> Result<(), async_nats::Error> {
+/// A nats-server, and a cluster of its leafnodes that has the stream `S` with `more`.
+fn start_below_hub(network: &Network, more: &Value) -> (Server, Cluster) {
     skip_on_peer("it has no responders meanwhile");
     let port = free_port();
     let config =
         Config::new(&format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}\ndefault_js_domain {{ \"$G\": \"\" }}"));
     let hub = Node::builder(Kind::Reference).args(&["-c", config.path()]).start();
-    let mut cluster = Cluster::start_with(&[2, 1, 2], |_, it| {
+    let port = network.proxy(0, port);
+    let cluster = Cluster::start_with(&[2, 1, 2], |server, it| {
+        it.top += &format!("\nserver_tags: [rack{server}]");
         it.top += &format!("\nleafnodes {{ remotes: [{{ url: \"nats://127.0.0.1:{port}\", account: A }}] }}");
         it.top += "\ndefault_js_domain { A: \"\" }";
     });
-    create(&mut cluster.caller(0), "S", &json!({"allow_direct": true}));
+    create(&mut cluster.caller(0), "S", more);
     info(&mut Caller::new(hub.requester()), "S");
+    (hub, cluster)
+}
+
+#[test]
+fn a_client_of_a_hub_notices_neither() -> Result<(), async_nats::Error> {
+    let network = Network::new();
+    let (hub, mut cluster) = start_below_hub(&network, &json!({"allow_direct": true}));
     work_through_changes(&mut cluster, &hub.url())
 }
 
@@ -171,20 +181,20 @@ fn what_is_republished_into_a_stream_arrives() {
 }
 
 #[test]
-fn what_is_published_arrives_while_a_single_replica_moves() {
-    skip_on_peer("it drops some");
-    let mut cluster = Cluster::start_with(&[1, 2, 1], |server, it| it.top += &format!("\nserver_tags: [rack{server}]"));
-    let on = |server: usize| json!({"num_replicas": 1, "placement": {"tags": [format!("rack{server}")]}});
-    let mut publisher = cluster.caller(0);
-    create(&mut publisher, "S", &on(1));
-    assert_all_arrive(
-        &mut cluster,
-        move |text| publisher.client.publish("S", text),
-        |cluster| {
-            cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &on(2)));
-            wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
-        },
-    );
+fn what_a_distant_hub_sends_arrives_while_a_single_replica_moves_and_gets_a_subject() {
+    let on = |rack: &str| json!({"num_replicas": 1, "subjects": ["S", rack], "placement": {"tags": [rack]}});
+    let network = Network::new();
+    let (hub, mut cluster) = start_below_hub(&network, &on("rack1"));
+    network.set([Flow::Distant; 2]);
+    let mut publisher = hub.requester();
+    let send = move |text: &str| {
+        publisher.publish("S", text);
+        publisher.expect_nothing();
+    };
+    assert_all_arrive(&mut cluster, send, |cluster| {
+        cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &on("rack2")));
+        wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
+    });
 }
 
 #[test]
