@@ -163,6 +163,12 @@ mod tests {
     }
 
     #[test]
+    fn a_history_is_unchanged_by_mere_elections() {
+        let history = History::new(&Lineage(vec![at(2, 1), at(5, 10), at(7, 12), at(9, 13)]), at(9, 20));
+        assert_eq!([2, 5, 6, 7, 9].map(|term| history.is_unchanged_since(term)), [false, true, false, true, false]);
+    }
+
+    #[test]
     fn its_encoding_is_fixed() {
         let (lineage, mut bytes) = (Lineage(vec![at(1, 1), at(300, 7)]), Vec::new());
         lineage.put(&mut bytes);
