@@ -9,9 +9,9 @@ use crate::shard::service::{Outbox, Source, Surroundings};
 use crate::storage::shared::{PlaceKey, SharedLog};
 
 impl JetStream {
-    /// Whether messages may wait here for the next leader of their stream.
-    pub(crate) fn has_handovers(&self) -> bool {
-        self.homes.iter().any(Home::has_handovers)
+    /// See [`Home::is_transferring`].
+    pub(crate) fn is_transferring(&self) -> bool {
+        self.homes.iter().any(Home::is_transferring)
     }
 
     pub(super) fn handover_news(

@@ -159,7 +159,7 @@ impl Service for Persistence {
 
     fn is_handing_over(&self) -> bool {
         self.logs.iter().any(|log| log.groups.is_handing_over())
-            || self.jetstream.as_ref().is_some_and(JetStream::has_handovers)
+            || self.jetstream.as_ref().is_some_and(JetStream::is_transferring)
     }
 
     fn turn(&mut self, now: &Clock, around: &mut Surroundings<'_>, out: &mut Outbox) -> Due {

@@ -121,6 +121,11 @@ impl Home {
         !self.forwarding.forwarders.is_empty() || !self.forwarding.takeovers.is_empty()
     }
 
+    /// Whether messages are on their way between two leaders. Until the next one is known, only the pause tells if one can come.
+    pub(in crate::jetstream) fn is_transferring(&self) -> bool {
+        !self.forwarding.takeovers.is_empty() || self.forwarding.forwarders.values().any(|it| it.successor().is_some())
+    }
+
     /// The stream of that name, also if this server has just ceased to lead it.
     pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
         self.find(account, name.as_bytes()).or_else(|| self.forwarding.names.get(&(account, name.to_owned())).copied())
