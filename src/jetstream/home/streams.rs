@@ -365,6 +365,23 @@ impl Home {
         }
     }
 
+    /// Raises the fence for the subjects that a stream gets beyond those of `old`.
+    pub(super) fn widen(
+        &self,
+        context: &mut Context<'_>,
+        account: AccountNo,
+        of: Incarnation,
+        old: &StreamConfig,
+        earlier: Option<&Widening>,
+    ) -> Box<Widening> {
+        let mut former = self.patterns(context.server, account, of, old);
+        if let Some(earlier) = earlier.filter(|it| !context.server.fences.is_passed(it.fence, Fence::default())) {
+            let known = HashSet::<_>::from_iter(&earlier.former);
+            former.retain(|pattern| known.contains(pattern));
+        }
+        Box::new(Widening { fence: context.server.fences.raise(context.out), former })
+    }
+
     fn update_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
@@ -403,13 +420,7 @@ impl Home {
             entry.intake.fast_batches.clear();
         }
         if entry.number.is_some() && entry.config.subjects != old.subjects {
-            let mut former = self.patterns(context.server, account, of, &old);
-            let is_unpassed = |earlier: &&Widening| !context.server.fences.is_passed(earlier.fence, Fence::default());
-            if let Some(earlier) = entry.widening.as_deref().filter(is_unpassed) {
-                let known = HashSet::<_>::from_iter(&earlier.former);
-                former.retain(|pattern| known.contains(pattern));
-            }
-            entry.widening = Some(Box::new(Widening { fence: context.server.fences.raise(context.out), former }));
+            entry.widening = Some(self.widen(context, account, of, &old, entry.widening.as_deref()));
         }
         self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
         let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);

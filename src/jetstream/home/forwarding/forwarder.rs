@@ -50,7 +50,7 @@ pub(super) struct Forwarder {
     pub(super) config: Arc<StreamConfig>,
     /// What may be older than this was not for this leader either.
     pub(super) fence: Fence,
-    widening: Option<Box<Widening>>,
+    pub(super) widening: Option<Box<Widening>>,
     pub(super) queue: Queue,
     successor: Option<ServerId>,
     phase: Phase,

@@ -168,6 +168,19 @@ impl Home {
         self.forwarding.forwarders.insert(of, forwarder);
     }
 
+    /// Listens to the subjects of the latest assignment of a stream that is handed over: another may get the former ones.
+    pub(super) fn update_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(assignment) = &self.assigned[&of].assignment else { return };
+        // While it is in its place, the subscriptions stay.
+        let Some(mut forwarder) = self.forwarding.forwarders.remove(&of) else { return };
+        if forwarder.config.subjects != assignment.config.subjects {
+            let old = std::mem::replace(&mut forwarder.config, assignment.config.clone().into());
+            forwarder.widening = Some(self.widen(context, forwarder.account, of, &old, forwarder.widening.as_deref()));
+            self.resubscribe(context, forwarder.account, of, Some(&old), Some(&forwarder.config));
+        }
+        self.forwarding.forwarders.insert(of, forwarder);
+    }
+
     /// Ceases to listen for a stream that is handed over, and drops what is left.
     pub(super) fn end_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let Some(forwarder) = self.forwarding.remove(of) else { return };
