@@ -39,7 +39,7 @@ use crate::shard::service::{Source, Surroundings};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
 
-/// The longest wait for routes. Four of them leave a paused client the time to get its answer.
+/// The longest wait for routes. It allows for a satellite link. Paused clients wait for up to five of these.
 const FENCE_TIMEOUT_NS: i64 = 750_000_000;
 /// So much is forwarded or released in a turn.
 const SLICE_BYTES: usize = 256 << 10;

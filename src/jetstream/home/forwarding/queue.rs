@@ -143,12 +143,14 @@ impl Queue {
         self.messages.is_empty()
     }
 
-    /// Logs how many messages have found no room or are left.
+    /// Logs how many messages have found no room or are left. The other leader may have had copies of them.
     pub(super) fn close(self, server: &Server, stream: &str) {
         let account = server.accounts.get(self.account).map_or("", |account| &account.name);
         let counts = [(self.dropped, "there was no room for them"), (self.messages.len(), "no leader has taken them")];
         for (count, why) in counts.into_iter().filter(|(count, _)| *count > 0) {
-            tracing::warn!("Stream '{account} > {stream}' drops {count} messages that came during a handover: {why}");
+            tracing::warn!(
+                "Stream '{account} > {stream}' drops up to {count} messages that came during a handover: {why}"
+            );
         }
     }
 }
