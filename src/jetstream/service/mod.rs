@@ -299,7 +299,7 @@ impl JetStream {
                 return home.copied(context, of, mail);
             }
             let kept = || Kept::of_message(tag & (OF_LEADER | KINDS), mail);
-            if home.has_handovers() && hop != Hop::Released && home.keep(context, of, source, kept) {
+            if home.has_handovers() && hop != Hop::Released && home.keep(&self.server, of, source, kept) {
                 return;
             }
             if hop != Hop::Released && self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
@@ -669,7 +669,7 @@ impl JetStream {
             && !is_for_messages
             && hop != Hop::Released
             && let Some(of) = call.at_home_of().and_then(|stream| home.find_in_handover(account, stream))
-            && home.keep(context!(self, now, logs[place], out), of, source, || Kept::of_request(source, passed))
+            && home.keep(&self.server, of, source, || Kept::of_request(source, passed))
         {
             return;
         }

@@ -10,6 +10,7 @@ use super::{FenceWait, SLICE_BYTES};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::cluster::{self, Fence, Overdue};
 use crate::jetstream::home::{Context, StreamEntry, Widening};
@@ -80,13 +81,13 @@ impl Forwarder {
         self.successor
     }
 
-    pub(super) fn keep(&mut self, context: &Context<'_>, source: Source, mut kept: Kept) {
+    pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept) {
         let widening = self.widening.as_ref().filter(|_| kept.kind.is_some());
         let fence = || widening.and_then(|widening| widening.fence_of(&kept.subject)).unwrap_or(self.fence);
-        if !matches!(self.phase, Phase::Stopped) && !context.server.fences.may_predate(source, fence) {
+        if !matches!(self.phase, Phase::Stopped) && !server.fences.may_predate(source, fence) {
             self.has_kept = true;
             kept.has_copy = matches!(self.phase, Phase::Overlapping | Phase::Stopping(_));
-            self.queue.push(context.server, source, kept);
+            self.queue.push(server, source, kept);
         }
     }
 

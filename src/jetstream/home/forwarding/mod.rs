@@ -34,6 +34,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
 use crate::jetstream::cluster::{Fence, Overdue};
 use crate::shard::service::{Source, Surroundings};
 use crate::storage::log::Incarnation;
@@ -135,14 +136,14 @@ impl Home {
     #[cold]
     pub(in crate::jetstream) fn keep(
         &mut self,
-        context: &Context<'_>,
+        server: &Server,
         of: Incarnation,
         source: Source,
         kept: impl FnOnce() -> Kept,
     ) -> bool {
         match (self.forwarding.takeovers.get_mut(&of), self.forwarding.forwarders.get_mut(&of)) {
-            (Some(takeover), _) => takeover.keep(context, source, kept()),
-            (None, Some(forwarder)) => forwarder.keep(context, source, kept()),
+            (Some(takeover), _) => takeover.keep(server, source, kept()),
+            (None, Some(forwarder)) => forwarder.keep(server, source, kept()),
             (None, None) => return false,
         }
         true
@@ -267,7 +268,7 @@ impl Home {
     ) -> Vec<Released> {
         let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
         let (mut released, mut bytes) = (Vec::new(), SLICE_BYTES);
-        let taken_over = Vec::from_iter(takeovers.extract_if(.., |of, takeover| {
+        let mut advance = |of: &Incarnation, takeover: &mut Takeover| {
             let (account, mut forwarder) = (takeover.account, forwarders.get_mut(of));
             if forwarder.is_none() && self.streams.get(of).is_none_or(|entry| entry.account.is_none()) {
                 return true;
@@ -275,26 +276,31 @@ impl Home {
             takeover.turn(context, overdue);
             context.groups.postpone_handover(*of, takeover.due(context.now.tick()));
             takeover.release(&mut bytes, |source, kept| match &mut forwarder {
-                Some(forwarder) => forwarder.keep(context, source, kept),
+                Some(forwarder) => forwarder.keep(context.server, source, kept),
                 None => {
                     let tag = kept.kind.map(|kind| self.tag | kind | of.get());
                     released.push(Released { account, tag, source, kept });
                 }
             })
-        }));
+        };
+        let taken_over = Vec::from_iter(takeovers.iter_mut().filter_map(|(of, it)| advance(of, it).then_some(*of)));
+        taken_over.into_iter().for_each(|of| self.end_takeover(context, of));
+        let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
         let free = forwarders.iter_mut().filter(|(of, _)| !takeovers.contains_key(of));
         let ended = Vec::from_iter(free.filter_map(|(of, it)| it.turn(context, around, overdue).then_some(*of)));
         ended.into_iter().for_each(|of| self.end_forwarding(context, of));
-        for (of, takeover) in taken_over {
-            if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
-                forwarder.fence = forwarder.fence.max(takeover.fence());
-            } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
-                entry.fence = entry.fence.max(takeover.fence());
-                self.tell_lead(context, of);
-            }
-            takeover.close(context);
-        }
         released
+    }
+
+    fn end_takeover(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let takeover = self.forwarding.takeovers.remove(&of).expect("the caller has found it");
+        if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
+            forwarder.fence = forwarder.fence.max(takeover.fence());
+        } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
+            entry.fence = entry.fence.max(takeover.fence());
+            self.tell_lead(context, of);
+        }
+        takeover.close(context);
     }
 
     /// When [`Home::forward`] has something to do.

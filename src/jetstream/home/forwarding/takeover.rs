@@ -11,6 +11,7 @@ use super::{FENCE_TIMEOUT_NS, FenceWait};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
 use crate::jetstream::cluster::{self, Fence, Overdue};
 use crate::jetstream::home::Context;
 use crate::shard::service::Source;
@@ -103,17 +104,17 @@ impl Takeover {
         self.forwarded.bytes() + self.incomplete.len() + self.direct.bytes() + self.later.bytes()
     }
 
-    pub(super) fn keep(&mut self, context: &Context<'_>, source: Source, mut kept: Kept) {
-        let may_predate = |fence| context.server.fences.may_predate(source, || fence);
+    pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept) {
+        let may_predate = |fence| server.fences.may_predate(source, || fence);
         if may_predate(self.fence) {
             return;
         }
         kept.has_copy = self.stop_fence.is_none_or(may_predate);
         if matches!(self.phase, Phase::Releasing) {
             self.arrived += kept.bytes();
-            self.later.push(context.server, source, kept);
+            self.later.push(server, source, kept);
         } else {
-            self.direct.push(context.server, source, kept);
+            self.direct.push(server, source, kept);
         }
     }
 
