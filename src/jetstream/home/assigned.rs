@@ -10,7 +10,7 @@ use super::quota::Held;
 use super::relocation::group_of;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, StreamEntry, Task, Timer};
+use super::{Asker, Context, Home, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
@@ -225,7 +225,7 @@ impl Home {
     pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         let is_first = entry.fence == Fence::default();
-        (entry.fence, entry.widening) = (context.server.fences.raise(context.out), None);
+        (entry.fence, entry.widenings) = (context.server.fences.raise(context.out), Widenings::default());
         if entry.revision.is_some() {
             self.serve(context, of, account, Occasion::Found(Pending::NONE));
         } else {

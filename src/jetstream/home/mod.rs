@@ -68,6 +68,7 @@ pub(super) mod sourcing;
 mod streams;
 mod summaries;
 mod tenures;
+mod widenings;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -110,16 +111,15 @@ use self::scans::Scans;
 use self::sourcing::Sourcers;
 pub(super) use self::streams::shown as shown_config;
 use self::tenures::Tenures;
+use self::widenings::Widenings;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
 use super::cluster::Fence;
 use super::config_growth::Allowance;
-use super::listening::Pattern;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
-use crate::base::subject;
 use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, Incarnation, LogId, Pending};
@@ -219,7 +219,7 @@ struct StreamEntry {
     has_yielded: bool,
     /// No client could come before.
     served_since: Tick,
-    widening: Option<Box<Widening>>,
+    widenings: Widenings,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
     /// Numbers of the consumers, by name.
@@ -235,21 +235,6 @@ struct StreamEntry {
     schedules: Schedules,
     definitions: Option<Box<Definitions>>,
     intake: Intake,
-}
-
-/// The latest update by which a stream of a cluster has got other subjects.
-#[derive(Clone, Debug)]
-struct Widening {
-    fence: Fence,
-    /// The subscriptions that the fence does not concern.
-    former: Vec<Pattern>,
-}
-
-impl Widening {
-    /// `None` for a subject that the stream has had before.
-    fn fence_of(&self, subject: &[u8]) -> Option<Fence> {
-        (!self.former.iter().any(|(_, pattern)| subject::matches(pattern, subject))).then_some(self.fence)
-    }
 }
 
 /// What is on its way into a stream, and what is remembered of that to save reads.
@@ -500,7 +485,7 @@ impl Home {
     /// The same for what comes by one of its subscriptions, which may be newer.
     pub(super) fn fence_of_subject(&self, of: Incarnation, subject: &[u8]) -> Fence {
         let Some(entry) = self.streams.get(&of) else { return Fence::default() };
-        entry.widening.as_ref().and_then(|widening| widening.fence_of(subject)).unwrap_or(entry.fence)
+        entry.widenings.fence_of(subject).unwrap_or(entry.fence)
     }
 
     /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream

@@ -8,7 +8,7 @@ use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
 use super::quota::Charge;
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, StreamEntry, Task, Widening};
+use super::{Asker, Context, Home, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
@@ -134,7 +134,7 @@ impl StreamEntry {
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
-            widening: None,
+            widenings: Widenings::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
             copiers: 0,
@@ -335,7 +335,13 @@ impl Home {
     }
 
     /// What a stream listens to.
-    fn patterns(&self, server: &Server, account: AccountNo, of: Incarnation, config: &StreamConfig) -> Vec<Pattern> {
+    pub(super) fn patterns(
+        &self,
+        server: &Server,
+        account: AccountNo,
+        of: Incarnation,
+        config: &StreamConfig,
+    ) -> Vec<Pattern> {
         let tag = self.tag | of.get();
         let in_cluster = server.accounts.get(account).filter(|_| server.membership.mode == Mode::Clustered);
         let of_leader = in_cluster.into_iter().flat_map(|known| listening::of_leader(server, &known.name, config));
@@ -363,23 +369,6 @@ impl Home {
         for (tag, pattern) in without(&old, &new) {
             context.out.unsubscribe(account, *tag, pattern);
         }
-    }
-
-    /// Raises the fence for the subjects that a stream gets beyond those of `old`.
-    pub(super) fn widen(
-        &self,
-        context: &mut Context<'_>,
-        account: AccountNo,
-        of: Incarnation,
-        old: &StreamConfig,
-        earlier: Option<&Widening>,
-    ) -> Box<Widening> {
-        let mut former = self.patterns(context.server, account, of, old);
-        if let Some(earlier) = earlier.filter(|it| !context.server.fences.is_passed(it.fence, Fence::default())) {
-            let known = HashSet::<_>::from_iter(&earlier.former);
-            former.retain(|pattern| known.contains(pattern));
-        }
-        Box::new(Widening { fence: context.server.fences.raise(context.out), former })
     }
 
     fn update_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
@@ -420,7 +409,7 @@ impl Home {
             entry.intake.fast_batches.clear();
         }
         if entry.number.is_some() && entry.config.subjects != old.subjects {
-            entry.widening = Some(self.widen(context, account, of, &old, entry.widening.as_deref()));
+            entry.widenings.add(&context.server.fences, self.patterns(context.server, account, of, &old), context.out);
         }
         self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
         let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);

@@ -181,7 +181,7 @@ fn what_is_republished_into_a_stream_arrives() {
 }
 
 #[test]
-fn what_a_distant_hub_sends_arrives_while_a_single_replica_moves_and_gets_a_subject() {
+fn what_a_distant_hub_sends_arrives_while_a_single_replica_changes_its_subjects_and_moves() {
     let on = |rack: &str| json!({"num_replicas": 1, "subjects": ["S", rack], "placement": {"tags": [rack]}});
     let network = Network::new();
     let (hub, mut cluster) = start_below_hub(&network, &on("rack1"));
@@ -192,7 +192,12 @@ fn what_a_distant_hub_sends_arrives_while_a_single_replica_moves_and_gets_a_subj
         publisher.expect_nothing();
     };
     assert_all_arrive(&mut cluster, send, |cluster| {
-        cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &on("rack2")));
+        let mut wider = on("rack1");
+        wider["subjects"] = json!(["*"]);
+        // The second comes before the hub has heard of the first.
+        let mut caller = cluster.caller(0);
+        caller.send("$JS.API.STREAM.UPDATE.S", &[], &config("S", &wider).to_string());
+        caller.expect("STREAM.UPDATE.S", &config("S", &on("rack2")));
         wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
     });
 }

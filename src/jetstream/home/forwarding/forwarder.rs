@@ -13,7 +13,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::cluster::{self, Fence, Overdue};
-use crate::jetstream::home::{Context, StreamEntry, Widening};
+use crate::jetstream::home::{Context, StreamEntry, Widenings};
 use crate::shard::service::{Source, Surroundings};
 
 /// The longest wait for the next leader.
@@ -51,7 +51,7 @@ pub(super) struct Forwarder {
     pub(super) config: Arc<StreamConfig>,
     /// What may be older than this was not for this leader either.
     pub(super) fence: Fence,
-    pub(super) widening: Option<Box<Widening>>,
+    pub(super) widenings: Widenings,
     pub(super) queue: Queue,
     successor: Option<ServerId>,
     phase: Phase,
@@ -67,7 +67,7 @@ impl Forwarder {
             account,
             config: entry.config.clone(),
             fence: entry.fence,
-            widening: entry.widening.clone(),
+            widenings: entry.widenings.clone(),
             queue: Queue::new(account),
             successor: None,
             phase: Phase::Offered,
@@ -82,8 +82,7 @@ impl Forwarder {
     }
 
     pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept) {
-        let widening = self.widening.as_ref().filter(|_| kept.kind.is_some());
-        let fence = || widening.and_then(|widening| widening.fence_of(&kept.subject)).unwrap_or(self.fence);
+        let fence = || kept.kind.and_then(|_| self.widenings.fence_of(&kept.subject)).unwrap_or(self.fence);
         if !matches!(self.phase, Phase::Stopped) && !server.fences.may_predate(source, fence) {
             self.has_kept = true;
             kept.has_copy = matches!(self.phase, Phase::Overlapping | Phase::Stopping(_));

@@ -176,7 +176,8 @@ impl Home {
         let Some(mut forwarder) = self.forwarding.forwarders.remove(&of) else { return };
         if forwarder.config.subjects != assignment.config.subjects {
             let old = std::mem::replace(&mut forwarder.config, assignment.config.clone().into());
-            forwarder.widening = Some(self.widen(context, forwarder.account, of, &old, forwarder.widening.as_deref()));
+            let former = self.patterns(context.server, forwarder.account, of, &old);
+            forwarder.widenings.add(&context.server.fences, former, context.out);
             self.resubscribe(context, forwarder.account, of, Some(&old), Some(&forwarder.config));
         }
         self.forwarding.forwarders.insert(of, forwarder);
