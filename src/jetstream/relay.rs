@@ -43,6 +43,8 @@ pub(super) enum HandoverNews {
     Sync,
     /// All servers have done so for this one.
     Synced,
+    /// Its stream has got these subjects. Told of every stream: a server that forwards may have no replica any more.
+    Subjects(Vec<String>),
     /// The clients go on: because the change `is_over`, or because it takes too long.
     Resume { is_over: bool },
 }

@@ -101,7 +101,7 @@ use super::api::errors::ApiError;
 use super::catalog::{CATALOG, Command};
 use super::home::{Asker, post};
 use super::records::KnownStream;
-use super::relay::{Passed, RelayMessage};
+use super::relay::{HandoverNews, Passed, RelayMessage};
 use super::uncommitted::Change;
 use super::{Server, TAGS};
 use crate::base::clock::{Clock, Tick};
@@ -898,6 +898,12 @@ impl Cluster {
                 };
                 if (is_moving(&old), is_moving(&new)) == (Some(true), Some(false)) {
                     self.balance.plan(desk.now);
+                }
+                if let Some((old, new)) = old.as_deref().and_then(StreamRecord::assignment).zip(assignment)
+                    && old.config.subjects != new.config.subjects
+                {
+                    RelayMessage::Handover(number, HandoverNews::Subjects(new.config.subjects.clone()))
+                        .broadcast(desk.out);
                 }
                 alternates::follow(old.as_deref(), new.as_deref(), desk.out);
                 [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));

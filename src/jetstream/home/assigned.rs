@@ -90,7 +90,6 @@ impl Home {
         }
         context.store.release_aging(of);
         self.follow_relocation(context, of);
-        self.update_forwarding(context, of);
         self.check_members(context, of);
         if !self.streams.contains_key(&of) {
             return pending;

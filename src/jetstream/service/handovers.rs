@@ -29,6 +29,11 @@ impl JetStream {
             }
             HandoverNews::Sync => self.new_pauses.push(number),
             HandoverNews::Synced => self.homes.iter_mut().for_each(|home| home.shards_synced(number)),
+            HandoverNews::Subjects(subjects) => {
+                for (home, log) in self.homes.iter_mut().zip(logs) {
+                    home.update_forwarding(context!(self, now, log, out), number, &subjects);
+                }
+            }
             HandoverNews::Resume { is_over } => {
                 for (home, log) in self.homes.iter_mut().zip(logs).filter(|_| is_over) {
                     home.handover_ended(context!(self, now, log, out), number);

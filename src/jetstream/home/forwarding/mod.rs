@@ -23,6 +23,7 @@ mod queue;
 mod takeover;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use self::forwarder::Forwarder;
 pub(in crate::jetstream) use self::frame::HandoverFrame;
@@ -169,17 +170,20 @@ impl Home {
         self.forwarding.forwarders.insert(of, forwarder);
     }
 
-    /// Listens to the subjects of the latest assignment of a stream that is handed over: another may get the former ones.
-    pub(super) fn update_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(assignment) = &self.assigned[&of].assignment else { return };
+    /// Listens to other subjects for a stream that is handed over: another stream may get the former ones.
+    pub(in crate::jetstream) fn update_forwarding(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        subjects: &[String],
+    ) {
+        let Some(&of) = self.forwarding.numbers.get(&number) else { return };
         // While it is in its place, the subscriptions stay.
-        let Some(mut forwarder) = self.forwarding.forwarders.remove(&of) else { return };
-        if forwarder.config.subjects != assignment.config.subjects {
-            let old = std::mem::replace(&mut forwarder.config, assignment.config.clone().into());
-            let former = self.patterns(context.server, forwarder.account, of, &old);
-            forwarder.widenings.add(&context.server.fences, former, context.out);
-            self.resubscribe(context, forwarder.account, of, Some(&old), Some(&forwarder.config));
-        }
+        let mut forwarder = self.forwarding.forwarders.remove(&of).expect("a number stands for a forwarder");
+        let (account, old) = (forwarder.account, forwarder.config.clone());
+        Arc::make_mut(&mut forwarder.config).subjects = subjects.to_vec();
+        forwarder.widenings.add(&context.server.fences, self.patterns(context.server, account, of, &old), context.out);
+        self.resubscribe(context, account, of, Some(&old), Some(&forwarder.config));
         self.forwarding.forwarders.insert(of, forwarder);
     }
 
