@@ -231,6 +231,12 @@ impl Budget {
                 < self.room_for_unaccounted() + self.reserve()
     }
 
+    /// What each of so many accounts may have whatever the others do. The resident size includes the copies that a
+    /// checkpoint makes of a large account's subjects, and those can use up the whole reserve.
+    pub(crate) fn guaranteed_bytes(&self, accounts: usize) -> usize {
+        self.limit / 64 / accounts.max(1)
+    }
+
     /// Beside large memory streams it lies beyond the limit, so it is no more than consumers get there.
     fn reserve(&self) -> usize {
         (self.limit / 4).saturating_sub(self.used(Use::Streams)).max(self.limit / 8)

@@ -379,19 +379,35 @@ fn a_client_with_very_many_waiting_gets_is_suspended_and_gets_all_answers() {
 fn the_tenant_that_has_filled_the_memory_is_refused_and_another_goes_on() {
     let accounts = ["A", "B"].map(|name| format!("{name} {{ jetstream: on, users: [{{user: {name}, password: x}}] }}"));
     let config = Config::new(&format!("{CONFIG}, accounts {{ {} }}", accounts.join(", ")));
-    let server = config.server().shards(2).monitor().start();
-    let [mut large, mut small] = ["A", "B"].map(|name| JsApi::new(server.user(name)));
-    large.create_stream("S", &json!({"subjects": ["s.*"]}));
-    let padding = "x".repeat(3000);
-    let mut answers = (0..1000).map(|round| {
+    let start = |limit| {
+        let builder = config.server().working_dir(config.dir.path()).args(&["--memory_limit", limit]);
+        let server = builder.shards(2).monitor().start();
+        let clients = ["A", "B"].map(|name| JsApi::new(server.user(name)));
+        (server, clients)
+    };
+    let (padding, mut round) = ("x".repeat(3000), 0);
+    let mut add_keys = |large: &mut JsApi| {
+        round += 1;
         (0..100).for_each(|key| large.0.publish(&format!("s.{round}-{key}{padding}"), ""));
-        large.ask(&format!("s.{round}"), "")
-    });
-    let refusal = answers.find(|answer| answer["error"] != Value::Null).expect("a publish is refused");
-    assert_eq!(error_of(&refusal), INSUFFICIENT_RESOURCES);
-
+        error_of(&large.ask(&format!("s.{round}"), ""))
+    };
+    let (mut server, [mut large, mut small]) = start("64MiB");
+    large.create_stream("S", &json!({"subjects": ["s.*"]}));
+    assert_eq!((0..1000).map(|_| add_keys(&mut large)).find(|code| *code != 0), Some(INSUFFICIENT_RESOURCES));
     small.create_stream("S", &json!({"subjects": ["s.*"]}));
     (1..=40).for_each(|key| assert_eq!(small.ask(&format!("s.{key}"), "")["seq"], key));
+
+    // A checkpoint can use up the reserve for a moment. A store that exceeds the limit does so for good.
+    server.kill();
+    (server, [large, _]) = start("1GiB");
+    while large.messages("S") * 3000 < LIMIT {
+        assert_eq!(add_keys(&mut large), 0);
+    }
+    server.kill();
+    (server, [large, small]) = start("64MiB");
+    server.await_stderr("new subjects, message ids and streams are refused");
+    assert_eq!(add_keys(&mut large), INSUFFICIENT_RESOURCES);
+    (41..=200).for_each(|key| assert_eq!(small.ask(&format!("s.{key}"), "")["seq"], key));
     let is_charged = || server.get("/metrics").body.contains("leat_account_memory_bytes{account=\"A\"}");
     assert!(is_charged());
     large.expect("STREAM.DELETE.S", &Value::Null);

@@ -23,7 +23,9 @@ impl Server {
     /// Whether memory lets an account have more subjects, message ids or streams.
     #[inline]
     pub(in crate::jetstream) fn has_room_to_grow(&self, account: AccountNo) -> bool {
-        self.budget.has_room_for_account(|| self.accounts.load(account).map_or(0, |load| load.memory_bytes()))
+        let charged_bytes = || self.accounts.load(account).map_or(0, |load| load.memory_bytes());
+        self.budget.has_room_for_account(charged_bytes)
+            || charged_bytes() < self.budget.guaranteed_bytes(self.accounts.all().len())
     }
 
     pub(super) fn has_room_for_consumers(&self, account: AccountNo) -> bool {

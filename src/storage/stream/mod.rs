@@ -334,9 +334,11 @@ impl Stream {
         self.live_in(range.clone()) + self.owed.count(range)
     }
 
-    /// What its subjects and message ids take in memory, about.
+    /// What its subjects, message ids and TTLs take in memory, about.
     pub(crate) fn index_bytes(&self) -> usize {
-        self.subjects.memory_bytes() + self.dedup.as_ref().map_or(0, |dedup| dedup.memory_bytes())
+        self.subjects.memory_bytes()
+            + self.dedup.as_ref().map_or(0, |dedup| dedup.memory_bytes())
+            + self.expiry.memory_bytes()
     }
 
     fn head_max(&self) -> usize {

@@ -34,6 +34,11 @@ impl Expiry {
         self.len += 1;
     }
 
+    /// An estimate.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        size_of::<u64>() * self.len + 3 * size_of::<(i64, Vec<u64>)>() * self.due.len()
+    }
+
     /// When the next message is due.
     pub(crate) fn next(&self) -> Option<Time> {
         let (step, _) = self.due.first_key_value()?;
