@@ -649,8 +649,8 @@ impl JetStream {
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
         let shard = if hop != Hop::First { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };
         let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
-        // It comes here first, if it has come from a client of this shard.
-        let is_first = hop == Hop::First && source.shard == self.shard && !is_for_messages;
+        // It comes here first, if it has come from a client of this shard or from the former leader.
+        let is_first = hop != Hop::Last && source.shard == self.shard && !is_for_messages;
         let refusal_only = matches!(call, Call::GetMessage(_));
         let note = || self.audits.note(source, (account, subject, payload), refusal_only, reply);
         let noted = is_first.then(note).flatten();

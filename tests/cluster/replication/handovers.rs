@@ -153,20 +153,25 @@ fn a_client_of_a_hub_notices_neither() -> Result<(), async_nats::Error> {
     work_through_changes(&mut cluster, &hub.url())
 }
 
-/// Sends the numbers from 1 on while `change` runs. The stream `S` has to get each once, in order.
-fn assert_all_arrive(
-    cluster: &mut Cluster,
-    mut send: impl FnMut(&str) + Send + 'static,
-    change: impl FnOnce(&mut Cluster),
-) {
+/// Sends the numbers from 1 on while `change` runs. Returns the last.
+fn send_numbers_during(mut send: impl FnMut(&str) + Send + 'static, change: impl FnOnce()) -> u64 {
     let (running, is_running) = std::sync::mpsc::channel::<()>();
     let sender = std::thread::spawn(move || {
         let goes_on = |_: &u64| is_running.recv_timeout(Duration::from_millis(2)) == Err(RecvTimeoutError::Timeout);
         (1..).take_while(goes_on).inspect(|number| send(&number.to_string())).last().expect("it has had the time")
     });
-    change(cluster);
+    change();
     drop(running);
-    let (count, mut caller) = (sender.join().expect("all were sent"), cluster.caller(0));
+    sender.join().expect("all were sent")
+}
+
+/// The stream `S` has to get each of those once, in order.
+fn assert_all_arrive(
+    cluster: &mut Cluster,
+    send: impl FnMut(&str) + Send + 'static,
+    change: impl FnOnce(&mut Cluster),
+) {
+    let (count, mut caller) = (send_numbers_during(send, || change(cluster)), cluster.caller(0));
     wait_until("all have come", ELECTION, || info(&mut caller, "S")["state"]["messages"].as_u64() >= Some(count));
     assert_eq!(contents(&mut caller, "S"), texts(1..=count));
 }
@@ -200,6 +205,28 @@ fn what_a_distant_hub_sends_arrives_while_a_single_replica_changes_its_subjects_
         caller.expect("STREAM.UPDATE.S", &config("S", &on("rack2")));
         wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
     });
+}
+
+#[test]
+fn requests_of_a_distant_hub_are_audited_once_in_a_handover() {
+    let network = Network::new();
+    let (hub, cluster) = start_below_hub(&network, &json!({}));
+    let mut auditor = cluster.caller(cluster.await_current("S"));
+    auditor.client.subscribe("$JS.EVENT.ADVISORY.API", "1");
+    auditor.client.fence();
+    network.set([Flow::Distant; 2]);
+    let mut asker = hub.requester();
+    let send = move |text: &str| {
+        asker.send(format!("PUB $JS.API.CONSUMER.INFO.S.{text} answer.{text} 0\r\n\r\n"));
+        asker.expect_nothing();
+    };
+    let count = send_numbers_during(send, || _ = step_down(&cluster, &json!({})));
+    let mut missing = BTreeSet::from_iter(texts(1..=count));
+    while !missing.is_empty() {
+        let audit: Value = serde_json::from_str(auditor.client.next_msg().text()).expect("a document");
+        let number = audit["subject"].as_str().and_then(|it| it.strip_prefix("$JS.API.CONSUMER.INFO.S."));
+        assert!(number.is_none_or(|number| missing.remove(number)), "{audit}");
+    }
 }
 
 #[test]

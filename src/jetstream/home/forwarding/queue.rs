@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
+use crate::jetstream::listening::{KINDS, OF_LEADER};
 use crate::jetstream::relay::Passed;
 use crate::jetstream::{Server, audit};
 use crate::shard::memory::Use;
@@ -43,6 +44,9 @@ pub(in crate::jetstream) struct Kept {
     /// Both leaders have certainly got it.
     #[prost(bool, tag = "9")]
     pub(super) has_copy: bool,
+    /// See [`Passed::cluster`].
+    #[prost(bytes, tag = "10")]
+    cluster: Vec<u8>,
 }
 
 impl Kept {
@@ -54,8 +58,15 @@ impl Kept {
     }
 
     pub(in crate::jetstream) fn of_request(source: Source, passed: Passed<'_>) -> Self {
-        // The address of an audit means nothing on another server.
-        Self::new(source, Passed { reply: audit::client(passed.reply), ..passed }, passed.return_path().map(|it| *it))
+        Self::new(source, passed, passed.return_path().map(|it| *it))
+    }
+
+    /// `None` if the former leader has sent something else.
+    pub(super) fn from_peer(encoded: &[u8]) -> Option<Self> {
+        let mut kept = Self::decode(encoded).ok()?;
+        // The address of an audit means nothing on this server.
+        kept.reply = audit::client(&kept.reply).to_vec();
+        kept.kind.is_none_or(|kind| kind & !(OF_LEADER | KINDS) == 0).then_some(kept)
     }
 
     fn new(source: Source, passed: Passed<'_>, path: Option<ReturnPath>) -> Self {
@@ -66,6 +77,7 @@ impl Kept {
             inbox: path.map(|path| path.inbox.into()),
             headers: passed.headers.to_vec(),
             payload: passed.payload.to_vec(),
+            cluster: passed.cluster.to_vec(),
             ..Self::default()
         }
     }
@@ -76,8 +88,8 @@ impl Kept {
     }
 
     pub(in crate::jetstream) fn as_request(&self, account: AccountNo) -> Passed<'_> {
-        let Self { subject, reply, headers, payload, .. } = self;
-        Passed { account, subject, reply, path: b"", cluster: b"", headers, payload }
+        let Self { subject, reply, cluster, headers, payload, .. } = self;
+        Passed { account, subject, reply, path: b"", cluster, headers, payload }
     }
 
     pub(super) fn purpose(&self) -> Option<Purpose> {
@@ -87,7 +99,7 @@ impl Kept {
     /// The same for the copies of a message, whichever ways they have taken.
     pub(super) fn fingerprint(&self, keys: &impl BuildHasher) -> u64 {
         let mut hasher = keys.build_hasher();
-        let reply = without_prefix(self.inbox.as_ref().unwrap_or(&self.reply));
+        let reply = without_prefix(self.inbox.as_deref().unwrap_or(audit::client(&self.reply)));
         (self.kind, &self.subject, reply, &self.payload).hash(&mut hasher);
         let lines = self.headers.split(|byte| *byte == b'\n');
         lines.filter(|line| !line.starts_with(HOP.as_bytes())).for_each(|line| line.hash(&mut hasher));

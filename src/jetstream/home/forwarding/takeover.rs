@@ -3,8 +3,6 @@
 use std::collections::HashMap;
 use std::hash::RandomState;
 
-use prost::Message as _;
-
 use super::frame::{HandoverFrame, HandoverId, Step};
 use super::queue::{Kept, Queue};
 use super::{FENCE_TIMEOUT_NS, FenceWait};
@@ -136,7 +134,7 @@ impl Takeover {
         self.incomplete.extend_from_slice(bytes);
         let mut rest = &self.incomplete[..];
         while let Some((encoded, behind)) = split_message(rest) {
-            if let Ok(kept) = Kept::decode(encoded) {
+            if let Some(kept) = Kept::from_peer(encoded) {
                 self.forwarded.push(context.server, Source::forwarded(shard, kept.purpose()), kept);
             }
             rest = behind;
