@@ -82,7 +82,7 @@ impl Forwarder {
     }
 
     pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept) {
-        let fence = || kept.kind.and_then(|_| self.widenings.fence_of(&kept.subject)).unwrap_or(self.fence);
+        let fence = || kept.fence_in(&self.widenings).unwrap_or(self.fence);
         if !matches!(self.phase, Phase::Stopped) && !server.fences.may_predate(source, fence) {
             self.has_kept = true;
             kept.has_copy = matches!(self.phase, Phase::Overlapping | Phase::Stopping(_));

@@ -143,7 +143,11 @@ impl Home {
         kept: impl FnOnce() -> Kept,
     ) -> bool {
         match (self.forwarding.takeovers.get_mut(&of), self.forwarding.forwarders.get_mut(&of)) {
-            (Some(takeover), _) => takeover.keep(server, source, kept()),
+            (Some(takeover), _) => {
+                let kept = kept();
+                let widened = self.streams.get(&of).and_then(|entry| kept.fence_in(&entry.widenings));
+                takeover.keep(server, source, kept, widened);
+            }
             (None, Some(forwarder)) => forwarder.keep(server, source, kept()),
             (None, None) => return false,
         }

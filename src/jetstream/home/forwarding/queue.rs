@@ -7,6 +7,8 @@ use prost::Message as _;
 
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
+use crate::jetstream::cluster::Fence;
+use crate::jetstream::home::Widenings;
 use crate::jetstream::listening::{KINDS, OF_LEADER};
 use crate::jetstream::relay::Passed;
 use crate::jetstream::{Server, audit};
@@ -29,7 +31,7 @@ pub(in crate::jetstream) struct Kept {
     #[prost(bytes, tag = "2")]
     purpose: Vec<u8>,
     #[prost(bytes, tag = "3")]
-    pub(super) subject: Vec<u8>,
+    subject: Vec<u8>,
     #[prost(bytes, optional, tag = "4")]
     shown: Option<Vec<u8>>,
     #[prost(bytes, tag = "5")]
@@ -94,6 +96,11 @@ impl Kept {
 
     pub(super) fn purpose(&self) -> Option<Purpose> {
         Purpose::named(&self.purpose)
+    }
+
+    /// That of the update which has brought its subject, if any.
+    pub(super) fn fence_in(&self, widenings: &Widenings) -> Option<Fence> {
+        self.kind.and_then(|_| widenings.fence_of(&self.subject))
     }
 
     /// The same for the copies of a message, whichever ways they have taken.

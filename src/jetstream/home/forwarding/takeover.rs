@@ -102,9 +102,10 @@ impl Takeover {
         self.forwarded.bytes() + self.incomplete.len() + self.direct.bytes() + self.later.bytes()
     }
 
-    pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept) {
+    /// The stream may have got the message's subject only behind `widened`.
+    pub(super) fn keep(&mut self, server: &Server, source: Source, mut kept: Kept, widened: Option<Fence>) {
         let may_predate = |fence| server.fences.may_predate(source, || fence);
-        if may_predate(self.fence) {
+        if may_predate(self.fence) || widened.is_some_and(may_predate) {
             return;
         }
         kept.has_copy = self.stop_fence.is_none_or(may_predate);
