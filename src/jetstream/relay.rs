@@ -102,7 +102,7 @@ pub(super) enum RelayMessage<'a> {
     Membership(Box<Membership>),
     /// To all: what a stream of the cluster has mirrored, and what it mirrors now.
     Mirror(Box<[Option<Mirror>; 2]>),
-    /// To the catalog's shard: what a server has sent to its JetStream.
+    /// To the catalog's shard, or the home of a stream that is handed over: what a server has sent to its JetStream.
     Frame { from: ServerId, frame: &'a [u8] },
     /// To all: routes are to be sent a PING.
     FenceRaised,

@@ -68,8 +68,7 @@ impl Failovers {
     /// Returns when there may be more to do.
     pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
         let (fences, now) = (&desk.server.fences, desk.now.tick());
-        let due =
-            self.untold.partition_point(|(fence, end, _)| *end <= now || fences.is_passed(*fence, Fence::default()));
+        let due = self.untold.partition_point(|(fence, end, _)| *end <= now || fences.is_passed(*fence));
         self.untold.drain(..due).for_each(|(.., changes)| RelayMessage::ResumePulls(changes).broadcast(desk.out));
         self.untold.front().map(|(_, end, _)| *end)
     }

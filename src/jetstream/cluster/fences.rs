@@ -134,11 +134,12 @@ impl Fences {
         self.route(source.shard, source.cid).and_then(|route| route.passed).is_some_and(|passed| passed < fence())
     }
 
-    /// Whether all routes have passed a fence, but for those that have not even passed `overdue`.
-    pub(in crate::jetstream) fn is_passed(&self, fence: Fence, overdue: Fence) -> bool {
-        self.behind(fence, overdue).next().is_none()
+    /// Whether all routes have passed a fence.
+    pub(in crate::jetstream) fn is_passed(&self, fence: Fence) -> bool {
+        self.behind(fence, Fence::default()).next().is_none()
     }
 
+    /// The routes that have not, but for those that have not even passed `overdue`.
     fn behind(&self, fence: Fence, overdue: Fence) -> impl Iterator<Item = &RouteProgress> {
         self.routes.iter().filter(move |route| route.passed.is_some_and(|passed| (overdue..fence).contains(&passed)))
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Arrival, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk, Fence, Origin};
+use super::{Assignment, Desk, Fence, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
@@ -86,7 +86,7 @@ pub(super) struct Replicas {
     /// Questions that no home has yet, in order.
     asked: VecDeque<Asked>,
     /// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
-    overdue: Fence,
+    overdue: Overdue,
     /// Who has asked those that homes have, and whether the home answers the client.
     questions: BTreeMap<u64, ((ServerId, u64), bool)>,
     last_question: u64,
@@ -340,11 +340,8 @@ impl Replicas {
         interest: &mut dyn Interest,
     ) -> Option<Tick> {
         while let Some(&Asked { fence, due, .. }) = self.asked.front() {
-            if !desk.server.fences.is_passed(fence, self.overdue) {
-                if desk.now.tick() < due {
-                    return Some(due);
-                }
-                self.overdue = fence;
+            if !self.overdue.is_wait_over(desk.server, None, desk.now.tick(), fence, due) {
+                return Some(due);
             }
             let asked = self.asked.pop_front()?;
             let Assignment { account, config, number, .. } = &*asked.assignment;

@@ -15,7 +15,7 @@ pub(super) struct Widenings(Vec<(Fence, Vec<Pattern>)>);
 impl Widenings {
     /// Raises the fence for an update of a stream that has listened to `former`.
     pub(super) fn add(&mut self, fences: &Fences, former: Vec<Pattern>, out: &mut Outbox) {
-        self.0.retain(|(fence, _)| !fences.is_passed(*fence, Fence::default()));
+        self.0.retain(|(fence, _)| !fences.is_passed(*fence));
         if self.0.len() == UPDATES_MAX {
             self.0.remove(0);
             self.0[0].1.clear();
