@@ -176,6 +176,13 @@ fn assert_all_arrive(
     assert_eq!(contents(&mut caller, "S"), texts(1..=count));
 }
 
+fn publishing(mut client: Client) -> impl FnMut(&str) + Send {
+    move |text| {
+        client.publish("S", text);
+        client.expect_nothing();
+    }
+}
+
 #[test]
 fn what_is_republished_into_a_stream_arrives() {
     let mut cluster = start("\nserver_tags: [stays]");
@@ -191,12 +198,7 @@ fn what_a_distant_hub_sends_arrives_while_a_single_replica_changes_its_subjects_
     let network = Network::new();
     let (hub, mut cluster) = start_below_hub(&network, &on("rack1"));
     network.set([Flow::Distant; 2]);
-    let mut publisher = hub.requester();
-    let send = move |text: &str| {
-        publisher.publish("S", text);
-        publisher.expect_nothing();
-    };
-    assert_all_arrive(&mut cluster, send, |cluster| {
+    assert_all_arrive(&mut cluster, publishing(hub.requester()), |cluster| {
         let mut wider = on("rack1");
         wider["subjects"] = json!(["*"]);
         // The second comes before the hub has heard of the first.
@@ -205,6 +207,47 @@ fn what_a_distant_hub_sends_arrives_while_a_single_replica_changes_its_subjects_
         caller.expect("STREAM.UPDATE.S", &config("S", &on("rack2")));
         wait_until("it has moved", ELECTION, || cluster.await_leader("S") == 2);
     });
+}
+
+/// Returns when the third server has been elected, and the second still forwards to it.
+fn begin_takeover(cluster: &Cluster) {
+    let elections = || cluster[2].stderr().matches("new stream leader for 'A > S'").count();
+    let before = elections();
+    cluster.caller(0).expect("STREAM.LEADER.STEPDOWN.S", &json!({"placement": {"tags": ["rack2"]}}));
+    wait_until("it is elected", ELECTION, || elections() > before);
+}
+
+#[test]
+fn what_a_distant_hub_sends_arrives_when_the_next_leader_is_stopped_at_once() {
+    let network = Network::new();
+    let (hub, mut cluster) = start_below_hub(&network, &json!({}));
+    cluster.make_leader("S", 1);
+    network.set([Flow::Late, Flow::Free]);
+    assert_all_arrive(&mut cluster, publishing(hub.requester()), |cluster| {
+        begin_takeover(cluster);
+        cluster.stop(2, libc::SIGTERM);
+    });
+}
+
+#[test]
+fn a_subject_that_goes_to_another_stream_in_a_handover_is_stored_in_one() {
+    let network = Network::new();
+    let (hub, cluster) = start_below_hub(&network, &json!({}));
+    let (mut caller, mut remote) = (cluster.caller(0), Caller::new(hub.requester()));
+    create(&mut caller, "T", &json!({}));
+    cluster.make_leader("S", 1);
+    network.set([Flow::Distant; 2]);
+    send_numbers_during(publishing(hub.requester()), || {
+        begin_takeover(&cluster);
+        // A client of the cluster would be paused.
+        for (stream, subject) in [("S", "other"), ("T", "S")] {
+            let config = config(stream, &json!({"subjects": [subject]}));
+            remote.send(&format!("$JS.API.STREAM.UPDATE.{stream}"), &[], &config.to_string());
+        }
+        wait_until("the other stream takes them", ELECTION, || info(&mut caller, "T")["state"]["messages"] != 0);
+    });
+    let [former, next] = ["S", "T"].map(|stream| BTreeSet::from_iter(contents(&mut caller, stream)));
+    assert!(!former.is_empty() && former.is_disjoint(&next), "{former:?} {next:?}");
 }
 
 #[test]
@@ -238,12 +281,8 @@ fn what_is_imported_arrives_while_a_stream_gets_replicas_and_other_leaders() {
         it.top = it.top.replace("A {", sharing);
     });
     create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
-    let mut exporter = Client::connect(cluster[0].addr()).login(&json!({"verbose": false, "user": "B", "pass": "x"}));
-    let send = move |text: &str| {
-        exporter.publish("S", text);
-        exporter.expect_nothing();
-    };
-    assert_all_arrive(&mut cluster, send, |cluster| {
+    let exporter = cluster[0].user("B");
+    assert_all_arrive(&mut cluster, publishing(exporter), |cluster| {
         let mut caller = cluster.caller(0);
         caller.expect("STREAM.UPDATE.S", &config("S", &json!({})));
         wait_until("it has them", ELECTION, || info(&mut caller, "S")["cluster"]["desired"].is_null());
