@@ -40,13 +40,16 @@ impl Store {
         let slot = self.slot(of).filter(|slot| !slot.is_follower()).ok_or(NotFound)?;
         let durability = if slot.replica.is_some() { slot.stream.config().durability } else { config.durability };
         let config = stream::Config { durability, ..config };
+        let has_other_retention = config.retention != slot.draft.config().retention;
         self.prepare_retention(now, of, config.retention);
         let pending = self.append_meta(now, of, &config, meta);
         let slot = self.streams.get_mut(&of).ok_or(NotFound)?;
         slot.meta = meta.into();
         slot.draft.on(&slot.stream).configure(config, pending);
         self.decided(of, &[]);
-        self.consumers_changed(of);
+        if has_other_retention {
+            self.retention_changed(of);
+        }
         // What the new limits remove is committed with them, as far as it is known.
         self.settle(now, of);
         Ok(pending)

@@ -366,8 +366,8 @@ impl Store {
         numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
     }
 
-    /// The configuration of a stream has changed.
-    pub(super) fn consumers_changed(&mut self, of: Incarnation) {
+    /// Of a stream's configuration, only this concerns its consumers.
+    pub(super) fn retention_changed(&mut self, of: Incarnation) {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.consumers.values_mut().for_each(|entry| entry.stop_counting_behind());
         }
