@@ -882,13 +882,14 @@ impl Catalog {
         }
     }
 
-    /// The names of the streams that a request is for, and its offset.
+    /// The page of names that a request is for.
     fn wanted(
         &self,
         office: &dyn Executive<'_>,
         account: &Account,
         body: &[u8],
-    ) -> Result<(Vec<String>, i64), ApiError> {
+        limit: usize,
+    ) -> Result<(Page, Vec<String>), ApiError> {
         let is_strict = !office.server().options.is_lenient;
         let request: PageRequest =
             document::read(document::optional(body), &requests::PAGE, is_strict).map_err(ApiError::json)?;
@@ -897,8 +898,10 @@ impl Catalog {
             let meets = |subject: &String| overlaps(subject.as_bytes(), filter);
             filter.is_empty() || is_valid_subscription(filter) && config.subjects.iter().any(meets)
         };
-        let names = self.of_account(account).filter(is_wanted).map(|config| config.name.clone()).collect();
-        Ok((names, request.offset))
+        let all = Vec::from_iter(self.of_account(account).filter(is_wanted));
+        let page = Page::new(all.len(), request.offset, limit);
+        let names = all[page.offset..].iter().take(limit).map(|config| config.name.clone()).collect();
+        Ok((page, names))
     }
 
     fn names(
@@ -908,9 +911,7 @@ impl Catalog {
         asker: &Asker,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let (names, offset) = self.wanted(office, account, body)?;
-        let page = Page::new(names.len(), offset, NAMES_PER_PAGE);
-        let names = names.into_iter().skip(page.offset).take(page.limit).collect::<Vec<_>>();
+        let (page, names) = self.wanted(office, account, body, NAMES_PER_PAGE)?;
         let streams = Some(names).filter(|names| !names.is_empty());
         let answer = answers::success(&asker.answer_type, &StreamNames { page, streams });
         office.post(asker, &answer);
@@ -924,9 +925,7 @@ impl Catalog {
         asker: &Asker,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let (names, offset) = self.wanted(office, account, body)?;
-        let page = Page::new(names.len(), offset, STREAMS_PER_PAGE);
-        let names = names.into_iter().skip(page.offset).take(page.limit).collect::<Vec<_>>();
+        let (page, names) = self.wanted(office, account, body, STREAMS_PER_PAGE)?;
         let gather = self.next_gather;
         self.next_gather += 1;
         let (parts, awaited) = (vec![None; names.len()], names.len());

@@ -755,30 +755,37 @@ impl Home {
         if !only_names {
             return self.consumer_list(context, asker, of, request.offset);
         }
-        let names = self.visible_consumers(of).into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-        let page = Page::new(names.len(), request.offset, NAMES_PER_PAGE);
-        let consumers = names.iter().skip(page.offset).take(page.limit).map(ToString::to_string).collect();
+        let (page, listed) = self.consumer_page(of, request.offset, NAMES_PER_PAGE);
+        let consumers = listed.into_iter().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect();
         let pending = self.leader.answers.consumers_pending(&asker);
         self.leader.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
     }
 
-    /// Consumers that clients see, by name.
-    fn visible_consumers(&self, of: Incarnation) -> Vec<(Arc<str>, ConsumerKey)> {
-        let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values());
-        let keys = numbers.map(|number| ConsumerKey { stream: of, number: *number });
-        let entries = keys.filter_map(|key| Some((self.consumers.get(&key)?, key)));
-        let mut visible = entries
-            .filter(|(entry, _)| entry.config.is_listed())
-            .map(|(entry, key)| (entry.name.clone(), key))
-            .collect::<Vec<_>>();
-        visible.sort_unstable();
-        visible
+    /// A page of the consumers that clients see, by name. Only that page is sorted.
+    fn consumer_page(&self, of: Incarnation, offset: i64, limit: usize) -> (Page, Vec<(&[u8], ConsumerKey)>) {
+        let mut all = Vec::new();
+        if let Some(stream) = self.streams.get(&of) {
+            all.extend(stream.consumers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })));
+            if stream.listed < all.len() {
+                all.retain(|(_, key)| self.consumers.get(key).is_some_and(|entry| entry.config.is_listed()));
+            }
+        }
+        let page = Page::new(all.len(), offset, limit);
+        if page.offset + limit < all.len() {
+            all.select_nth_unstable(page.offset + limit);
+            all.truncate(page.offset + limit);
+        }
+        if page.offset < all.len() {
+            all.select_nth_unstable(page.offset);
+        }
+        all.drain(..page.offset);
+        all.sort_unstable();
+        (page, all)
     }
 
     pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, offset: i64) {
-        let all = self.visible_consumers(of);
-        let page = Page::new(all.len(), offset, CONSUMERS_PER_PAGE);
-        let keys = all.into_iter().skip(page.offset).take(page.limit).map(|(_, key)| key).collect::<Vec<_>>();
+        let (page, listed) = self.consumer_page(of, offset, CONSUMERS_PER_PAGE);
+        let keys = Vec::from_iter(listed.into_iter().map(|(_, key)| key));
         if keys.iter().any(|key| !context.store.is_counted(*key)) {
             return self.leader.tasks.push(Task::ConsumerList(asker, of, offset));
         }
