@@ -3,7 +3,8 @@
 //! The unit is one look at a subject or a stored message, 20 to 200 ns. Whatever looks at many [counts](count) them, and stops
 //! after a [`STEP`]. Unlike a clock, the count is the same in each run, so the simulator can fail a turn that exceeds it.
 //!
-//! Requests and consumers each have a [`WorkQueue`] with half of a log's budget, so that neither starves the other.
+//! Requests and consumers each have a [`WorkQueue`] with half of a log's budget, so that neither starves the other. A shard has one
+//! more for infos and lists.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};

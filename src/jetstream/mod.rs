@@ -72,6 +72,7 @@ mod peers;
 mod records;
 pub(crate) mod relay;
 pub(crate) mod report;
+mod request_queue;
 mod service;
 mod start;
 mod twins;

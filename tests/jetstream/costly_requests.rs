@@ -136,3 +136,22 @@ fn an_increment_costs_about_as_much_as_storing_its_result() {
         });
     assert!(counted < 5 * plain + 20, "{counted} ticks against {plain}");
 }
+
+/// One read brings all the lists, and the get behind them.
+#[test]
+fn pipelined_lists_do_not_hold_up_other_work() {
+    const LISTS: usize = 500;
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"allow_direct": true}));
+    for call in ["STREAM.NAMES", "STREAM.LIST", "CONSUMER.NAMES.S", "CONSUMER.LIST.S"] {
+        let lists = format!("PUB $JS.API.{call} _JS 0\r\n\r\n").repeat(LISTS);
+        api.0.send(format!("{lists}PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n"));
+        let answers = api.0.next_msgs(LISTS + 1);
+        assert_eq!(
+            answers.iter().filter(|it| it.text().contains("total") && !it.text().contains("error")).count(),
+            LISTS
+        );
+        assert!(answers[..LISTS / 2].iter().any(|it| it.payload.is_empty()), "the get waits for {call}");
+    }
+}

@@ -747,8 +747,13 @@ impl Cluster {
         }
     }
 
-    /// Does what is due, and returns when there is more.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, interest: &mut dyn Interest) -> Option<Tick> {
+    /// Does what is due, and returns when there is more. A meta leader hands over when it `has_requests` no longer.
+    pub(super) fn turn(
+        &mut self,
+        desk: &mut Desk<'_>,
+        interest: &mut dyn Interest,
+        has_requests: bool,
+    ) -> Option<Tick> {
         if !self.is_active {
             return None;
         }
@@ -791,7 +796,8 @@ impl Cluster {
         let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
         let failovers = self.failovers.turn(desk);
         self.handovers.review_pauses(desk, &self.directory, &self.peers);
-        let is_busy = !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
+        let is_busy =
+            has_requests || !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(desk, &self.peers, is_busy) {
             self.continue_handover(desk, number);
         }

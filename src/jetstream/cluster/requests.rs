@@ -104,10 +104,15 @@ impl Delayed {
 }
 
 impl Cluster {
-    /// Answers a request, or leaves it to another server.
-    pub(in crate::jetstream) fn unled(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
-        let Some(call) = Call::parse(passed.subject) else { return };
-        let Some(account) = desk.server.accounts.get(passed.account) else { return };
+    /// Refuses a request or leaves it to another server, unless it is for this meta leader to [decide](Self::decide). Returns whether it is.
+    pub(in crate::jetstream) fn unled(
+        &mut self,
+        desk: &mut Desk<'_>,
+        source: Source,
+        call: Call<'_>,
+        passed: Passed<'_>,
+    ) -> bool {
+        let Some(account) = desk.server.accounts.get(passed.account) else { return false };
         let asker = Asker::of(passed.account, passed.reply, &call);
         let directory = self.leader.as_ref().map_or(&self.directory, |leader| &leader.draft.directory);
         let stream = call.at_home_of().and_then(|name| directory.find(&account.name, name));
@@ -116,35 +121,45 @@ impl Cluster {
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
         let is_forwarded = stream.is_some_and(|stream| self.handovers.is_planned(stream.number));
         if !is_led_here && (is_led_elsewhere || is_forwarded || !self.answers_for_all(desk)) {
-            return;
+            return false;
         }
         Fingerprint::of(desk.server, source, &call, passed).into_iter().for_each(|request| request.claim(desk.out));
         if let Some(error) = barred(desk.server, &asker, passed.headers) {
             desk.count(&asker);
-            return desk.refuse(&asker, &error);
+            desk.refuse(&asker, &error);
+            return false;
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, stream));
         // Who looks for a stream while another client creates it is to go on and create it too, and not to give up.
         // A change may yet be carried out by the stream's first leader.
         let number = stream.map(|stream| stream.number);
-        let is_absent = |leader: &&mut Leader| {
-            number.is_none_or(|number| leader.draft.unborn.contains(&number) && !call.is_change())
-        };
+        let is_absent =
+            |leader: &Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number) && !call.is_change());
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
         let is_ready =
-            |leader: &&mut Leader| !awaits_offers && !self.succession.is_open(&leader.draft.directory, &self.peers);
-        let Some(leader) = self.leader.as_mut().filter(|leader| is_absent(leader) && is_ready(leader) && !is_late)
-        else {
+            |leader: &Leader| !awaits_offers && !self.succession.is_open(&leader.draft.directory, &self.peers);
+        let is_taken = self.leader.as_ref().is_some_and(|leader| is_absent(leader) && is_ready(leader) && !is_late);
+        if !is_taken {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             // The server that will lead a stream has dropped the requests about it.
             let is_put_off = awaits_offers && call.at_home_of().is_none() && !is_late;
             RelayMessage::Unled(passed).encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            return self.delayed.push(desk, Refusal { asker, error, request, source, unheard, is_put_off });
+            self.delayed.push(desk, Refusal { asker, error, request, source, unheard, is_put_off });
+        }
+        is_taken
+    }
+
+    /// The request may have waited, and the lead may be lost since.
+    pub(in crate::jetstream) fn decide(&mut self, desk: &mut Desk<'_>, call: Call<'_>, passed: Passed<'_>) {
+        let Some(account) = desk.server.accounts.get(passed.account) else { return };
+        let asker = Asker::of(passed.account, passed.reply, &call);
+        let Some(leader) = self.leader.as_mut().filter(|it| !self.succession.is_open(&it.draft.directory, &self.peers))
+        else {
+            return desk.refuse(&asker, &errors::UNAVAILABLE);
         };
-        desk.count(&asker);
         if !leader.draft.has_room() || !self.errands.has_room() {
             return desk.refuse(&asker, &errors::TOO_MANY_REQUESTS);
         }

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use super::Task;
-use super::scans::{FEW, WAITING_BYTES_MAX};
+use super::scans::FEW;
+use crate::jetstream::request_queue::WAITING_BYTES_MAX;
 use crate::shard::service::{Backpressure, Outbox};
 use crate::storage::log::Incarnation;
 

@@ -11,18 +11,14 @@ use crate::base::work::{STEP, WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::{Passed, RelayMessage};
+use crate::jetstream::request_queue::{ALLOWANCE_BYTES, REQUEST_BYTES, WAITING_BYTES_MAX};
 use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::Incarnation;
 
-/// A client is not read while so many bytes of requests like its own wait, until few are left.
-pub(super) const WAITING_BYTES_MAX: usize = 1 << 20;
+/// Suspended clients go on when so many requests are left.
 pub(super) const FEW: usize = 16;
-/// Another server cannot be suspended. Its requests for that account are refused after so many bytes more.
-const ALLOWANCE_BYTES: usize = 32 << 20;
 /// Requests wait behind the creations of their consumers up to so many bytes. Further ones find no consumer.
 const BEHIND_BYTES_MAX: usize = 8 << 20;
-/// What a request takes beside its body, about.
-const REQUEST_BYTES: usize = 512;
 
 /// A few of each lane run at a time, so a kind that may take long has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

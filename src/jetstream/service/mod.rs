@@ -12,6 +12,7 @@ use super::home::{Asked, Asker, COPIES, Context, Home, Kept, Outlet, StoreView, 
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
+use super::request_queue::RequestQueue;
 use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
 use crate::auth::AccountNo;
@@ -60,6 +61,7 @@ pub(crate) struct JetStream {
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
+    requests: RequestQueue,
     /// Of other servers.
     claims: Claims,
     purges: AccountPurges,
@@ -100,6 +102,16 @@ enum Hop {
     Released,
 }
 
+/// A request that this shard has to answer.
+#[derive(Clone, Copy, Debug)]
+struct TakenRequest<'a> {
+    /// Of its stream's home; any for the catalog.
+    place: usize,
+    source: Source,
+    call: Call<'a>,
+    passed: Passed<'a>,
+}
+
 /// Borrows what a home needs, and leaves `homes` free.
 macro_rules! context {
     ($self:ident, $now:expr, $log:expr, $out:expr) => {
@@ -129,8 +141,9 @@ macro_rules! office {
     };
 }
 
-// Behind the macros, which it uses.
+// Behind the macros, which they use.
 mod handovers;
+mod queued_requests;
 
 impl JetStream {
     /// The instance of a shard with these logs. It serves the streams that are `named`, and the channels.
@@ -169,6 +182,7 @@ impl JetStream {
             scopes: Vec::new(),
             last_ack: None,
             audits: Audits::default(),
+            requests: RequestQueue::default(),
             claims: Claims::default(),
             purges: AccountPurges::default(),
             // Forked from the thread's, so that `fastrand::seed` decides it.
@@ -425,9 +439,7 @@ impl JetStream {
             Some(RelayMessage::Unled(passed)) if self.server.membership.mode == Mode::Standalone => {
                 self.request(now, logs, source, passed, Hop::First, out);
             }
-            Some(RelayMessage::Unled(passed)) => {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
-            }
+            Some(RelayMessage::Unled(passed)) => self.unled(now, logs, source, passed, out),
             Some(RelayMessage::Home(report)) => {
                 self.with_cluster(now, logs, out, |cluster, desk| cluster.reported(desk, report));
             }
@@ -637,7 +649,7 @@ impl JetStream {
         hop: Hop,
         out: &mut Outbox,
     ) {
-        let Passed { account, subject, reply, headers, payload, .. } = passed;
+        let Passed { account, subject, reply, payload, .. } = passed;
         let Some(call) = Call::parse(subject) else { return };
         if self.server.accounts.is_answered_elsewhere(account, subject) {
             return;
@@ -684,8 +696,7 @@ impl JetStream {
             }
             if shard == CATALOG {
                 // In a relay it could be overtaken by later requests, or by the news that its route has passed a fence.
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, passed));
-                return;
+                return self.unled(now, logs, source, passed, out);
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
@@ -693,6 +704,26 @@ impl JetStream {
             return;
         }
         fingerprint.into_iter().for_each(|request| request.claim(out));
+        self.serve_in_turn(now, logs, TakenRequest { place, source, call, passed }, out);
+    }
+
+    /// Takes a request of a cluster that no home of this server answers.
+    fn unled(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, passed: Passed<'_>, out: &mut Outbox) {
+        let Some(call) = Call::parse(passed.subject) else { return };
+        if self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, call, passed)) != Some(true) {
+            return;
+        }
+        if call.at_home_of().is_none() {
+            return self.serve_in_turn(now, logs, TakenRequest { place: 0, source, call, passed }, out);
+        }
+        self.server.accounts.count_request(passed.account);
+        self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
+    }
+
+    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], request: TakenRequest<'_>, out: &mut Outbox) {
+        let TakenRequest { place, source, call, passed } = request;
+        let Passed { account, subject, reply, headers, payload, .. } = passed;
+        let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
         let asker = Asker::of(account, reply, &call);
         let Some(log) = logs.get_mut(place) else { return };
         if !is_for_messages {
@@ -764,9 +795,10 @@ impl JetStream {
             | Call::DeleteStream(_)
             | Call::RestoreStream(_)
             | Call::Peers { .. } => {
-                let office = office!(self, now, logs, out);
-                if let Some(catalog) = &mut self.catalog {
-                    catalog.request(office, call, asker, payload);
+                if self.server.membership.mode != Mode::Standalone {
+                    self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
+                } else if let Some(catalog) = &mut self.catalog {
+                    catalog.request(office!(self, now, logs, out), call, asker, payload);
                 }
             }
         }
@@ -805,11 +837,14 @@ impl JetStream {
         out: &mut Outbox,
     ) -> Option<Tick> {
         self.audits.look(around.interest);
+        self.serve_queued(now, logs, out);
         self.purges.report_flushed(logs, out);
         self.report_commits(logs, out);
         self.new_pauses.drain(..).for_each(|number| cluster::paused(out, number));
-        let mut deadline =
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest)).flatten();
+        let has_requests = self.requests.has_any_for_catalog();
+        let mut deadline = self
+            .with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest, has_requests))
+            .flatten();
         self.forward(now, logs, around, out);
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
@@ -823,6 +858,7 @@ impl JetStream {
     pub(crate) fn goes_on(&self, now: Tick, logs: &mut [SharedLog], due: Due) -> Due {
         let forwarding = self.homes.iter().filter_map(|home| home.forwarding_due(now)).min();
         let again = due.again
+            || !self.requests.is_empty()
             || forwarding.is_some_and(|due| due <= now)
             || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
         let deadline = self.homes.iter().filter_map(Home::pulls_due).chain(due.deadline).chain(forwarding).min();

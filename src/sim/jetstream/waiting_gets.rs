@@ -1,4 +1,4 @@
-//! Gets that pile up hold nobody else up, and are bounded. They wait for a disk that is stopped, or for room in the rings.
+//! Gets and lists that pile up hold nobody else up, and are bounded. Gets wait for a disk that is stopped, or for room in the rings.
 
 use serde_json::json;
 
@@ -90,4 +90,20 @@ fn a_server_is_refused_while_it_is_far_ahead_and_memory_is_short() {
     world.publish(0, "NEW", "", b"x");
     ask(&mut world, SERVER, "NEW", 1025);
     assert_eq!(answers(&mut world, SERVER).1, 0, "it has caught up, though it was never resumed");
+}
+
+#[test]
+fn lists_that_pile_up_suspend_their_sender_and_are_refused_beyond_its_allowance() {
+    const LISTS: usize = 40;
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    world.settle();
+    world.cid = SERVER;
+    (0..LISTS).for_each(|_| world.publish(0, &format!("{API}STREAM.NAMES"), "_INBOX.names", &vec![b'x'; 1_000_000]));
+    world.turn();
+    assert_eq!(world.suspended, [SERVER]);
+    world.settle();
+    assert!(world.suspended.is_empty());
+    let answers = world.take("_INBOX.names");
+    let refusals = answers.iter().filter(|got| String::from_utf8_lossy(&got.payload).contains("10167"));
+    assert_eq!((answers.len(), refusals.count()), (LISTS, 3));
 }

@@ -103,6 +103,15 @@ fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Err
 }
 
 #[test]
+fn lists_that_wait_for_their_turn_are_answered_in_a_step_down() {
+    let cluster = start("");
+    let mut caller = cluster.caller(0);
+    (0..1000).for_each(|_| _ = caller.send("$JS.API.CONSUMER.NAMES.S", &[], ""));
+    caller.send("$JS.API.STREAM.LEADER.STEPDOWN.S", &[], "");
+    caller.client.next_msgs(1001).iter().for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
+}
+
+#[test]
 fn a_client_of_a_leafnode_notices_neither() -> Result<(), async_nats::Error> {
     let port = free_port();
     let mut cluster =

@@ -22,7 +22,7 @@ mod frame;
 mod queue;
 mod takeover;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::forwarder::Forwarder;
@@ -73,6 +73,8 @@ pub(super) struct Forwarding {
     /// The same by the numbers and names of their streams, whose replicas may be gone.
     numbers: BTreeMap<u64, Incarnation>,
     names: BTreeMap<(AccountNo, String), Incarnation>,
+    /// The streams of those that are [new](Home::take_yielded).
+    yielded: BTreeSet<Incarnation>,
     takeovers: BTreeMap<Incarnation, Takeover>,
     overdue: Overdue,
 }
@@ -106,6 +108,7 @@ impl Forwarding {
 
     fn remove(&mut self, of: Incarnation) -> Option<Forwarder> {
         let forwarder = self.forwarders.remove(&of)?;
+        self.yielded.remove(&of);
         self.numbers.remove(&forwarder.id.group.number);
         self.names.remove(&(forwarder.account, forwarder.config.name.clone()));
         Some(forwarder)
@@ -131,6 +134,11 @@ impl Home {
     /// The stream of that name, also if this server has just ceased to lead it.
     pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
         self.find(account, name.as_bytes()).or_else(|| self.forwarding.names.get(&(account, name.to_owned())).copied())
+    }
+
+    /// The streams for which it has begun to forward since the last call.
+    pub(in crate::jetstream) fn take_yielded(&mut self) -> BTreeSet<Incarnation> {
+        std::mem::take(&mut self.forwarding.yielded)
     }
 
     /// Takes a message if its stream is between two leaders. Returns whether it is.
@@ -169,6 +177,7 @@ impl Home {
             id.send(context.out, *voter, Step::Offer);
         }
         let forwarder = Forwarder::new(context.now.tick(), id, account, entry);
+        self.forwarding.yielded.insert(of);
         self.forwarding.numbers.insert(group.number, of);
         self.forwarding.names.insert((account, entry.config.name.clone()), of);
         self.forwarding.forwarders.insert(of, forwarder);
