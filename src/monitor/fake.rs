@@ -11,7 +11,9 @@ use super::{Facts, MonitorServer, Readiness, Reporter, ServiceReport, ServiceWan
 use crate::auth::AccessTable;
 use crate::base::clock::{Moment, Tick};
 use crate::config::Options;
-use crate::shard::snapshot::{ConnKind, ConnSnapshot, Counters, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want};
+use crate::shard::snapshot::{
+    ConnKind, ConnSnapshot, Counters, Fault, PLACES_AT_ONCE, ShardSnapshot, SubSnapshot, Want,
+};
 
 /// A server over a real socket.
 pub(super) struct FakeServer {
@@ -84,7 +86,7 @@ impl Source for FakeSource {
         shards
     }
 
-    fn faults(&self) -> Vec<String> {
+    fn faults(&self) -> Vec<Fault> {
         let services = self.shards.iter().filter_map(|shard| shard.service.as_ref());
         services.flat_map(|service| service.faults.clone()).collect()
     }

@@ -36,7 +36,7 @@ use std::time::SystemTime;
 use crate::auth::AccessTable;
 use crate::base::clock::Moment;
 use crate::config::Options;
-use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 use crate::topology::Overview;
 use crate::wire::tls::ocsp;
 
@@ -50,7 +50,7 @@ pub trait Source: Send + Sync + 'static {
 
     /// What is wrong with storage at the moment, for people. May block for half a second; what a shard does not say in
     /// that time is not known.
-    fn faults(&self) -> Vec<String>;
+    fn faults(&self) -> Vec<Fault>;
 }
 
 /// What is true of the whole server.

@@ -50,7 +50,7 @@ use crate::io::net::tls::ocsp::{Kind, Ocsp};
 use crate::io::net::upgrades::Upgrades;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::memory::Budget;
-use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
 use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
@@ -378,7 +378,7 @@ impl MonitorHandle {
 
     /// What is wrong with the logs of the shards' services; waits for at most half a second.
     #[must_use]
-    pub fn faults(&self) -> Vec<String> {
+    pub fn faults(&self) -> Vec<Fault> {
         let all = self.snapshots_until(Want::default(), Instant::now() + FAULTS_TIME);
         all.into_iter().filter_map(|snapshot| snapshot.service).flat_map(|service| service.faults).collect()
     }

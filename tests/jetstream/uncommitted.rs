@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
-use crate::support::shard_suite;
+use crate::support::{PATIENCE, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed, a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages });
 
@@ -80,4 +80,19 @@ fn a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages(shards: usize)
     api.0.expect_silence(Duration::from_millis(200));
     server.limit_file_size(libc::RLIM_INFINITY);
     assert!(api.0.next_msg().text().contains(r#""count":2"#));
+}
+
+#[test]
+fn a_server_is_alive_but_not_ready_while_its_disk_fails() {
+    skip_on_peer("its probes do not look at the disk");
+    let Worker { server, api, .. } = &mut Worker::start(1, "limits");
+    let statuses = || {
+        ["", "?js-server-only=true", "?js-enabled-only=true"]
+            .map(|query| server.get(&format!("/healthz{query}")).status)
+    };
+    server.limit_file_size(0);
+    api.0.send("PUB s.a 0\r\n\r\n");
+    wait_until("it is not ready", PATIENCE, || statuses() == [503, 503, 200]);
+    server.limit_file_size(libc::RLIM_INFINITY);
+    wait_until("it is ready again", PATIENCE, || statuses() == [200; 3]);
 }

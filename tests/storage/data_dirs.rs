@@ -157,6 +157,7 @@ fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
     wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
     wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
+    assert_eq!(server.get("/healthz?js-server-only=true").status, 200, "somebody has to get in to purge");
     assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
     let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));
     assert_eq!(error_of(&large), 10023);

@@ -14,7 +14,7 @@ use leat::io::disk::store_directory::{StoreDirectory, Unusable};
 use leat::io::driver::ServicePlan;
 use leat::server::{Server, store_options};
 use leat::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
-use leat::shard::snapshot::{Opaque, ServiceSnapshot};
+use leat::shard::snapshot::{Fault, Opaque, ServiceSnapshot};
 use leat::storage::consumer::{self, Delivery, Target};
 use leat::storage::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId, Waiting};
 use leat::storage::store::{ConsumerKey, Notice, Outlet, Store};
@@ -124,7 +124,8 @@ impl Service for Keeper {
     }
 
     fn snapshot(&mut self, _: &Clock, _: &Opaque) -> ServiceSnapshot {
-        let faults = self.face.notices.lock().expect("nobody panics with it").clone();
+        let notices = self.face.notices.lock().expect("nobody panics with it").clone();
+        let faults = notices.into_iter().map(|text| Fault { text, is_disk_failure: true }).collect();
         ServiceSnapshot { faults, ..ServiceSnapshot::default() }
     }
 }
@@ -199,9 +200,10 @@ fn a_service_stores_and_answers() {
     client.expect_nothing();
 
     assert!(server.monitor().has_services());
-    assert_eq!(server.monitor().faults(), [""; 0]);
+    assert_eq!(server.monitor().faults(), []);
     notices.lock().expect("nobody panics with it").push("the disk is tired".into());
-    assert_eq!(server.monitor().faults(), ["the disk is tired"; SHARDS as usize]);
+    let faults = Vec::from_iter(server.monitor().faults().into_iter().map(|fault| fault.text));
+    assert_eq!(faults, ["the disk is tired"; SHARDS as usize]);
     notices.lock().expect("nobody panics with it").clear();
 
     server.drain(Duration::from_secs(2));

@@ -4,7 +4,7 @@ use super::*;
 use crate::base::clock::Moment;
 use crate::monitor::fake::{FakeServer, conn, facts, shard, sub};
 use crate::monitor::{Facts, Readiness};
-use crate::shard::snapshot::ServiceSnapshot;
+use crate::shard::snapshot::{Fault, ServiceSnapshot};
 use serde_json::{Map, Value};
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -18,7 +18,8 @@ fn start(facts: Facts) -> FakeServer {
     let mut closed = open.clone();
     (closed.cid, closed.stop, closed.reason) = (6, Some(Moment::now()), Some("Client Closed"));
     let mut shards = vec![shard(0, 1, vec![open, closed]), shard(1, 0, vec![])];
-    shards[1].service = Some(ServiceSnapshot { faults: vec!["the disk is tired".into()], ..Default::default() });
+    let faults = vec![Fault { text: "the disk is tired".into(), is_disk_failure: true }];
+    shards[1].service = Some(ServiceSnapshot { faults, ..Default::default() });
     FakeServer::start(facts, shards)
 }
 

@@ -13,15 +13,15 @@ use crate::jetstream::cluster::ClusterSnapshot;
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant, LAGGING_MAX, Sought};
 use crate::monitor::http::query::Query;
 use crate::monitor::{Readiness, ServiceReport, ServiceWant};
-use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 
 /// Parameters of `/healthz`. Those about JetStream change nothing while there is none, but bad ones are refused.
 #[derive(Debug, Default)]
 pub(crate) struct HealthzParams {
     details: bool,
-    /// Accounts, streams and disks do not matter: this is a readiness probe, and somebody has to get in to purge.
+    /// Accounts, streams and full disks do not matter: this is a readiness probe, and somebody has to get in to purge.
     only_server: bool,
-    /// Nor do other servers: this is a liveness probe, and a restart would not help.
+    /// Nor do other servers and failing disks: this is a liveness probe, and a restart would not help.
     pub(crate) only_enabled: bool,
     /// Of a cluster, only the meta group matters.
     only_meta: bool,
@@ -197,6 +197,10 @@ impl HealthzParams {
         Ok(streams.into_iter().map(|(name, why)| Problem::of_stream(name, &why)).collect())
     }
 
+    fn fails_for(&self, fault: &Fault) -> bool {
+        !self.only_server || fault.is_disk_failure && !self.only_enabled
+    }
+
     /// What the request names and is not there.
     fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
         let parts = || shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
@@ -238,7 +242,7 @@ impl HealthzParams {
 pub(crate) fn healthz(
     params: &HealthzParams,
     readiness: Readiness,
-    faults: &[String],
+    faults: &[Fault],
     obstacle: Option<&str>,
     examined: Vec<Problem>,
 ) -> Health {
@@ -251,8 +255,8 @@ pub(crate) fn healthz(
         Some(Problem::new(CONNECTION, "NATS Streaming is not connected to its NATS server"))
     } else if readiness != Readiness::Accepting {
         Some(Problem::new(CONNECTION, NOT_READY))
-    } else if let Some(fault) = faults.first().filter(|_| !params.only_server) {
-        Some(Problem::new(STORAGE, fault))
+    } else if let Some(fault) = faults.iter().find(|fault| params.fails_for(fault)) {
+        Some(Problem::new(STORAGE, &fault.text))
     } else {
         obstacle.filter(|_| !params.only_enabled).map(|obstacle| Problem::unavailable(JETSTREAM, obstacle))
     };
@@ -294,10 +298,11 @@ mod tests {
     /// Storage that is at fault makes health red, unless something worse does, or a restart would follow.
     #[test]
     fn faults_of_storage() {
-        let faults = ["log 0: no \"space\"".to_owned(), "log 1".to_owned()];
+        let faults = [("log 0: no \"space\"", false), ("log 1", true)]
+            .map(|(text, is_disk_failure)| Fault { text: text.to_owned(), is_disk_failure });
         let cases = [
             ("", Readiness::Accepting, 503, r#"{"status":"error","error":"log 0: no \"space\""}"#),
-            ("js-server-only=true", Readiness::Accepting, 200, r#"{"status":"ok"}"#),
+            ("js-server-only=true", Readiness::Accepting, 503, r#"{"status":"error","error":"log 1"}"#),
             ("js-enabled-only=true", Readiness::Accepting, 200, r#"{"status":"ok"}"#),
             (
                 "details=1",

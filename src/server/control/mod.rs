@@ -44,7 +44,7 @@ use crate::monitor::{self, Facts, MonitorServer, Readiness, Reporter, Source};
 use crate::resolver::Resolver;
 use crate::server::{MonitorHandle, Server};
 use crate::shard::ServerState;
-use crate::shard::snapshot::{ShardSnapshot, Want};
+use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 use crate::topology::{Outer, Overview};
 use crate::wire::info::ServerInfo;
 use crate::wire::tls::{Context, Current, HandshakeFirst, ocsp};
@@ -533,7 +533,7 @@ impl Source for BrokerSource {
         self.shards.snapshots(want)
     }
 
-    fn faults(&self) -> Vec<String> {
+    fn faults(&self) -> Vec<Fault> {
         self.shards.faults()
     }
 }

@@ -16,7 +16,7 @@ use crate::shard::service::{
     Due, Joined, LagState, Outbox, Roster, RouteEvent, Service, ServiceMessage, Source, StreamOutcome, Subscription,
     Surroundings,
 };
-use crate::shard::snapshot::{Opaque, ServiceSnapshot};
+use crate::shard::snapshot::{Fault, Opaque, ServiceSnapshot};
 use crate::storage::log::{LogId, Outcome, Request, RequestId};
 use crate::storage::shared::{Places, SharedLog};
 use crate::streaming::{self, Streaming};
@@ -264,9 +264,14 @@ impl Service for Persistence {
         let details = want.get().map(|want| self.report(now, want).into()).unwrap_or_default();
         let name_of = |meta: &[u8]| jetstream::name_in_meta(meta).or_else(|| streaming::name_in_meta(meta));
         let aside = self.logs.iter().flat_map(|log| log.describe_aside(name_of));
-        let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault).map(str::to_owned);
+        let of_jetstream = self.jetstream.as_ref().and_then(JetStream::fault);
+        let of_jetstream = of_jetstream.map(|text| Fault { text: text.to_owned(), is_disk_failure: false });
+        let of_logs = self
+            .logs
+            .iter()
+            .flat_map(|log| log.faults(now).map(|text| Fault { text, is_disk_failure: !log.lacks_only_space() }));
         ServiceSnapshot {
-            faults: self.logs.iter().flat_map(|log| log.faults(now)).chain(of_jetstream).collect(),
+            faults: of_logs.chain(of_jetstream).collect(),
             warnings: aside
                 .chain(self.jetstream.iter().flat_map(JetStream::warnings))
                 .chain(self.streaming.as_ref().and_then(|it| it.warning()))

@@ -12,7 +12,7 @@ use crate::config::Options;
 use crate::config::access::accounts::Account;
 use crate::shard::fake::{self, EPOCH, Place, World};
 use crate::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
-use crate::shard::snapshot::{Opaque, ServiceSnapshot, Want};
+use crate::shard::snapshot::{Fault, Opaque, ServiceSnapshot, Want};
 use crate::shard::{Next, Shard};
 use crate::storage::log::{Answer, LogId, Outcome, Request, RequestId, Slot};
 
@@ -105,7 +105,8 @@ impl Service for Echo {
     }
 
     fn snapshot(&mut self, _: &Clock, _: &Opaque) -> ServiceSnapshot {
-        ServiceSnapshot { faults: vec!["it is tired".into()], ..ServiceSnapshot::default() }
+        let faults = vec![Fault { text: "it is tired".into(), is_disk_failure: false }];
+        ServiceSnapshot { faults, ..ServiceSnapshot::default() }
     }
 }
 
@@ -398,5 +399,6 @@ fn monitoring_sees_the_service() {
     let (shard, world) = &mut rig.shards[0];
     let snapshot = shard.snapshot(world, &Want { open: true, subscriptions: true, ..Want::default() });
     assert_eq!((snapshot.counters.subscriptions, snapshot.connections.len()), (0, 1));
-    assert_eq!(snapshot.service.map(|service| service.faults), Some(vec!["it is tired".to_owned()]));
+    let fault = Fault { text: "it is tired".into(), is_disk_failure: false };
+    assert_eq!(snapshot.service.map(|service| service.faults), Some(vec![fault]));
 }

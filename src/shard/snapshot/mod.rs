@@ -194,11 +194,20 @@ pub struct ListedSubscription {
     pub(crate) subscription: SubSnapshot,
 }
 
+/// Something that is wrong with a service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fault {
+    /// For people.
+    pub text: String,
+    /// A disk fails or hangs, so clients are better off with another server. A full one needs them, to purge.
+    pub is_disk_failure: bool,
+}
+
 /// The service inside a shard.
 #[derive(Clone, Debug, Default)]
 pub struct ServiceSnapshot {
-    /// What is wrong with the shard's logs at the moment, for people. While there is anything, health is red.
-    pub faults: Vec<String>,
+    /// What is wrong with the shard's logs at the moment. While there is anything, health is red.
+    pub faults: Vec<Fault>,
     /// What the operator should look at, although health is green.
     pub warnings: Vec<String>,
     /// What else was asked of it.

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use crate::base::clock::Clock;
-use crate::storage::log::{Durable, Incarnation, LogId, Request};
+use crate::storage::log::{DiskFault, Durable, Incarnation, LogId, Request};
 use crate::storage::replication::{GroupId, Groups, Limits};
 use crate::storage::store::{Notice, Store};
 
@@ -51,6 +51,16 @@ impl SharedLog {
 
     pub(crate) fn is_stopped(&self) -> bool {
         self.store.is_stopped() || self.store.log().fault().is_some()
+    }
+
+    /// Whether a full disk explains all its [faults](SharedLog::faults).
+    pub(crate) fn lacks_only_space(&self) -> bool {
+        match self.store.log().fault() {
+            // With copy on write, even a write within a file needs space.
+            Some(DiskFault::Full) => true,
+            Some(DiskFault::Short) | None => self.store.log().is_full(),
+            Some(DiskFault::Io(_) | DiskFault::Missing | DiskFault::NoFile(_)) => false,
+        }
     }
 
     /// What is wrong with it, for people.
