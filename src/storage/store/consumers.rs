@@ -57,22 +57,23 @@ impl Store {
         &mut self,
         now: &Clock,
         of: Incarnation,
-        mut consumer: Consumer,
+        consumer: Consumer,
         meta: &[u8],
     ) -> Option<(ConsumerKey, Pending)> {
         let slot = self.streams.get_mut(&of).filter(|slot| !slot.is_follower())?;
         let number = slot.next_consumer;
         slot.next_consumer += 1;
         let key = ConsumerKey { stream: of, number };
-        let mut content = head(number, CREATE);
-        varint::put(&mut content, meta.len() as u64);
-        content.extend_from_slice(meta);
-        let mark = consumer.first_record(&mut content);
         let mut entry = ConsumerSlot::new(consumer, meta);
         let pending = if entry.consumer.config().memory || slot.is_unrecorded() {
+            let mark = entry.consumer.skip_first_record();
             entry.consumer.flushed(mark);
             Pending::NONE
         } else {
+            let mut content = head(number, CREATE);
+            varint::put(&mut content, meta.len() as u64);
+            content.extend_from_slice(meta);
+            let mark = entry.consumer.first_record(&mut content);
             self.log.expect_growth(content.len());
             let pending = self.record_control(now, of, Kind::Consumer, &content, Urgency::Now);
             entry.marks.push_back((pending, mark));

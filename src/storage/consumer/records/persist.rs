@@ -188,6 +188,11 @@ impl Consumer {
     /// bytes are on disk.
     pub(crate) fn first_record(&mut self, out: &mut Vec<u8>) -> Mark {
         self.snapshot(out);
+        self.skip_first_record()
+    }
+
+    /// The same for a consumer that is not recorded. The record of a watcher has a number for each key.
+    pub(crate) fn skip_first_record(&mut self) -> Mark {
         self.changes.taken();
         self.mark()
     }
@@ -531,11 +536,11 @@ fn number(reader: &mut Reader<'_>) -> Result<u64, Flaw> {
 
 fn put_list(list: impl Iterator<Item = u64>, len: usize, out: &mut Vec<u8>) {
     put(out, len as u64);
-    let mut before = 0;
-    for seq in list {
+    // A bitmap folds much faster than it gives its numbers one by one.
+    list.fold(0, |before, seq| {
         put(out, seq - before);
-        before = seq;
-    }
+        seq
+    });
 }
 
 fn get_list(reader: &mut Reader<'_>, mut each: impl FnMut(u64)) -> Result<(), Flaw> {
