@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::config::consumer::ConsumerConfig;
 use super::config::origins::StreamSourceInfo;
@@ -100,24 +101,29 @@ pub(crate) struct ConsumerList<'a> {
     pub(crate) consumers: Vec<ConsumerInfo<'a>>,
 }
 
-/// Subjects with their numbers of messages. They share a buffer, as a page has up to 100,000.
-#[derive(Clone, Debug, Default)]
+/// Subjects with their numbers of messages. A page has up to 100,000, so each is encoded in the step that finds it.
+#[derive(Debug, Default)]
 pub(crate) struct SubjectCounts {
-    texts: String,
-    counts: Vec<(std::ops::Range<usize>, u64)>,
+    /// A JSON object without its closing brace, or nothing.
+    json: Vec<u8>,
 }
 
 impl SubjectCounts {
     pub(crate) fn push(&mut self, subject: &[u8], count: u64) {
-        let start = self.texts.len();
-        self.texts += &String::from_utf8_lossy(subject);
-        self.counts.push((start..self.texts.len(), count));
+        self.json.push(if self.json.is_empty() { b'{' } else { b',' });
+        serde_json::to_writer(&mut self.json, &String::from_utf8_lossy(subject)).expect("a string always serialises");
+        self.json.push(b':');
+        serde_json::to_writer(&mut self.json, &count).expect("a number always serialises");
     }
-}
 
-impl Serialize for SubjectCounts {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.counts.iter().map(|(text, count)| (&self.texts[text.clone()], count)))
+    /// The object; `None` if it has no subject.
+    pub(crate) fn finish(mut self) -> Option<Box<RawValue>> {
+        if self.json.is_empty() {
+            return None;
+        }
+        self.json.push(b'}');
+        let json = String::from_utf8(self.json).expect("JSON is UTF-8");
+        Some(RawValue::from_string(json).expect("it was encoded here"))
     }
 }
 
@@ -133,7 +139,7 @@ pub(crate) struct StreamState {
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) num_subjects: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) subjects: Option<SubjectCounts>,
+    pub(crate) subjects: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "is_zero")]
     pub(crate) num_deleted: u64,
     #[serde(skip_serializing_if = "Option::is_none")]

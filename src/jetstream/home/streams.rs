@@ -525,7 +525,7 @@ impl Home {
         let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
         let page = if wish.matching > 0 { wish.page() } else { Page::default() };
-        state.subjects = Some(wish.subjects).filter(|_| page.total > page.offset);
+        state.subjects = wish.subjects.finish();
         if wish.request.deleted_details {
             let gaps = context.store.stream(of).into_iter().flat_map(Stream::gaps).take(DELETED_MAX);
             state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
