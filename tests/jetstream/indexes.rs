@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
+use crate::jetstream::worker::request;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{PATIENCE, Server, wait_until};
@@ -88,4 +89,33 @@ fn indexes_are_encrypted_and_built_again() {
     check(&server, 9);
     await_indexes(&store);
     check(&server, 10);
+}
+
+/// Each section has more parts and more matches than one step goes through.
+#[test]
+fn purges_of_many_keys_are_exact_side_by_side() {
+    const KEYS: usize = 24_000;
+    let config = Config::new("jetstream { store_dir: store }");
+    let server = config.server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    for stream in ["S", "T"] {
+        api.create_stream(stream, &json!({"subjects": [format!("{stream}.>")]}));
+        let publish = |key| format!("PUB {stream}.{key}.{} 0\r\n\r\n", ["even", "odd"][key % 2]);
+        api.0.send(String::from_iter((0..KEYS).map(publish)));
+        api.store(&format!("{stream}.last"), 1);
+    }
+    let purge_both = |api: &mut JsApi, filter: &str| {
+        let body = json!({"filter": filter, "keep": 1}).to_string();
+        api.0.send(request("$JS.API.STREAM.PURGE.S", &body) + &request("$JS.API.STREAM.PURGE.T", &body));
+        for answer in api.0.next_msgs(2) {
+            assert!(answer.text().contains(&format!(r#""purged":{}"#, KEYS / 2 - 1)), "{}", answer.text());
+        }
+    };
+    api.create_stream("FILLER", &json!({}));
+    (0..100).for_each(|_| drop(api.ask("FILLER", &"x".repeat(100_000))));
+    await_indexes(&server.dir().join("store"));
+    purge_both(&mut api, "*.*.odd");
+    purge_both(&mut api, "*.*.even");
+    let left = api.expect("STREAM.INFO.S", &json!({"subjects_filter": ">"}));
+    assert_eq!(left["state"]["subjects"], json!({"S.23998.even": 1, "S.23999.odd": 1, "S.last": 1}));
 }

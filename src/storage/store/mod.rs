@@ -98,7 +98,7 @@ use delivery::candidates::Candidates;
 use key_values::KeyValues;
 use memory::MemoryMessages;
 use reads::cache::{Cache, DecodedRun, MessageSearch};
-use reads::indexed::{Indexes, Selected};
+use reads::indexed::{Indexes, Matches, Selected};
 use turn::Wake;
 
 /// How a store is to work.
@@ -242,6 +242,8 @@ struct StreamSlot {
     passed_below: u64,
     /// What was read of a block that it wants details of.
     gathering: Option<Box<reads::Gathering>>,
+    /// What an index has found for it, and it has not taken yet.
+    matches: Option<Box<Matches>>,
     expiry_wait: Option<Box<expiry::ExpiryWait>>,
     /// Messages that may be needed no longer: see `interest.rs`.
     doubtful: Candidates,
@@ -619,6 +621,7 @@ impl StreamSlot {
             purged_below: 0,
             passed_below: 0,
             gathering: None,
+            matches: None,
             expiry_wait: None,
             doubtful: Candidates::default(),
             compresses: false,

@@ -255,6 +255,20 @@ impl Stream {
         Some(Block { from, upto: upto.min(stretch.upto), position: Some(stretch.entry.position) })
     }
 
+    /// The same with no more than `most` needed messages. One batch may hold tens of thousands.
+    pub(super) fn short_block_from(&self, from: u64, upto: u64, most: u64) -> Option<Block> {
+        let block = self.block_from(from, upto)?;
+        if self.needed_in(from..=block.upto) <= most {
+            return Some(block);
+        }
+        let (mut fits, mut exceeds) = (from + most - 1, block.upto);
+        while exceeds - fits > 1 {
+            let middle = fits + (exceeds - fits) / 2;
+            if self.needed_in(from..=middle) <= most { fits = middle } else { exceeds = middle }
+        }
+        Some(Block { upto: fits, ..block })
+    }
+
     /// The last part of a range that can be read at once.
     pub(super) fn block_back(&self, from: u64, upto: u64) -> Option<Block> {
         if self.config.is_memory() {

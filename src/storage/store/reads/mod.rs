@@ -507,6 +507,7 @@ impl Store {
             self.has_found |= slot.draft.is_settled();
             match settled {
                 Settled::Done => {
+                    slot.matches.take_if(|_| !slot.draft.is_gathering());
                     let due = slot.draft.on(&slot.stream).next_deadline(now);
                     return self.arm(Wake::Stream(of), due);
                 }
@@ -624,10 +625,11 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    /// Details of all messages in the runs.
+    /// Details of the messages of the block. A run may go on far beyond it.
     fn details(&self) -> impl Iterator<Item = Detail<'_>> {
         self.runs.iter().flat_map(|(seqs, run)| {
-            let messages = (run.index_of(seqs.start)..run.index_of(seqs.end)).map_while(|index| run.get(index));
+            let end = seqs.end.min(self.block.upto + 1);
+            let messages = (run.index_of(seqs.start)..run.index_of(end)).map_while(|index| run.get(index));
             messages.map(|(message, record_bytes)| Detail {
                 seq: message.seq,
                 time: message.time,

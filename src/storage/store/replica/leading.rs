@@ -299,7 +299,7 @@ impl Store {
         replica.role = Role::Follower;
         slot.meta.clone_from(&replica.committed.meta);
         slot.draft = Draft::without_limits(&slot.stream);
-        (slot.doubtful, slot.gathering) = Default::default();
+        (slot.doubtful, slot.gathering, slot.matches) = Default::default();
         (slot.purged_below, slot.passed_below) = (0, 0);
     }
 

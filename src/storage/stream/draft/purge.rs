@@ -28,7 +28,7 @@ const PURGE_SLICE: usize = 8192;
 /// Deciding and applying a removal takes at least as long as so many looks at a subject.
 const REMOVAL_WORK: u64 = 4;
 /// Messages of each entry if there are more, and the bytes of their accounts.
-const SLICE_MESSAGES: usize = (STEP / REMOVAL_WORK) as usize;
+pub(super) const SLICE_MESSAGES: usize = (STEP / REMOVAL_WORK) as usize;
 const SLICE_BYTES: usize = 512 << 10;
 /// Room that the log must have beside its reserve for a purge to record accounts: a slice, and some to spare.
 const ACCOUNTS_ROOM_BYTES: usize = 2 * SLICE_BYTES;

@@ -1,5 +1,6 @@
 //! Settling: what limits demand without a publish, and the reads that decisions need.
 
+use super::purge::SLICE_MESSAGES;
 use super::removing::Details;
 use super::*;
 use crate::storage::branches::{Branch, reach};
@@ -83,6 +84,11 @@ impl Draft {
             Target::Owed | Target::Overdue | Target::Fronts | Target::Gather(_) | Target::Head | Target::Recount => {}
         }
         self.on(stream).use_reading(now, &reading, &target, recorder);
+    }
+
+    /// Whether a purge or a rollup is under way, which may want more to be read after a settle is done.
+    pub(crate) fn is_gathering(&self) -> bool {
+        !self.gathers.is_empty()
     }
 
     /// Says if [`Draft::supply_matches`] would do for the block that the last settle has asked for.
@@ -244,7 +250,8 @@ impl Decider<'_> {
             self.draft.gathers.iter().position(|gather| !self.is_gathered(gather) && !gather.has_slice())
         {
             let gather = &self.draft.gathers[place];
-            return Some((Target::Gather(place), stream.block_from(self.next_live(gather.next), gather.last)));
+            let block = stream.short_block_from(self.next_live(gather.next), gather.last, SLICE_MESSAGES as u64);
+            return Some((Target::Gather(place), block));
         }
         // Owed messages still count on their subjects, so their accounts are applied first. The age limit goes first
         // too: readers wait for it, and each search may read the whole stream.
@@ -257,7 +264,8 @@ impl Decider<'_> {
             // The head has no gaps, and is not worth filling with many messages that are about to go.
             let from = stream.head.upto().max(stream.first - 1) + 1;
             let is_near = stream.live_in(from..=seq - 1) <= self.live_in(from..=seq - 1) + stream.grain.head as u64;
-            return Some((Target::Head, stream.block_from(from, stream.last).filter(|_| is_near)));
+            let block = stream.short_block_from(from, stream.last, stream.grain.head as u64);
+            return Some((Target::Head, block.filter(|_| is_near)));
         }
         let recount = self.uncounted().map(|rest| (Target::Recount, stream.block_from(*rest.start(), *rest.end())));
         self.wanted_for_crowd().or(vague.map(|id| (Target::Last(id), None))).or(recount)

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(in crate::storage::store) use self::selection::{Selected, Selection};
+pub(in crate::storage::store) use self::selection::{Matches, Selected, Selection};
 use self::slices::SliceRead;
 pub use self::upkeep::Indexing;
 use self::upkeep::{Chore, Upkeep};
@@ -66,8 +66,6 @@ pub(in crate::storage::store) struct Indexes {
     scanned_bytes: usize,
     /// The last answer: a batch get asks for the same with each message.
     recent: Option<Selected>,
-    /// What a stream has not taken yet of the last answer.
-    unsupplied: Option<selection::Matches>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -108,7 +106,7 @@ impl Indexes {
     /// `found` are the segments that may have one.
     pub(in crate::storage::store) fn new(indexing: Indexing, found: impl Iterator<Item = OpenSegment>) -> Self {
         let (upkeep, jobs, waiters) = (Upkeep::new(indexing, found), HashMap::new(), HashMap::new());
-        Self { upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None, unsupplied: None }
+        Self { upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None }
     }
 
     /// Whether a request is one of its own.

@@ -21,6 +21,10 @@ use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream, SubjectSear
 
 /// When a turn has gone through so many bytes of parts, further questions wait for the next.
 const TURN_BYTES: usize = 128 << 10;
+/// A stream goes through so many parts in a turn, of about 4 KiB each. A section may have hundreds.
+const STEP_PARTS: usize = if cfg!(test) { 2 } else { 16 };
+/// It takes so many matches at a time, as it looks up the subject of each.
+const STEP_MATCHES: usize = 1024;
 /// The Bloom filter is asked for so many subjects at most.
 const BLOOM_SUBJECTS_MAX: usize = 8;
 
@@ -56,12 +60,14 @@ struct Span {
 
 /// Selected messages with their details, ascending, for a stream that takes them step by step.
 #[derive(Debug)]
-pub(super) struct Matches {
+pub(in crate::storage::store) struct Matches {
     key: SelectionKey,
     seqs: RangeInclusive<u64>,
     subjects: Vec<u8>,
     /// Each with its part of `subjects`.
     found: Vec<(Posting, Range<usize>)>,
+    /// The parts that are still to be gone through. Until then `found` is incomplete and not sorted.
+    unscanned: Vec<Bytes>,
 }
 
 impl Matches {
@@ -150,7 +156,9 @@ impl Store {
             None if span.section.is_none() => Arc::new(Selection { key, seqs: Vec::new() }),
             None => {
                 let mut seqs = Vec::new();
-                known!(self.scan(&span, &key.filters, waiter, |_, posting| seqs.push(posting.seq)));
+                let parts = known!(self.subject_parts(&span, &key.filters, waiter));
+                known!(self.await_scan_budget(waiter));
+                known!(self.scan(&span, &parts, &key.filters, |_, posting| seqs.push(posting.seq)));
                 seqs.sort_unstable();
                 seqs.shrink_to_fit();
                 let selection = Arc::new(Selection { key, seqs });
@@ -189,14 +197,12 @@ impl Store {
         }
         let matches = known!(self.matches_in(of, &span, filters.into(), from..=upto));
         let found = matches.within(from..=upto);
-        // The stream looks up the subject of each, so it gets a step's worth.
-        let step = work::STEP as usize;
-        if found.len() > step && is_backward {
-            from = found[found.len() - step].0.seq.min(nearest);
-        } else if found.len() > step {
-            upto = found[step - 1].0.seq.max(nearest);
+        if found.len() > STEP_MATCHES && is_backward {
+            from = found[found.len() - STEP_MATCHES].0.seq.min(nearest);
+        } else if found.len() > STEP_MATCHES {
+            upto = found[STEP_MATCHES - 1].0.seq.max(nearest);
         }
-        let (has_more, found) = (found.len() > step, matches.within(from..=upto));
+        let (has_more, found) = (found.len() > STEP_MATCHES, matches.within(from..=upto));
         // A message in pieces has to be read for its size, so the answer ends before the nearest one.
         let stream = self.stream(of).expect("no read ends a stream");
         let mut in_pieces =
@@ -216,8 +222,14 @@ impl Store {
         self.decide_unasked(now, of, |stream, draft, recorder| {
             draft.supply_matches(stream, now, from..=upto, details, recorder);
         });
-        self.indexes.unsupplied = has_more.then_some(matches);
+        if has_more {
+            *self.kept_matches(of) = Some(matches);
+        }
         Indexed::Known(())
+    }
+
+    fn kept_matches(&mut self, of: Incarnation) -> &mut Option<Box<Matches>> {
+        &mut self.streams.get_mut(&of).expect("no read ends a stream").matches
     }
 
     /// At least what the filters select of some numbers of a span.
@@ -227,15 +239,31 @@ impl Store {
         span: &Span,
         filters: Box<[Box<[u8]>]>,
         seqs: RangeInclusive<u64>,
-    ) -> Indexed<Matches> {
+    ) -> Indexed<Box<Matches>> {
         let seqs = *seqs.start().max(span.seqs.start())..=*seqs.end().min(span.seqs.end());
         let key = span.key(of, filters);
-        let covers = |it: &mut Matches| it.key == key && it.seqs.contains(seqs.start()) && it.seqs.contains(seqs.end());
-        if let Some(kept) = self.indexes.unsupplied.take_if(covers) {
-            return Indexed::Known(kept);
+        let waiter = Wake::Stream(of);
+        let covers = |it: &Matches| it.key == key && it.seqs.contains(seqs.start()) && it.seqs.contains(seqs.end());
+        if let Some(complete) = self.kept_matches(of).take_if(|it| covers(it) && it.unscanned.is_empty()) {
+            return Indexed::Known(complete);
         }
-        let (mut subjects, mut found) = (Vec::new(), Vec::new());
-        known!(self.scan(span, &key.filters, Wake::Stream(of), |subject, posting| {
+        if span.section.is_some() {
+            known!(self.await_scan_budget(waiter));
+        }
+        let mut matches = match self.kept_matches(of).take_if(|it| covers(it)) {
+            Some(begun) => begun,
+            None => {
+                let unscanned = known!(self.subject_parts(span, &key.filters, waiter));
+                Box::new(Matches { key, seqs, subjects: Vec::new(), found: Vec::new(), unscanned })
+            }
+        };
+        let Matches { key, seqs, subjects, found, unscanned } = &mut *matches;
+        // A small cache would not keep the directory for the next step. Two scans that displace each other would never end.
+        let is_divided = unscanned.len() > STEP_PARTS
+            && self.cache.is_roomy()
+            && self.kept_matches(of).take().is_none_or(|displaced| displaced.unscanned.is_empty());
+        let later = if is_divided { unscanned.split_off(STEP_PARTS) } else { Vec::new() };
+        known!(self.scan(span, &std::mem::replace(unscanned, later), &key.filters, |subject, posting| {
             if seqs.contains(&posting.seq) {
                 if !subjects.ends_with(subject) {
                     subjects.extend_from_slice(subject);
@@ -243,8 +271,12 @@ impl Store {
                 found.push((posting, subjects.len() - subject.len()..subjects.len()));
             }
         }));
+        if is_divided {
+            *self.kept_matches(of) = Some(matches);
+            return self.await_next_turn(waiter);
+        }
         found.sort_unstable_by_key(|(posting, _)| posting.seq);
-        Indexed::Known(Matches { key, seqs, subjects, found })
+        Indexed::Known(matches)
     }
 
     fn span(&mut self, of: Incarnation, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
@@ -297,15 +329,9 @@ impl Store {
         self.read_parts(index, &missing, &PartKind::Bloom, Some(waiter))
     }
 
-    /// Visits what the filters select of a section, subject by subject.
-    fn scan(
-        &mut self,
-        span: &Span,
-        filters: &[Box<[u8]>],
-        waiter: Wake,
-        mut each: impl FnMut(&[u8], Posting),
-    ) -> Indexed<()> {
-        let Some((directory, section)) = &span.section else { return Indexed::Known(()) };
+    /// The parts of a section that may have subjects which the filters select.
+    fn subject_parts(&mut self, span: &Span, filters: &[Box<[u8]>], waiter: Wake) -> Indexed<Vec<Bytes>> {
+        let Some((directory, section)) = &span.section else { return Indexed::Known(Vec::new()) };
         let (mut cached, mut missing) = (Vec::new(), Vec::new());
         let parts = directory.subject_parts(section, filters);
         for part in &parts {
@@ -320,15 +346,33 @@ impl Store {
             let kind = PartKind::Subjects(Arc::clone(directory));
             return self.read_parts(span.index, wanted, &kind, Some(waiter));
         }
-        if self.indexes.scanned_bytes >= TURN_BYTES && self.cache.is_roomy() {
-            self.wake(waiter);
-            self.has_found = true;
-            return Indexed::Wait;
-        }
-        for bytes in cached {
+        Indexed::Known(cached)
+    }
+
+    fn await_scan_budget(&mut self, waiter: Wake) -> Indexed<()> {
+        let is_spent = self.indexes.scanned_bytes >= TURN_BYTES && self.cache.is_roomy();
+        if is_spent { self.await_next_turn(waiter) } else { Indexed::Known(()) }
+    }
+
+    fn await_next_turn<T>(&mut self, waiter: Wake) -> Indexed<T> {
+        self.wake(waiter);
+        self.has_found = true;
+        Indexed::Wait
+    }
+
+    /// Visits what the filters select of some parts of a section, subject by subject.
+    fn scan(
+        &mut self,
+        span: &Span,
+        parts: &[Bytes],
+        filters: &[Box<[u8]>],
+        mut each: impl FnMut(&[u8], Posting),
+    ) -> Indexed<()> {
+        let Some((_, section)) = &span.section else { return Indexed::Known(()) };
+        for bytes in parts {
             self.indexes.scanned_bytes += bytes.len();
             work::count(bytes.len() as u64 * work::STEP / TURN_BYTES as u64);
-            if section.visit(&bytes, filters, &mut each).is_err() {
+            if section.visit(bytes, filters, &mut each).is_err() {
                 self.distrust(span.index);
                 return Indexed::Unknown;
             }
