@@ -100,3 +100,33 @@ fn a_leader_with_a_full_follower_stays_while_the_other_catches_up() {
         world.recover();
     }
 }
+
+#[test]
+fn full_followers_replace_the_leader_that_they_block_without_a_wait() {
+    let leaderless_ns = |seed: u64| {
+        let has_three = |world: &World| world.histories[0].roster.members.len() == 3;
+        let mut world = (seed << 5..).map(world_to_fill).find(has_three).expect("there are seeds without end");
+        world.shared.large_one_in = 1;
+        let members = world.histories[0].roster.members.clone();
+        let leads = |world: &World, at: usize| world.servers[at].process.iter().any(|it| it.tenures.contains_key(&0));
+        world.await_sleep();
+        for member in &members {
+            if !leads(&world, *member) {
+                world.limit_disk(*member, 10 << 20);
+            }
+        }
+        let (mut led_at, mut longest) = (world.shared.now, 0);
+        for _ in 0..80 {
+            (0..3).for_each(|_| world.ask(0, Ask::Publish));
+            world.run_for(100 * MS);
+            if members.iter().any(|member| leads(&world, *member)) {
+                led_at = world.shared.now;
+            }
+            longest = longest.max(world.shared.now - led_at);
+        }
+        longest
+    };
+    let longest = Vec::from_iter((0..8).map(leaderless_ns));
+    assert!(longest.iter().any(|ns| *ns > 0), "no leader has resigned");
+    assert!(longest.iter().all(|ns| *ns < SECOND), "{longest:?}");
+}

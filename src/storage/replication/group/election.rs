@@ -137,8 +137,15 @@ impl Group {
     pub(super) fn schedule_campaign(&mut self, cx: &mut Context<'_>, absent: Option<ServerId>, delay_ns: i64) {
         let links = &cx.common.links;
         let rivals = self.node.members().voters.iter().filter(|voter| Some(**voter) != absent);
-        let before = rivals.filter(|rival| self.precedes(**rival, self.state.me) && self.is_reachable(links, **rival));
-        let wait_ns = before.count() as i64 * STAGGER_NS + if links.fitness() == Fitness::Fit { 0 } else { UNFIT_NS };
+        let mut rivals = rivals.filter(|rival| self.is_reachable(links, **rival));
+        let before = rivals.clone().filter(|rival| self.precedes(**rival, self.state.me)).count();
+        let defers = match links.fitness() {
+            Fitness::Fit => false,
+            Fitness::Unfit => true,
+            // If none has room, waiting only keeps clients from their refusals and their purges.
+            Fitness::Full | Fitness::Exhausted => rivals.any(|rival| self.fitness_of(links, *rival) == Fitness::Fit),
+        };
+        let wait_ns = before as i64 * STAGGER_NS + if defers { UNFIT_NS } else { 0 };
         self.following.campaign_at = cx.now + delay_ns + wait_ns;
     }
 
