@@ -332,11 +332,16 @@ impl Store {
                 }
                 concerned.extend(numbers);
             }
-            for range in &removed.ranges {
-                slot.doubtful.removed(range.clone());
+            removed.ranges.iter().for_each(|range| slot.doubtful.removed(range.clone()));
+            if let Some(last) = removed.ranges.iter().map(|range| *range.end()).max() {
                 for (number, entry) in &mut slot.consumers {
-                    entry.consumer.removed(*range.start(), *range.end());
-                    entry.uncount_range(&slot.stream, range);
+                    let may_hold = entry.consumer.lowest_held().is_some_and(|lowest| lowest <= last);
+                    if may_hold || !entry.consumer.config().filters.is_empty() {
+                        for range in &removed.ranges {
+                            entry.consumer.removed(*range.start(), *range.end());
+                            entry.uncount_range(&slot.stream, range);
+                        }
+                    }
                     concerned.push(*number);
                 }
             }
