@@ -137,21 +137,32 @@ fn an_increment_costs_about_as_much_as_storing_its_result() {
     assert!(counted < 5 * plain + 20, "{counted} ticks against {plain}");
 }
 
-/// One read brings all the lists, and the get behind them.
+/// Sends requests and a get in one write. The get must not wait for all of them.
+fn assert_take_turns(api: &mut JsApi, request: impl Fn(usize) -> (String, Value)) {
+    const COUNT: usize = 150;
+    let command =
+        |(call, body): (String, Value)| format!("PUB $JS.API.{call} _JS {}\r\n{body}\r\n", body.to_string().len());
+    api.0
+        .send(String::from_iter((0..COUNT).map(&request).map(command)) + "PUB $JS.API.DIRECT.GET.S.none _JS 0\r\n\r\n");
+    let answers = api.0.next_msgs(COUNT + 1);
+    answers.iter().for_each(|answer| assert!(!answer.text().contains("error"), "{}", answer.text()));
+    assert!(answers[..COUNT].iter().any(|answer| answer.payload.is_empty()), "the get waits for {}", request(0).0);
+}
+
 #[test]
-fn pipelined_lists_do_not_hold_up_other_work() {
-    const LISTS: usize = 500;
+fn pipelined_requests_do_not_hold_up_other_work() {
     let server = Config::new(CONFIG).server().shards(1).start();
     let mut api = JsApi::new(server.requester());
-    api.create_stream("S", &json!({"allow_direct": true}));
-    for call in ["STREAM.NAMES", "STREAM.LIST", "CONSUMER.NAMES.S", "CONSUMER.LIST.S"] {
-        let lists = format!("PUB $JS.API.{call} _JS 0\r\n\r\n").repeat(LISTS);
-        api.0.send(format!("{lists}PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n"));
-        let answers = api.0.next_msgs(LISTS + 1);
-        assert_eq!(
-            answers.iter().filter(|it| it.text().contains("total") && !it.text().contains("error")).count(),
-            LISTS
-        );
-        assert!(answers[..LISTS / 2].iter().any(|it| it.payload.is_empty()), "the get waits for {call}");
+    api.create_stream(
+        "S",
+        &json!({"subjects": ["s.*"], "allow_direct": true, "storage": "memory", "retention": "workqueue"}),
+    );
+    for call in ["STREAM.NAMES", "STREAM.LIST", "STREAM.INFO.S", "CONSUMER.NAMES.S", "CONSUMER.LIST.S"] {
+        assert_take_turns(&mut api, |_| (call.to_owned(), json!({})));
     }
+    assert_take_turns(&mut api, |number| {
+        let config = json!({"durable_name": number.to_string(), "ack_policy": "explicit", "filter_subject": format!("s.{number}")});
+        (format!("CONSUMER.CREATE.S.{number}"), json!({"stream_name": "S", "config": config}))
+    });
+    assert_take_turns(&mut api, |_| ("STREAM.PURGE.S".to_owned(), json!({})));
 }

@@ -26,6 +26,7 @@ use self::start::StartSearch;
 use super::definitions::Answer;
 use super::quota::memory_of_record;
 use super::scans::Lane;
+use super::scans::{FEW_CONSUMERS, count_consumers};
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
@@ -270,8 +271,10 @@ impl Home {
     ) {
         match self.read_creation(context, &asker, call, headers, body) {
             Ok(mut creation) => {
-                let scans =
-                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
+                let stream = &self.streams[&creation.of];
+                let scans = stream.config.retention == RetentionPolicy::WorkQueue
+                    && stream.consumers.len() > FEW_CONSUMERS
+                    || matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
                         && self.find_consumer(creation.of, creation.name.as_bytes()).is_none();
                 creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
                 self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation)));
@@ -348,6 +351,7 @@ impl Home {
         let is_refused =
             !config.copies() && known.is_some_and(|key| policies(&self.consumers[&key].config) != policies(config));
         if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
+            count_consumers(entry.consumers.len());
             config.check_work_queue(others())?;
         }
         Ok(known)
