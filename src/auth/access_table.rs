@@ -2,15 +2,18 @@
 //!
 //! An [`AccessTable`] is made of the configuration and never changes; all shards share it. Accounts are numbered: the
 //! number is what connections, interest and messages between shards carry. When the configuration is read again a new
-//! table [follows](AccessTable::successor), in which accounts keep their numbers. The number of an account that is gone
-//! names no other one, since messages of it may still be on their way. An account that has not changed keeps its
+//! table [follows](AccessTable::successor), in which accounts keep their numbers. An account that has not changed keeps its
 //! [`AccountFacts`] too, so that shards and services attend only to [the others](AccessTable::changed_since).
+//!
+//! An account that is gone stays in the tables, without users and rights, while anything [holds](AccountHold) it. The next
+//! table after that *retires* it, and all free what they had for it. No number is ever given again, since messages may still
+//! carry it: a retired one means an account in which nobody is, and the same name comes back under a new one.
 
 mod changes;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -18,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::changes::{Description, Environment};
 use super::accounts::crossings::{Crossings, ServiceCrossing};
 use super::accounts::load::AccountLoad;
+use super::accounts::map::AccountMap;
 use super::accounts::mapping::Mappings;
 use super::accounts::trust::{AccountTokens, Resolved, Trust};
 use super::accounts::wanted::WantedAccounts;
@@ -36,25 +40,20 @@ use crate::config::{DEFAULT_ACCOUNT, Options, Secret};
 use crate::wire::jwt::{moment, unix_seconds};
 use crate::wire::tls::{Subject, SubjectKey, TlsOptions};
 
-/// An account, by its place in the [`AccessTable`]: what connections, interest and messages between shards carry.
+/// An account, by its number in the [`AccessTable`]: what connections, interest and messages between shards carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AccountNo(pub(crate) u32);
 
 impl AccountNo {
     /// [`DEFAULT_ACCOUNT`] in every table.
     pub const DEFAULT: Self = Self(0);
+}
 
-    /// The account at a place of a list of all accounts.
-    #[must_use]
-    pub(crate) fn at(index: usize) -> Self {
-        Self(index as u32)
-    }
-
-    /// Its place in a list of all accounts.
-    #[must_use]
-    pub(crate) fn index(self) -> usize {
-        self.0 as usize
-    }
+/// While this lives, an account that is gone is not retired, and so comes back under the same number. The memory that is
+/// charged for its streams has the same effect, and so has each table in which it is present: nobody misses that it has gone.
+#[derive(Debug, Default)]
+pub(crate) struct AccountHold {
+    _load: Option<Arc<AccountLoad>>,
 }
 
 /// Users, accounts, and how clients identify themselves.
@@ -64,7 +63,9 @@ pub struct AccessTable {
     version: u64,
     /// The version of the last table that was made for other options, or another time.
     reloaded_at: u64,
-    accounts: Vec<Arc<AccountFacts>>,
+    accounts: AccountMap<Arc<AccountFacts>>,
+    /// Above all that were ever given.
+    next_number: u32,
     numbers: Arc<HashMap<Arc<[u8]>, AccountNo>>,
     environment: Environment,
     system: Option<AccountNo>,
@@ -189,7 +190,8 @@ impl AccessTable {
         Self {
             version,
             reloaded_at: version,
-            accounts: Vec::new(),
+            accounts: AccountMap::default(),
+            next_number: 0,
             environment: Environment::default(),
             numbers: Default::default(),
             system: None,
@@ -212,6 +214,7 @@ impl AccessTable {
         let access = &options.access;
         let mut table = Self {
             accounts: before.accounts.clone(),
+            next_number: before.next_number,
             numbers: before.numbers.clone(),
             environment: before.environment.clone(),
             resolved: before.resolved.clone(),
@@ -221,6 +224,7 @@ impl AccessTable {
         if let Some(tokens) = tokens {
             (table.resolved.tokens, table.reloaded_at) = (tokens, before.reloaded_at);
         }
+        table.retire_accounts();
         let default = table.number(DEFAULT_ACCOUNT);
         debug_assert_eq!(default, AccountNo::DEFAULT, "it is the first of the first table");
         table.add_users(default, &access.users, access.default_permissions.as_ref());
@@ -236,10 +240,10 @@ impl AccessTable {
             configured.push((number, Arc::new(Account { users: Vec::new(), ..account.clone() })));
         }
         table.system = (!access.no_system_account).then(|| table.number(access.system_account_name()));
-        let mut described = vec![Description::default(); table.accounts.len()];
-        configured.iter().for_each(|(number, account)| described[number.index()].settings = Some(account));
+        let mut described = table.accounts.with_defaults::<Description<'_>>();
+        configured.iter().for_each(|(number, account)| described[*number].settings = Some(account));
         for it in trust.iter().flat_map(Trust::accounts) {
-            described[it.number.index()] = Description { settings: it.settings.as_ref(), token: Some(&it.token) };
+            described[it.number] = Description { settings: it.settings.as_ref(), token: Some(&it.token) };
         }
         table.renew_accounts(options, &described);
         table.trust = trust.map(Arc::new);
@@ -317,11 +321,34 @@ impl AccessTable {
     /// The number of an account, a new one if it is not known.
     fn number(&mut self, name: &str) -> AccountNo {
         self.account_named(name.as_bytes()).unwrap_or_else(|| {
-            let (number, facts) = (AccountNo::at(self.accounts.len()), AccountFacts::new(name));
+            let number = (self.next_number..u32::MAX).map(AccountNo).find(|it| self.accounts.has_hint_for(*it));
+            let (number, facts) = (number.expect("no server loads billions of accounts"), AccountFacts::new(name));
+            self.next_number = number.0 + 1;
             Arc::make_mut(&mut self.numbers).insert(facts.name.clone().into(), number);
-            self.accounts.push(Arc::new(facts));
+            self.accounts.insert(number, Arc::new(facts));
             number
         })
+    }
+
+    /// Leaves out the accounts that were gone in the table before, and that nothing holds.
+    fn retire_accounts(&mut self) {
+        self.accounts.retain(|_, facts| {
+            let stays = facts.is_present() || Arc::strong_count(&facts.load) > 1;
+            if !stays {
+                Arc::make_mut(&mut self.numbers).remove(facts.name.as_bytes());
+            }
+            stays
+        });
+    }
+
+    /// Whether a number is of the past. One that is neither here nor retired comes with a later table.
+    pub(crate) fn is_retired(&self, number: AccountNo) -> bool {
+        number.0 < self.next_number && self.accounts.get(number).is_none()
+    }
+
+    /// Keeps an account from being retired.
+    pub(crate) fn hold(&self, number: AccountNo) -> AccountHold {
+        AccountHold { _load: self.accounts.get(number).map(|facts| facts.load.clone()) }
     }
 
     /// The accounts that operators vouch for now.
@@ -347,7 +374,7 @@ impl AccessTable {
     /// When the token of an account expires, seconds since 1970, if it ever does.
     #[must_use]
     pub(crate) fn account_expires(&self, account: AccountNo) -> Option<i64> {
-        self.token(&self.accounts.get(account.index())?.name)?.expires
+        self.token(&self.accounts.get(account)?.name)?.expires
     }
 
     /// The JWT of the account of this name.
@@ -413,7 +440,7 @@ impl AccessTable {
 
     /// Whether `importer` imports the service that `exporter` exports under this subject.
     pub(crate) fn has_service_import(&self, importer: AccountNo, exporter: AccountNo, exported: &str) -> bool {
-        let crossings = self.accounts.get(importer.index()).and_then(|facts| facts.crossings.as_ref());
+        let crossings = self.accounts.get(importer).and_then(|facts| facts.crossings.as_ref());
         let mut services = crossings.into_iter().flat_map(|crossings| crossings.services.values());
         services.any(|service| service.to == exporter && *service.exported == *exported)
     }
@@ -424,16 +451,15 @@ impl AccessTable {
         self.version
     }
 
-    /// The accounts, by number. Those that are gone are among them, without users.
+    /// The accounts, by number. Those that are gone are among them until they are retired.
     #[must_use]
-    pub(crate) fn accounts(&self) -> &[Arc<AccountFacts>] {
+    pub(crate) fn accounts(&self) -> &AccountMap<Arc<AccountFacts>> {
         &self.accounts
     }
 
     /// The accounts that are not gone.
     pub(crate) fn present(&self) -> impl Iterator<Item = (AccountNo, &AccountFacts)> {
-        let all = self.accounts.iter().enumerate().map(|(index, facts)| (AccountNo::at(index), &**facts));
-        all.filter(|(_, facts)| facts.is_configured() || facts.token.is_some())
+        self.accounts.iter().map(|(number, facts)| (number, &**facts)).filter(|(_, facts)| facts.is_present())
     }
 
     /// The account of the server's own events, if there is one.
@@ -441,10 +467,18 @@ impl AccessTable {
         self.system
     }
 
-    /// One of them.
+    /// One of them. One that is retired has no name and no rights.
+    #[inline]
     #[must_use]
     pub(crate) fn account(&self, number: AccountNo) -> &AccountFacts {
-        &self.accounts[number.index()]
+        self.accounts.get(number).map_or_else(|| self.retired_account(number), Arc::as_ref)
+    }
+
+    #[cold]
+    fn retired_account(&self, number: AccountNo) -> &AccountFacts {
+        static RETIRED: LazyLock<AccountFacts> = LazyLock::new(|| AccountFacts::new(""));
+        assert!(self.is_retired(number), "{number:?} is of a later table");
+        &RETIRED
     }
 
     /// Whether a client has to log in before it may do anything.
@@ -567,6 +601,11 @@ impl AccountFacts {
             settings: None,
             token: None,
         }
+    }
+
+    /// Whether it is not gone. Its JWT may have expired.
+    pub(crate) fn is_present(&self) -> bool {
+        self.is_configured() || self.token.is_some()
     }
 
     /// Whether something in force describes it.

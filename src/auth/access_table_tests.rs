@@ -79,7 +79,7 @@ fn users_belong_to_accounts() {
     options.access.no_auth_user = Some("a".into());
     options.access.system_account = Some("B".into());
     let table = AccessTable::new(&options);
-    let names: Vec<_> = table.accounts().iter().map(|account| (&*account.name, account.is_system)).collect();
+    let names: Vec<_> = table.accounts().values().map(|account| (&*account.name, account.is_system)).collect();
     assert_eq!(names, [("$G", false), ("A", false), ("B", true)]);
     for (name, pass, expected) in [
         (Some("global"), Some("g"), "$G"),
@@ -93,7 +93,7 @@ fn users_belong_to_accounts() {
     ] {
         assert_eq!(verdict(&table, &connect(name, pass, None)), expected, "{name:?} {pass:?}");
     }
-    let full = &table.accounts()[2];
+    let full = &table.accounts()[AccountNo(2)];
     assert!(full.enter() && full.enter() && !full.enter());
     full.leave();
     assert!(full.enter());
@@ -232,20 +232,32 @@ fn numbers_of_accounts_last() {
         options
     };
     let names = |table: &AccessTable| -> Vec<String> {
-        table.accounts().iter().map(|account| account.name.to_string()).collect()
+        table.accounts().values().map(|account| account.name.to_string()).collect()
     };
     let first = AccessTable::new(&of(&["A", "B"]));
     assert_eq!(names(&first), ["$G", "A", "B", "$SYS"]);
-    assert!(first.accounts()[2].enter());
+    assert!(first.accounts()[AccountNo(2)].enter());
     let second = first.successor(&of(&["C", "B"]));
     assert_eq!(names(&second), ["$G", "A", "B", "$SYS", "C"]);
-    assert!(second.accounts()[3].is_system && !second.accounts()[2].enter());
-    assert_eq!(second.accounts()[1].limits, AccountLimits::default());
-    second.accounts()[2].leave();
-    assert!(first.accounts()[2].enter());
+    assert!(second.accounts()[AccountNo(3)].is_system && !second.accounts()[AccountNo(2)].enter());
+    assert_eq!(second.accounts()[AccountNo(1)].limits, AccountLimits::default());
+    second.accounts()[AccountNo(2)].leave();
+    assert!(first.accounts()[AccountNo(2)].enter());
     let third = second.successor(&of(&["D", "A"]));
     assert_eq!(names(&third), ["$G", "A", "B", "$SYS", "C", "D"]);
     assert_eq!(third.version(), 2);
+
+    let (number, mut table) = (third.account_named(b"A").unwrap(), third.successor(&of(&[])));
+    let hold = table.hold(number);
+    drop((first, second, third));
+    table = table.successor(&of(&[]));
+    assert_eq!(names(&table), ["$G", "A", "$SYS"]);
+    drop(hold);
+    for name in ["A", "B", "C"].repeat(100) {
+        table = table.successor(&of(&[name]));
+        assert!(table.is_retired(number) && !table.account(number).is_configured());
+        assert!(names(&table).len() <= 4 && table.numbers.len() <= 4);
+    }
 }
 
 #[test]

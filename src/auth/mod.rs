@@ -36,7 +36,9 @@ pub(crate) mod verify;
 
 pub use self::rights::permissions::{PermissionsId, Permits, Receives};
 pub use self::rights::rules::Looks;
+pub(crate) use access_table::AccountHold;
 pub use access_table::{AccessTable, AccountNo};
+pub(crate) use accounts::map::AccountMap;
 pub use grant::{Basis, Grant};
 pub use judge::{Client, LoginVerdict};
 pub(crate) use proxies::Proxy;

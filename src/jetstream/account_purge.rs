@@ -69,7 +69,8 @@ impl AccountPurges {
     pub(super) fn begin(&mut self, office: &mut Office<'_>, catalog: &mut Catalog, request: Passed<'_>) {
         let account = &*account(request);
         forget(office.server, catalog, account);
-        let change = office.server.accounts.number_of(account).map(|account| office.uncommitted.begin(account));
+        let accounts = &office.server.accounts;
+        let change = accounts.number_of(account).map(|account| office.uncommitted.begin(accounts, account));
         self.last_number += 1;
         let (number, shards_left) = (self.last_number, office.places.shards());
         self.requests.insert(

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use crate::auth::accounts::load::AccountLoad;
-use crate::auth::{AccessTable, AccountNo};
+use crate::auth::{AccessTable, AccountHold, AccountMap, AccountNo};
 use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
 use crate::shard::service::interest::imports_service;
 
@@ -34,6 +34,12 @@ impl<T> Figures<T> {
     }
 }
 
+impl Figures {
+    pub(crate) fn is_zero(&self) -> bool {
+        self.all().all(|figure| *figure == 0)
+    }
+}
+
 fn read(figure: &AtomicI64) -> i64 {
     figure.load(Ordering::SeqCst)
 }
@@ -43,6 +49,8 @@ fn read(figure: &AtomicI64) -> i64 {
 struct Totals {
     /// Bytes on disk, and in memory.
     stored: [AtomicI64; 2],
+    /// Requests and refusals of the accounts that are retired.
+    of_retired: [AtomicI64; 2],
     /// The accounts whose figures other servers have not been told yet.
     changed: Mutex<Vec<Arc<str>>>,
     /// Something has changed since the last report.
@@ -120,7 +128,20 @@ impl Usage {
         read(&self.here.refusals).unsigned_abs()
     }
 
-    /// These two of all servers.
+    /// These two of all accounts that this server has retired.
+    pub(crate) fn requests_of_retired(&self) -> [u64; 2] {
+        self.of_server.of_retired.each_ref().map(|it| read(it).unsigned_abs())
+    }
+
+    /// Leaves its requests to the server's totals, so that the other servers are told to forget them.
+    fn retire(&self) {
+        for (own, total) in [&self.here.requests, &self.here.refusals].into_iter().zip(&self.of_server.of_retired) {
+            total.fetch_add(own.swap(0, Ordering::SeqCst), Ordering::SeqCst);
+        }
+        self.note_change();
+    }
+
+    /// Its requests and refusals on all servers.
     pub(crate) fn requests_in_cluster(&self) -> (u64, u64) {
         let [requests, refusals] =
             [&self.elsewhere.requests, &self.elsewhere.refusals].map(|it| read(it).unsigned_abs());
@@ -140,6 +161,10 @@ impl Usage {
 
     fn add(&self, figure: &AtomicI64, amount: i64) {
         figure.fetch_add(amount, Ordering::SeqCst);
+        self.note_change();
+    }
+
+    fn note_change(&self) {
         if raise(&self.is_changed) {
             self.of_server.changed.lock().unwrap_or_else(PoisonError::into_inner).push(self.name.clone());
             self.of_server.note_change();
@@ -184,6 +209,17 @@ impl Ledger {
         let new = || Arc::new(Usage { name: name.clone(), of_server: self.of_server.clone(), ..Usage::default() });
         known.entry(name.clone()).or_insert_with(new).clone()
     }
+
+    /// Forgets the accounts that no shard has, and that have nothing on any server.
+    fn sweep(&self, is_reported: bool) {
+        let mut known = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, it| {
+            Arc::strong_count(it) > 1 || it.here.all().chain(it.elsewhere.all()).any(|it| read(it) != 0)
+        });
+        if !is_reported {
+            self.of_server.changed.lock().unwrap_or_else(PoisonError::into_inner).retain(|it| known.contains_key(it));
+        }
+    }
 }
 
 /// An account.
@@ -216,6 +252,7 @@ impl Account {
 pub(crate) struct AccountChanges {
     /// In ascending order.
     pub(crate) accounts: Vec<AccountNo>,
+    pub(crate) retired: Vec<AccountNo>,
     /// The options may be others, or the accounts that may have streams.
     pub(crate) concerns_cluster: bool,
 }
@@ -223,7 +260,7 @@ pub(crate) struct AccountChanges {
 /// All accounts, by number.
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
-    list: Arc<Vec<Account>>,
+    list: Arc<AccountMap<Account>>,
     ledger: Ledger,
     access: Option<Arc<AccessTable>>,
 }
@@ -233,10 +270,16 @@ impl Accounts {
         Self { list: Arc::default(), ledger, access: None }
     }
 
-    /// Takes over what the configuration says.
-    pub(crate) fn learn(&mut self, access: &Arc<AccessTable>) -> AccountChanges {
+    /// Takes over what the configuration says. `is_reported`: other servers are told what accounts use.
+    pub(crate) fn learn(&mut self, access: &Arc<AccessTable>, is_reported: bool) -> AccountChanges {
         let before = self.access.replace(access.clone());
         let (list, accounts) = (Arc::make_mut(&mut self.list), access.changed_since(before.as_deref()));
+        let retired = before.as_ref().map(|before| access.retired_since(before)).unwrap_or_default();
+        if !retired.is_empty() {
+            retired.iter().for_each(|number| list[*number].usage.retire());
+            list.retain(|number, _| !access.is_retired(number));
+            self.ledger.sweep(is_reported);
+        }
         let mut concerns_cluster = before.is_none_or(|before| !access.has_options_of(&before));
         for number in &accounts {
             let facts = access.account(*number);
@@ -247,14 +290,10 @@ impl Accounts {
                 tiers: facts.tiers.clone(),
                 usage: self.ledger.of(&facts.name),
             };
-            concerns_cluster |=
-                list.get(number.index()).is_some_and(|it| it.limits.is_some()) != account.limits.is_some();
-            match list.get_mut(number.index()) {
-                Some(known) => *known = account,
-                None => list.push(account),
-            }
+            concerns_cluster |= list.get(*number).is_some_and(|it| it.limits.is_some()) != account.limits.is_some();
+            list.insert(*number, account);
         }
-        AccountChanges { accounts, concerns_cluster }
+        AccountChanges { accounts, retired, concerns_cluster }
     }
 
     /// Counts another atomic batch; `None` if there are as many as may be.
@@ -266,12 +305,12 @@ impl Accounts {
     }
 
     /// All of them, by number.
-    pub(crate) fn all(&self) -> &Arc<Vec<Account>> {
+    pub(crate) fn all(&self) -> &Arc<AccountMap<Account>> {
         &self.list
     }
 
     pub(crate) fn get(&self, number: AccountNo) -> Option<&Account> {
-        self.list.get(number.index())
+        self.list.get(number)
     }
 
     /// Whether an account without streams of its own has what answers a request from another one.
@@ -292,7 +331,7 @@ impl Accounts {
     pub(crate) fn may_reach(&self, from: AccountNo, to: AccountNo) -> bool {
         let (mut reached, mut open) = (std::collections::BTreeSet::from([from]), vec![from]);
         while let Some(account) = open.pop().filter(|_| !reached.contains(&to)) {
-            let facts = self.access.as_ref().and_then(|access| access.accounts().get(account.index()));
+            let facts = self.access.as_ref().and_then(|access| access.accounts().get(account));
             let Some(crossings) = facts.and_then(|facts| facts.crossings.as_ref()) else { continue };
             let next = crossings.streams.values().map(|it| it.to).chain(crossings.services.values().map(|it| it.to));
             open.extend(next.filter(|account| reached.insert(*account)));
@@ -305,8 +344,17 @@ impl Accounts {
         self.access.as_ref().is_some_and(|access| !access.account(number).is_configured())
     }
 
+    /// Whether an account comes with an access table that this shard is yet to get.
+    pub(crate) fn is_to_come(&self, number: AccountNo) -> bool {
+        self.get(number).is_none() && self.access.as_ref().is_none_or(|access| !access.is_retired(number))
+    }
+
+    pub(crate) fn hold(&self, number: AccountNo) -> AccountHold {
+        self.access.as_ref().map(|access| access.hold(number)).unwrap_or_default()
+    }
+
     pub(crate) fn load(&self, number: AccountNo) -> Option<&Arc<AccountLoad>> {
-        Some(&self.access.as_ref()?.accounts().get(number.index())?.load)
+        Some(&self.access.as_ref()?.accounts().get(number)?.load)
     }
 
     /// Counts bytes of replicas that follow: against the limits of the server, and of no account.
@@ -352,7 +400,7 @@ impl Accounts {
 
     /// The figures of all accounts that have used anything.
     pub(crate) fn figures(&self) -> Vec<(String, Figures)> {
-        let all = self.list.iter().filter(|account| account.usage.here.all().any(|figure| read(figure) != 0));
+        let all = self.list.values().filter(|account| account.usage.here.all().any(|figure| read(figure) != 0));
         all.map(|account| account.usage.figures()).collect()
     }
 

@@ -70,6 +70,10 @@ impl Audits {
         }
     }
 
+    pub(super) fn forget(&mut self, account: AccountNo) {
+        self.listened.remove(&account);
+    }
+
     /// Looks whether somebody listens.
     pub(super) fn look(&mut self, interest: &mut dyn Interest) {
         for account in self.touched.drain(..) {

@@ -445,7 +445,10 @@ impl<'a> Executive<'a> for Office<'a> {
 
     fn command(&mut self, command: Command) {
         let changes = !matches!(command, Command::Show { .. } | Command::Describe { .. } | Command::Unshare { .. });
-        let change = command.stream().filter(|_| changes).map(|(account, _)| self.uncommitted.begin(account));
+        let change = command
+            .stream()
+            .filter(|_| changes)
+            .map(|(account, _)| self.uncommitted.begin(&self.server.accounts, account));
         command.send(self.now, self.server, self.places, change, self.out);
     }
 
@@ -548,6 +551,13 @@ impl Catalog {
         if let Some(streams) = self.accounts.get_mut(account) {
             streams.remove(name);
             streams.creations.remove(name);
+        }
+        self.forget_if_empty(account);
+    }
+
+    fn forget_if_empty(&mut self, account: &str) {
+        if self.accounts.get(account).is_some_and(|it| it.by_name.is_empty() && it.creations.is_empty()) {
+            self.accounts.remove(account);
         }
     }
 
@@ -869,7 +879,9 @@ impl Catalog {
         }
         Self::refuse_channel(office, account, name, true)?;
         let streams = self.accounts.get_mut(&*account.name).ok_or(errors::STREAM_NOT_FOUND)?;
-        streams.delete(office, asker.clone(), name.to_owned())
+        streams.delete(office, asker.clone(), name.to_owned())?;
+        self.forget_if_empty(&account.name);
+        Ok(())
     }
 
     /// Deletes a stream that its home has given up, unless a client has done that first.

@@ -9,6 +9,7 @@ use super::api::config::origins::StreamSourceInfo;
 use super::api::config::stream::{StorageType, StreamConfig};
 use super::api::time::WireTime;
 use super::cluster::{ClusterSnapshot, group_name};
+use crate::auth::AccountMap;
 use crate::storage::consumer::Pair;
 use crate::storage::log::{Incarnation, LogId};
 use crate::storage::replication::{Role, Status};
@@ -71,7 +72,7 @@ pub(crate) struct Place {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JetStreamSnapshot {
     /// All accounts of the server, whatever shard is asked.
-    pub(crate) accounts: Arc<Vec<Account>>,
+    pub(crate) accounts: Arc<AccountMap<Account>>,
     /// Bytes that all streams have reserved in memory and on disk; told by one of the shards only.
     pub(crate) reserved: Option<(i64, i64)>,
     /// Likewise, and only if the server is not standalone.

@@ -8,10 +8,11 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::accounts::Accounts;
 use super::api::answers;
 use super::api::errors::{self, ApiError};
 use super::home::{Asker, post};
-use crate::auth::AccountNo;
+use crate::auth::{AccountHold, AccountNo};
 use crate::shard::service::Outbox;
 
 /// Bytes of one account's answers that may wait. Further requests are refused.
@@ -41,6 +42,8 @@ struct OfAccount {
     changes: BTreeSet<u64>,
     held: VecDeque<Held>,
     held_bytes: usize,
+    /// The homes have to know the account when the commands come.
+    _hold: AccountHold,
 }
 
 #[derive(Debug)]
@@ -52,9 +55,10 @@ struct Held {
 }
 
 impl Uncommitted {
-    pub(super) fn begin(&mut self, account: AccountNo) -> Change {
+    pub(super) fn begin(&mut self, accounts: &Accounts, account: AccountNo) -> Change {
         self.last_number += 1;
-        self.accounts.entry(account).or_default().changes.insert(self.last_number);
+        let new = || OfAccount { _hold: accounts.hold(account), ..OfAccount::default() };
+        self.accounts.entry(account).or_insert_with(new).changes.insert(self.last_number);
         Change::Decision { account, number: self.last_number }
     }
 

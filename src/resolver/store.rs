@@ -389,6 +389,8 @@ impl Store {
             let is_in_use = !matches!(self.kind(), Some(Kind::Full { .. }))
                 || self.wanted.contains(&key)
                 || self.missing_exporters.contains(&key)
+                // Whoever needed it before it was deleted may not ask again.
+                || self.deleted.contains_key(&key)
                 || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some();
             // That checks the signature of each activation, which a start leaves until the account is wanted.
             if is_in_use || origin != Origin::File || self.has(&key) {
@@ -511,6 +513,7 @@ impl Store {
         let Some(Directory { path, kind, .. }) = self.directory.clone() else { return Ok(()) };
         if let Some(entry) = entry {
             self.bury(key, entry.issued_at);
+            self.wanted.remove(key);
         }
         let file = path.join(format!("{key}{SUFFIX}"));
         let outcome = match kind {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::connection::conn::{Conn, Traffic};
 use super::neighbours::card::Side;
 use super::snapshot::{AccountSnapshot, Closed, ConnKind, Flow};
-use crate::auth::AccountNo;
+use crate::auth::{AccessTable, AccountMap, AccountNo};
 use crate::wire::errors::CloseReason;
 
 /// The sums of a shard's closed connections, routes and gateways.
@@ -15,8 +15,8 @@ use crate::wire::errors::CloseReason;
 pub(super) struct Ledger {
     pub(super) closed: Closed,
     accounts: BTreeMap<AccountNo, AccountSnapshot>,
-    /// Over routes and over gateways, by the number of the account.
-    carried: Vec<[Flow; 2]>,
+    /// Over routes and over gateways.
+    carried: AccountMap<[Flow; 2]>,
 }
 
 impl Ledger {
@@ -26,10 +26,12 @@ impl Ledger {
         if side.is_leaf() {
             return;
         }
-        if self.carried.len() <= account.index() {
-            self.carried.resize(account.index() + 1, Default::default());
-        }
-        self.carried[account.index()][usize::from(side == Side::Gateway)] += flow;
+        self.carried.get_or_insert_with(account, Default::default)[usize::from(side == Side::Gateway)] += flow;
+    }
+
+    pub(super) fn free_retired(&mut self, access: &AccessTable) {
+        self.accounts.retain(|account, _| !access.is_retired(*account));
+        self.carried.retain(|account, _| !access.is_retired(account));
     }
 
     /// Enters a connection that is being closed.
@@ -55,9 +57,9 @@ impl Ledger {
     /// The accounts with these open clients and leafnodes added.
     pub(super) fn accounts<'a>(&self, open: impl Iterator<Item = &'a Conn>) -> BTreeMap<AccountNo, AccountSnapshot> {
         let mut accounts = self.accounts.clone();
-        let used = self.carried.iter().enumerate().filter(|(_, flows)| **flows != [Flow::default(); 2]);
-        for (index, [of_routes, of_gateways]) in used {
-            let account = accounts.entry(AccountNo::at(index)).or_default();
+        let used = self.carried.iter().filter(|(_, flows)| **flows != [Flow::default(); 2]);
+        for (number, [of_routes, of_gateways]) in used {
+            let account = accounts.entry(number).or_default();
             account.add_flow(ConnKind::Route, *of_routes);
             account.add_flow(ConnKind::Gateway, *of_gateways);
         }

@@ -99,7 +99,7 @@ use self::neighbours::delivery::PENDING_FACTOR;
 use self::neighbours::handover::ClusterNotice;
 use self::neighbours::replies::Directory;
 use self::peers::Peers;
-use self::routing::account::Account;
+use self::routing::accounts::Accounts;
 use self::routing::changed::ChangedAccounts;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
@@ -110,7 +110,7 @@ use self::service::intake::Intake;
 use self::service::signals::Signals;
 use self::slots::{ConnSlot, Slots, SubSlot};
 use self::snapshot::{ClosedRecords, Counters};
-use crate::auth::{AccessTable, Decision, Looks};
+use crate::auth::{AccessTable, AccountNo, Decision, Looks};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
 use crate::config::Options;
@@ -385,7 +385,7 @@ pub struct Shard {
     shared: Arc<ServerState>,
     cpu: usize,
     siblings: Siblings,
-    accounts: Vec<Account>,
+    accounts: Accounts,
     changed: Rc<ChangedAccounts>,
     /// Connections to other servers.
     neighbours: Neighbours,
@@ -434,13 +434,7 @@ impl Shard {
     #[must_use]
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
         let siblings = Siblings::new(links);
-        let mut accounts = Vec::new();
-        reload::configure_accounts(
-            &mut accounts,
-            &config.access,
-            &config.access.changed_since(None),
-            !siblings.is_empty(),
-        );
+        let accounts = Accounts::new(&config.access, !siblings.is_empty());
         let awaited = Awaited::new(shared.answer_tag, siblings.shard());
         let local = Local {
             conns: Slots::default(),
@@ -478,7 +472,7 @@ impl Shard {
             shared,
             cpu,
             siblings,
-            changed: Rc::clone(accounts[0].changed()),
+            changed: Rc::clone(accounts[AccountNo::DEFAULT].changed()),
             accounts,
             neighbours: Neighbours::default(),
             peers: Peers::default(),

@@ -9,9 +9,8 @@ use super::Shard;
 use super::connection::conn::Stage;
 use super::connection::timers::Timer;
 use super::io::Io;
-use super::routing::account::Account;
 use super::rules::{Rule, broken};
-use crate::auth::{AccessTable, AccountNo, Grant, Permits, Receives, Review};
+use crate::auth::{AccessTable, Grant, Permits, Receives, Review};
 use crate::host::logging;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::{CloseReason, Lapse, Quoted, Violation};
@@ -27,8 +26,13 @@ impl Shard {
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
-        configure_accounts(&mut self.accounts, &config.access, &changed, !self.siblings.is_empty());
+        let retired = config.access.retired_since(&before);
+        self.dissolve_audiences(&retired);
+        self.accounts.configure(&config.access, &[&retired[..], &changed].concat());
         self.reload_neighbours(&changed);
+        self.end_retired_listeners();
+        self.accounts.free_retired(&config.access);
+        self.ledger.free_retired(&config.access);
         self.configure_service();
         for slot in self.open_slots() {
             let conn = &self.local.conns[slot];
@@ -175,26 +179,6 @@ impl Shard {
             self.remove_sub(sub_slot);
             self.say(slot, text.as_bytes());
         }
-    }
-}
-
-/// Makes the `changed` accounts of a shard those of an access table.
-pub(super) fn configure_accounts(
-    accounts: &mut Vec<Account>,
-    access: &AccessTable,
-    changed: &[AccountNo],
-    has_siblings: bool,
-) {
-    for &number in changed {
-        know_account(accounts, number, has_siblings);
-        accounts[number.index()].configure(access.account(number));
-    }
-}
-
-/// Makes room for account `number`: another shard that has reloaded already may speak of it first.
-pub(super) fn know_account(accounts: &mut Vec<Account>, number: AccountNo, has_siblings: bool) {
-    while accounts.len() <= number.index() {
-        accounts.push(Account::behind(accounts, has_siblings));
     }
 }
 

@@ -182,7 +182,7 @@ impl Attached {
         };
         // An answer that comes through an import is published by another shard than the one that it was brought to.
         if let Some((account, queue)) = self.listeners.get(&slot) {
-            return queue.push(account.index().to_string(), bytes, || mail(0));
+            return queue.push(account.0.to_string(), bytes, || mail(0));
         }
         let is_brought = source.shard == self.shard && source.purpose().is_none();
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
@@ -227,7 +227,7 @@ impl Shard {
             Task::Listen(account, pattern, queue) => {
                 if let Some(system) = &mut self.local.system {
                     let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
-                    self.accounts[account.index()].subscribe_here(pattern.as_bytes(), None, slot);
+                    self.accounts[account].subscribe_here(pattern.as_bytes(), None, slot);
                     system.listeners.insert(slot, (account, queue));
                 }
             }
@@ -240,7 +240,7 @@ impl Shard {
                 self.look(io);
                 for action in outbox.actions() {
                     if let ServiceAction::Publish(letter) = action
-                        && letter.account.index() < self.config.access.accounts().len()
+                        && self.config.access.accounts().get(letter.account).is_some()
                     {
                         self.post(io, &letter);
                     }
@@ -263,6 +263,16 @@ impl Shard {
         }
     }
 
+    /// Takes back each [`Task::Listen`] in an account that is retired.
+    pub(super) fn end_retired_listeners(&mut self) {
+        let Some(system) = &mut self.local.system else { return };
+        let retired = system.listeners.extract_if(|_, (account, _)| self.config.access.is_retired(*account));
+        for (slot, (account, _)) in retired {
+            self.accounts[account].unsubscribe_here(&self.local.subs[slot].subject, None, slot);
+            self.local.subs.remove(slot);
+        }
+    }
+
     /// Answers [`Task::Publish`]; to be called after a turn.
     #[inline]
     pub(crate) fn confirm_to_system(&mut self) {
@@ -279,7 +289,7 @@ impl Shard {
     fn attach(&mut self, mailbox: Arc<Mailbox>) {
         let mut slots = Vec::new();
         if let Some(account) = mailbox.account {
-            let account = &mut self.accounts[account.index()];
+            let account = &mut self.accounts[account];
             for (pattern, senders) in &mailbox.patterns {
                 let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
                 match senders {
@@ -313,7 +323,7 @@ impl Shard {
         if !kind.has_account() {
             return;
         }
-        let name = self.accounts[account.index()].name.clone();
+        let name = self.accounts[account].name.clone();
         let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
         self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end, None);
         if matches!(end, Some(CloseReason::AuthorizationViolation | CloseReason::Proxy(_))) {
@@ -323,7 +333,7 @@ impl Shard {
         let subjects = counts_subjects(&name);
         let is_heard =
             account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(system, &joined(parts)));
-        if let Some(facts) = self.config.access.accounts().get(account.index()) {
+        if let Some(facts) = self.config.access.accounts().get(account) {
             facts.is_count_heard.store(is_heard, Ordering::Relaxed);
         }
         if is_heard || kind == ConnKind::Leafnode {
@@ -373,9 +383,8 @@ impl Shard {
     /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.
     fn is_heard(&mut self, account: AccountNo, subject: &[u8]) -> bool {
         let Some(Attached { slots, .. }) = &self.local.system else { return false };
-        let mut is_wanted = |account: AccountNo, subject: &[u8]| {
-            self.accounts[account.index()].destinations(subject).is_wanted_beside(slots)
-        };
+        let mut is_wanted =
+            |account: AccountNo, subject: &[u8]| self.accounts[account].destinations(subject).is_wanted_beside(slots);
         is_wanted(account, subject)
             || imports_service(&self.config.access, account, subject)
             || carried(&self.config.access, account, subject).any(|(to, subject)| is_wanted(to, &subject))

@@ -18,7 +18,6 @@ use super::connection::timers::Timer;
 use super::io::{Io, Sent};
 use super::links::batch::SiblingInterest;
 use super::links::siblings::Fate;
-use super::reload;
 use super::rules::{Rule, broken};
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::slots::ConnSlot;
@@ -170,12 +169,9 @@ impl Shard {
     /// Applies the interest of other shards. It may have waited for long, so this comes before any work between turns.
     pub(crate) fn take_interest(&mut self) {
         let accounts = &mut self.accounts;
-        self.siblings.take_interest(|pos, SiblingInterest { account, holder, old, new, key }| {
-            reload::know_account(accounts, account, true);
-            match holder {
-                None => accounts[account.index()].sibling_interest(pos, key, old, new),
-                Some(holder) => accounts[account.index()].neighbour_interest(holder, key, old, new),
-            }
+        self.siblings.take_interest(|pos, SiblingInterest { account, holder, old, new, key }| match holder {
+            None => accounts[account].sibling_interest(pos, key, old, new),
+            Some(holder) => accounts[account].neighbour_interest(holder, key, old, new),
         });
     }
 
@@ -281,7 +277,7 @@ impl Shard {
     pub(super) fn gather_interest(&mut self) {
         while let Some(account) = self.changed.for_siblings.pop() {
             let siblings = &mut self.siblings;
-            self.accounts[account.index()]
+            self.accounts[account]
                 .take_changes(|change| siblings.push_interest(account, None, change.old, change.new, &change.key));
         }
     }

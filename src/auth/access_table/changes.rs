@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use super::{AccessTable, AccountFacts, AccountNo};
+use super::{AccessTable, AccountFacts, AccountMap, AccountNo};
 use crate::auth::accounts::crossings::Crossings;
 use crate::config::Options;
 use crate::config::access::accounts::Account;
@@ -45,14 +45,19 @@ fn imports(settings: Option<&Arc<Account>>) -> &[Import] {
 impl AccessTable {
     /// Whether an account is new, or not what it was in an earlier table.
     pub(crate) fn has_changed(&self, account: AccountNo, before: &Self) -> bool {
-        let [now, before] = [self, before].map(|table| table.accounts.get(account.index()).map(Arc::as_ptr));
+        let [now, before] = [self, before].map(|table| table.accounts.get(account).map(Arc::as_ptr));
         now != before
     }
 
-    /// Those accounts, in ascending order; all if there was no table before.
+    /// Those accounts, in ascending order and without the retired ones; all if there was no table before.
     pub(crate) fn changed_since(&self, before: Option<&Self>) -> Vec<AccountNo> {
-        let all = (0..self.accounts.len()).map(AccountNo::at);
+        let all = self.accounts.keys();
         all.filter(|account| before.is_none_or(|before| self.has_changed(*account, before))).collect()
+    }
+
+    /// The accounts of an earlier table that are retired now.
+    pub(crate) fn retired_since(&self, before: &Self) -> Vec<AccountNo> {
+        before.accounts.keys().filter(|account| self.is_retired(*account)).collect()
     }
 
     /// Whether only the resolver has changed anything since an earlier table.
@@ -61,26 +66,23 @@ impl AccessTable {
     }
 
     /// Makes the accounts what is `described` under their numbers.
-    pub(super) fn renew_accounts(&mut self, options: &Options, described: &[Description<'_>]) {
+    pub(super) fn renew_accounts(&mut self, options: &Options, described: &AccountMap<Description<'_>>) {
         let environment = Environment {
             system: self.system,
             cluster: options.cluster_name().map(str::to_owned),
             has_jetstream: options.jetstream.is_some(),
             default_js_domains: options.default_js_domains.clone().into_iter().collect(),
         };
-        let outdated = if environment == self.environment {
-            self.outdated(described)
-        } else {
-            (0..described.len()).map(AccountNo::at).collect()
-        };
+        let outdated =
+            if environment == self.environment { self.outdated(described) } else { described.keys().collect() };
         self.environment = environment;
         let mut crossings = self.crossings_of(&outdated, options, described);
         let services = crossings.values().flat_map(|crossings| crossings.services.values());
         let serving: HashSet<AccountNo> = services.map(|service| service.to).collect();
         for number in outdated {
-            let (former, Description { settings, token }) = (self.account(number), described[number.index()]);
+            let (former, Description { settings, token }) = (self.account(number), described[number]);
             let (is_system, tag) = (self.system == Some(number), token.filter(|token| !token.name.is_empty()));
-            self.accounts[number.index()] = Arc::new(AccountFacts {
+            self.accounts[number] = Arc::new(AccountFacts {
                 name: former.name.clone(),
                 name_tag: tag.map_or_else(|| former.name.clone(), |token| token.name.as_str().into()),
                 is_system,
@@ -105,11 +107,11 @@ impl AccessTable {
     }
 
     /// The accounts that are described otherwise, and those at the other end of their imports and exports that have to follow.
-    fn outdated(&self, described: &[Description<'_>]) -> BTreeSet<AccountNo> {
+    fn outdated(&self, described: &AccountMap<Description<'_>>) -> BTreeSet<AccountNo> {
         let (mut outdated, mut other_exports) = (BTreeSet::new(), HashSet::new());
-        let all = self.accounts.iter().zip(described).enumerate();
-        for (index, (facts, now)) in all.filter(|(_, (facts, now))| !now.fits(facts)) {
-            outdated.insert(AccountNo::at(index));
+        let all = self.accounts.iter().zip(described.values());
+        for ((number, facts), now) in all.filter(|((_, facts), now)| !now.fits(facts)) {
+            outdated.insert(number);
             let both = [facts.settings.as_ref(), now.settings];
             let [old, new] = both.map(imports);
             for import in (old != new).then(|| old.iter().chain(new)).into_iter().flatten() {
@@ -122,10 +124,10 @@ impl AccessTable {
             other_exports.extend((old != new).then_some(&*facts.name));
         }
         if !other_exports.is_empty() {
-            let follows = |index: &usize| {
-                imports(described[*index].settings).iter().any(|it| other_exports.contains(&*it.account))
+            let follows = |number: &AccountNo| {
+                imports(described[*number].settings).iter().any(|it| other_exports.contains(&*it.account))
             };
-            outdated.extend((0..described.len()).filter(follows).map(AccountNo::at));
+            outdated.extend(described.keys().filter(follows));
         }
         outdated
     }
@@ -135,16 +137,15 @@ impl AccessTable {
         &self,
         wanted: &BTreeSet<AccountNo>,
         options: &Options,
-        described: &[Description<'_>],
+        described: &AccountMap<Description<'_>>,
     ) -> HashMap<AccountNo, Crossings> {
         let mut involved = wanted.clone();
         for number in wanted {
-            involved.extend(imports(described[number.index()].settings).iter().filter_map(|it| self.exporter_of(it)));
+            involved.extend(imports(described[*number].settings).iter().filter_map(|it| self.exporter_of(it)));
             let exported = self.account(*number).crossings.iter().flat_map(|crossings| crossings.streams.values());
             involved.extend(exported.map(|stream| stream.to));
         }
-        let mapped =
-            |number: AccountNo| Some((number, domains::with_mappings(options, described[number.index()].settings?)));
+        let mapped = |number: AccountNo| Some((number, domains::with_mappings(options, described[number].settings?)));
         let involved = Vec::from_iter(involved.into_iter().filter_map(mapped));
         let numbers = involved.iter().map(|(number, account)| (account.name.as_str(), *number)).collect();
         Crossings::of_all(

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The same one in each access table.
+/// The same one in each access table. Whoever has it [holds](crate::auth::AccountHold) the account there.
 #[derive(Debug, Default)]
 pub(crate) struct AccountLoad {
     /// The sum of its [`MemoryCharge`]s.

@@ -43,7 +43,7 @@ pub(crate) struct Resolved {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trust {
     accounts: BTreeMap<Arc<str>, Arc<TrustedAccount>>,
-    /// The accounts that others import from, or have since the last reload. Only their changes concern others.
+    /// The accounts that others import from, and some that they did. Only their changes concern others.
     exporters: Arc<HashSet<String>>,
     /// The only accounts whose users may log in, the system account among them; all if empty.
     pinned: HashSet<String>,
@@ -103,6 +103,7 @@ impl Trust {
         let operators = &access.operators;
         let issuers: HashSet<&str> = operators.keys().collect();
         let mut renewed = Vec::new();
+        let exporter_count = self.exporters.len();
         for key in self.with_importers(self.outdated(tokens, now)) {
             self.next_changes.remove(&key);
             let (former, Some(token)) = (self.accounts.remove(&key), tokens.get(&key)) else { continue };
@@ -127,6 +128,10 @@ impl Trust {
             }
             self.accounts.insert(key.clone(), Arc::new(account));
             renewed.push((key, former));
+        }
+        // Each time that their number has doubled, those go from which nobody imports any more.
+        if self.exporters.len().next_power_of_two() > exporter_count.next_power_of_two() {
+            self.exporters = Arc::new(self.accounts().flat_map(TrustedAccount::exporters).map(str::to_owned).collect());
         }
         let exporters = self.exporters_behind(renewed.iter().map(|(key, _)| &**key), now);
         let verdicts = Vec::from_iter(renewed.iter().map(|(key, _)| self.judge(&self.accounts[key], &exporters, now)));

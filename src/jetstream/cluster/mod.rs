@@ -1055,7 +1055,7 @@ impl Cluster {
             tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
         }
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
-        let served = desk.server.accounts.all().iter().filter(|account| account.limits.is_some());
+        let served = desk.server.accounts.all().values().filter(|account| account.limits.is_some());
         let (has_offers, accounts) = (self.replicas.has_offers(), served.map(|it| it.name.to_string()).collect());
         let hello = Hello {
             boot: self.boot,

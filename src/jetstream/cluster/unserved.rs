@@ -25,7 +25,7 @@ pub(super) struct Unserved {
 impl Unserved {
     /// The configuration, the directory or what other servers say may have changed.
     pub(super) fn review(&mut self, now: &Clock, accounts: &Accounts, directory: &Directory) {
-        let served = accounts.all().iter().filter(|account| account.limits.is_some());
+        let served = accounts.all().values().filter(|account| account.limits.is_some());
         let served: HashSet<&str> = served.map(|account| &*account.name).collect();
         self.accounts = directory.replicating().filter(|name| !served.contains(name)).map(str::to_owned).collect();
         self.plan(now);

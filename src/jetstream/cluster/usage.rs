@@ -50,8 +50,8 @@ pub(super) fn reported(
     let peer = peers.entry(from);
     peer.held = held;
     for (name, figures) in changed.into_iter().filter(|_| !is_own) {
-        accounts.replace_elsewhere(&name, &peer.accounts.get(&name).copied().unwrap_or_default(), &figures);
-        peer.accounts.insert(name, figures);
+        accounts.replace_elsewhere(&name, &peer.accounts.remove(&name).unwrap_or_default(), &figures);
+        peer.accounts.extend((!figures.is_zero()).then_some((name, figures)));
     }
 }
 

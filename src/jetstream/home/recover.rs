@@ -87,6 +87,11 @@ impl Home {
         all.into_iter().for_each(|of| self.review(context, of));
     }
 
+    /// An account is retired, so none of its streams is served.
+    pub(in crate::jetstream) fn forget_account(&mut self, account: AccountNo) {
+        self.names.remove(&account);
+    }
+
     /// Keeps the replicas that are not confirmed from campaigning until then.
     pub(in crate::jetstream) fn await_members(&self, groups: &mut Groups, until: Tick) {
         self.assigned.keys().for_each(|of| groups.await_members(*of, until));

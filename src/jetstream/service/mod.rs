@@ -15,7 +15,7 @@ use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::request_queue::RequestQueue;
 use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
-use crate::auth::AccountNo;
+use crate::auth::{AccountMap, AccountNo};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::shard;
@@ -57,7 +57,7 @@ pub(crate) struct JetStream {
     /// Begins the subjects of requests that name the server's domain.
     domain_api: Option<Vec<u8>>,
     /// What is listened to in each account; `None` for the system account.
-    scopes: Vec<Option<Scope>>,
+    scopes: AccountMap<Option<Scope>>,
     /// Where the last acknowledgement belonged: the next one often belongs there too.
     last_ack: Option<AckPlace>,
     audits: Audits,
@@ -179,7 +179,7 @@ impl JetStream {
             catalog,
             cluster,
             domain_api,
-            scopes: Vec::new(),
+            scopes: AccountMap::default(),
             last_ack: None,
             audits: Audits::default(),
             requests: RequestQueue::default(),
@@ -202,13 +202,22 @@ impl JetStream {
         self.server.budget = config.budget.clone();
         self.raise_limits(logs, config);
         logs.iter_mut().for_each(|log| log.groups.announce_handovers());
-        let changes = self.server.accounts.learn(&config.access);
+        let changes = self.server.accounts.learn(&config.access, self.server.membership.mode == Mode::Clustered);
         if let Some(cluster) = self.cluster.as_mut().filter(|_| changes.concerns_cluster) {
             cluster.configured(&self.server, &config.server_tags);
         }
-        for (number, facts) in config.access.accounts().iter().enumerate().skip(self.scopes.len()) {
-            let account = AccountNo::at(number);
-            self.scopes.push((!facts.is_system).then(Scope::default));
+        for &account in &changes.retired {
+            out.unwatch(account, audit::SUBJECT);
+            self.audits.forget(account);
+            self.homes.iter_mut().for_each(|home| home.forget_account(account));
+        }
+        self.scopes.retain(|account, _| !config.access.is_retired(account));
+        for &account in &changes.accounts {
+            if self.scopes.get(account).is_some() {
+                continue;
+            }
+            let facts = config.access.account(account);
+            self.scopes.insert(account, (!facts.is_system).then(Scope::default));
             if facts.is_system {
                 for prefix in [API].into_iter().chain(self.domain_api.as_deref()) {
                     let pattern = [prefix, account_purge::PATTERN].concat();
@@ -240,7 +249,7 @@ impl JetStream {
     /// Takes the requests and serves the streams that the `changed` accounts and the server's mode call for.
     fn serve_accounts(&mut self, now: &Clock, logs: &mut [SharedLog], changed: &[AccountNo], out: &mut Outbox) {
         for &account in changed {
-            let Some(scope) = &mut self.scopes[account.index()] else { continue };
+            let Some(scope) = &mut self.scopes[account] else { continue };
             scope.change_to(Scope::of(&self.server, account), &self.server, account, out);
         }
         for (home, log) in self.homes.iter_mut().zip(logs) {
@@ -260,7 +269,7 @@ impl JetStream {
         }
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
-            self.serve_accounts(now, logs, &Vec::from_iter((0..self.scopes.len()).map(AccountNo::at)), out);
+            self.serve_accounts(now, logs, &Vec::from_iter(self.scopes.keys()), out);
         }
         if former.version < ClusterVersion::DEFINITIONS && version >= ClusterVersion::DEFINITIONS {
             for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
@@ -474,7 +483,7 @@ impl JetStream {
     /// catalog orders stays in its order.
     fn is_early(&self, message: &RelayMessage<'_>) -> bool {
         let is_of_catalog = matches!(message, RelayMessage::Command(..) | RelayMessage::Purge { .. });
-        message.account().is_some_and(|account| self.server.accounts.get(account).is_none())
+        message.account().is_some_and(|account| self.server.accounts.is_to_come(account))
             || is_of_catalog && !self.early_relays.is_empty()
     }
 

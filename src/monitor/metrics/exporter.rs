@@ -114,7 +114,7 @@ fn jsz(scrape: &Scrape, prefix: &str, out: &mut Families<'_>) -> fmt::Result {
 
 /// Those that store the most.
 fn accounts(scrape: &Scrape, prefix: &str, server: Labels<'_, 5>, out: &mut Families<'_>) -> fmt::Result {
-    let served = scrape.vitals.accounts.iter().filter(|account| account.limits.is_some());
+    let served = scrape.vitals.accounts.values().filter(|account| account.limits.is_some());
     let mut chosen: Vec<_> = served.map(|account| (&*account.name, Stats::of_account(account))).collect();
     chosen.sort_by_key(|(_, stats)| Reverse(stats.memory + stats.storage));
     chosen.truncate(scrape.params.limit);

@@ -205,7 +205,7 @@ impl HealthzParams {
     fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
         let parts = || shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         let is_account = |part: &JetStreamSnapshot| {
-            part.accounts.iter().any(|account| *account.name == *self.sought.account && account.limits.is_some())
+            part.accounts.values().any(|account| *account.name == *self.sought.account && account.limits.is_some())
         };
         if !parts().any(is_account) {
             Some(Missing::Account)

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde::Serialize;
 
+use crate::auth::AccountMap;
 use crate::base::clock::timestamp;
 use crate::config::jetstream::StorageLimits;
 use crate::jetstream::API_LEVEL;
@@ -320,10 +321,11 @@ impl MetaCluster {
 impl Stats {
     /// Those of the whole server.
     fn of_server(accounts: &[&Account], all: &Everything) -> Self {
-        // Counters must not fall when an account loses JetStream.
-        let sum = |number: fn(&Account) -> u64| all.accounts.iter().map(number).sum();
+        // Counters must not fall when an account loses JetStream, or is deleted.
+        let [requests, refusals] = all.accounts.values().next().map_or([0; 2], |any| any.usage.requests_of_retired());
+        let sum = |number: fn(&Account) -> u64| all.accounts.values().map(number).sum::<u64>();
         // Replicas that follow are charged to no account here.
-        let stored = |is_memory| match all.accounts.first().filter(|_| all.cluster.is_some()) {
+        let stored = |is_memory| match all.accounts.values().next().filter(|_| all.cluster.is_some()) {
             Some(any) => count(any.usage.stored_by_all(is_memory)),
             None => accounts.iter().map(|account| count(account.usage.stored(is_memory))).sum(),
         };
@@ -336,8 +338,8 @@ impl Stats {
             ha_assets: all.cluster.as_ref().map_or(0, |it| u64::from(it.meta.is_some()) + count(it.replicated)),
             api: Api {
                 level: API_LEVEL,
-                total: sum(|account| account.usage.requests()),
-                errors: sum(|account| account.usage.refusals()),
+                total: requests + sum(|account| account.usage.requests()),
+                errors: refusals + sum(|account| account.usage.refusals()),
             },
         }
     }
@@ -363,8 +365,8 @@ fn count(number: i64) -> u64 {
 }
 
 /// Accounts that may have streams, by name.
-fn served(accounts: &[Account]) -> Vec<&Account> {
-    let mut served = accounts.iter().filter(|account| account.limits.is_some()).collect::<Vec<_>>();
+fn served(accounts: &AccountMap<Account>) -> Vec<&Account> {
+    let mut served = accounts.values().filter(|account| account.limits.is_some()).collect::<Vec<_>>();
     served.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     served
 }
@@ -435,7 +437,7 @@ impl Totals {
 /// What all shards have said.
 #[derive(Default)]
 pub(crate) struct Everything {
-    pub(crate) accounts: Arc<Vec<Account>>,
+    pub(crate) accounts: Arc<AccountMap<Account>>,
     reserved: (i64, i64),
     /// `None` on a standalone server.
     pub(crate) cluster: Option<ClusterSnapshot>,

@@ -72,7 +72,7 @@ pub(crate) fn statsz(facts: &Facts, shards: &[ShardSnapshot], around: &Surroundi
         cpu: around.processor_percent,
         connections: sum.connections,
         total_connections: facts.total_connections,
-        active_accounts: facts.access.accounts().iter().filter(|account| account.clients() > 0).count(),
+        active_accounts: facts.access.accounts().values().filter(|account| account.clients() > 0).count(),
         subscriptions: sum.subscriptions,
         sent: Amount::sent(sum.flow()),
         sent_to_clients: Amount::sent(of_clients),

@@ -19,6 +19,7 @@ use super::pages::jsz::{self, Everything, Totals};
 use super::pages::varz::Memory;
 use super::process::ProcessUsage;
 use super::{Facts, Source, reporter};
+use crate::auth::AccountMap;
 use crate::base::clock::Moment;
 use crate::base::sys::thread_cpu_time;
 use crate::jetstream::accounts::Account;
@@ -61,7 +62,7 @@ pub(super) struct Vitals {
     /// Those that have answered.
     pub(super) shards: Vec<ShardSnapshot>,
     pub(super) jetstream: Option<Totals>,
-    pub(super) accounts: Arc<Vec<Account>>,
+    pub(super) accounts: Arc<AccountMap<Account>>,
     pub(super) cluster: Option<ClusterSnapshot>,
     pub(super) resident_bytes: u64,
     pub(super) processor_seconds: f64,

@@ -194,9 +194,10 @@ impl System {
             return;
         };
         let facts = self.facts.clone();
-        for (number, now) in accstatz::sums(&shards) {
+        self.schedule.told.retain(|number, _| !facts.access.is_retired(*number));
+        for (number, now) in accstatz::sums(&shards).into_iter().filter(|(it, _)| !facts.access.is_retired(*it)) {
             // A reload that has brought it is not over yet.
-            let Some(account) = facts.access.accounts().get(number.index()) else {
+            let Some(account) = facts.access.accounts().get(number) else {
                 let _ = self.mailbox.counts_changed.try_send(());
                 return;
             };
@@ -221,7 +222,7 @@ impl System {
     /// Asks the other servers for the connections of the accounts that have limits.
     fn ask_for_counts(&mut self) {
         let facts = self.facts.clone();
-        for account in facts.access.accounts() {
+        for account in facts.access.accounts().values() {
             if account.limits.max_connections.or(account.limits.max_leafnodes).is_some() {
                 let request = text(&json!({"server": self.origin(), "acc": *account.name}));
                 let subject = format!("$SYS.REQ.ACCOUNT.{}.CONNS", account.name);

@@ -143,6 +143,7 @@ impl Callouts {
 
     /// Subscribes to answers in new callout accounts, and waits until the shards have told other servers.
     fn listen(&mut self) {
+        self.listening.retain(|account| !self.facts.access.is_retired(*account));
         let new =
             Vec::from_iter(self.facts.access.callout_accounts().filter(|account| self.listening.insert(*account)));
         if new.is_empty() {

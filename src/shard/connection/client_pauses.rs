@@ -89,7 +89,7 @@ impl Shard {
     #[inline]
     pub(crate) fn may_be_paused(&self, account: AccountNo) -> bool {
         let has = |account| self.client_pauses.indexes.contains_key(&account);
-        !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account.index()].crosses)
+        !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account].crosses)
     }
 
     /// Suspends a client or a leafnode if its next publish, whose line is valid, has to wait. Returns whether it does.

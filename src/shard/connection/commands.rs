@@ -139,7 +139,7 @@ impl Shard {
     fn publish_permitted<I: Io>(&mut self, io: &mut I, slot: ConnSlot, publish: &Publish<'_>, block: Option<&Bytes>) {
         let conn = &self.local.conns[slot];
         let (account, options, mut rules) = (conn.account, conn.options, conn.rules());
-        let mapped = if self.accounts[account.index()].maps { self.map(account, publish.subject) } else { None };
+        let mapped = if self.accounts[account].maps { self.map(account, publish.subject) } else { None };
         // What a mapping makes of the subject is what has to be allowed.
         let subject = mapped.as_deref().unwrap_or(publish.subject);
         let mut has_reserved_reply = false;
@@ -218,7 +218,7 @@ impl Shard {
         if !has_room || self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
             return self.violation(slot, &Violation::MaximumSubscriptions);
         }
-        let account = conn.account.index();
+        let account = conn.account;
         // A sid in use keeps its subscription, and nobody looks at the new subject.
         if self.local.find_sub(slot, sid).is_none() {
             if !subject::is_valid_subscription(subject) {
@@ -307,7 +307,7 @@ impl Shard {
         if self.local.traces {
             trace::removal(conn, &sub);
         }
-        let account = &mut self.accounts[conn.account.index()];
+        let account = &mut self.accounts[conn.account];
         account.unsubscribe(&sub.subject, sub.queue.as_deref(), sub_slot);
         account.usage.removes += 1;
         account.charge_subscription(self.config.access.account(conn.account), -memory_bytes(&sub, self.config.shards));

@@ -325,7 +325,7 @@ impl Shard {
     fn publishes_plainly(&self, slot: ConnSlot) -> (bool, Option<PermissionsId>) {
         let conn = &self.local.conns[slot];
         let options = &conn.options;
-        let is_mapped = self.accounts[conn.account.index()].maps;
+        let is_mapped = self.accounts[conn.account].maps;
         let is_exact =
             options.verbose || options.pedantic || is_mapped || self.local.traces || conn.rate_limit.is_some();
         (conn.stage == Stage::Open && !is_exact && !self.may_be_paused(conn.account), conn.rules())

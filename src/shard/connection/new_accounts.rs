@@ -25,12 +25,9 @@ impl NewAccounts {
     pub(crate) fn follow(&mut self, now: u64, before: &AccessTable, after: &AccessTable, changed: &[AccountNo]) {
         self.0.retain(|_, until| *until > now);
         let stores =
-            |table: &AccessTable, index: usize| table.accounts().get(index).is_some_and(|it| it.storage.is_some());
-        let new = changed
-            .iter()
-            .map(|account| account.index())
-            .filter(|index| stores(after, *index) && !stores(before, *index));
-        self.0.extend(new.map(|index| (AccountNo::at(index), now + NEW_FOR)));
+            |table: &AccessTable, account| table.accounts().get(account).is_some_and(|it| it.storage.is_some());
+        let new = changed.iter().filter(|account| stores(after, **account) && !stores(before, **account));
+        self.0.extend(new.map(|account| (*account, now + NEW_FOR)));
     }
 }
 
@@ -45,7 +42,7 @@ impl Shard {
 
     /// The routes and gateways that want a subject.
     fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> usize {
-        let destinations = self.accounts[account.index()].destinations(subject);
+        let destinations = self.accounts[account].destinations(subject);
         let holders = destinations.abroad.iter().flat_map(|abroad| &abroad.plain);
         holders.filter(|holder| !holder.card.side.is_leaf()).count()
     }

@@ -38,8 +38,8 @@ impl Shard {
         last: Option<Rc<Destinations>>,
     ) -> Option<Rc<Destinations>> {
         // Rules are about the subject itself.
-        let known_as = if rules.is_none() { self.accounts[account.index()].common(subject) } else { subject };
-        let known = match last.or_else(|| self.accounts[account.index()].memoised_destinations(known_as)) {
+        let known_as = if rules.is_none() { self.accounts[account].common(subject) } else { subject };
+        let known = match last.or_else(|| self.accounts[account].memoised_destinations(known_as)) {
             Some(destinations) if destinations.is_open_to(rules) => return Some(destinations),
             known => known,
         };
@@ -47,7 +47,7 @@ impl Shard {
         if permission == Permission::Denied {
             return None;
         }
-        let destinations = known.unwrap_or_else(|| self.accounts[account.index()].new_destinations(known_as));
+        let destinations = known.unwrap_or_else(|| self.accounts[account].new_destinations(known_as));
         if permission == Permission::Lasting {
             destinations.open_to(rules);
         }

@@ -120,7 +120,7 @@ impl Shard {
     fn account_of_message(&mut self, slot: ConnSlot, name: &[u8]) -> Option<AccountNo> {
         let neighbour = self.local.neighbour(slot);
         if let Some((last, _)) = neighbour.last_account
-            && (name.is_empty() || self.accounts[last.index()].name.as_bytes() == name)
+            && (name.is_empty() || self.accounts[last].name.as_bytes() == name)
         {
             return Some(last);
         }
@@ -243,7 +243,7 @@ impl Shard {
             return;
         }
         let is_answer = subject.len() != message.destination().len();
-        let maps = is_leaf && !is_answer && self.accounts[account.index()].maps;
+        let maps = is_leaf && !is_answer && self.accounts[account].maps;
         let mapped = if maps { self.map(account, subject) } else { None };
         if is_system_only(mapped.as_deref().unwrap_or(subject)) && !self.may_ask_as_system(slot, account, message) {
             return;

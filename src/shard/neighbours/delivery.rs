@@ -80,8 +80,7 @@ impl Shard {
         &Passage { origin, reply_prefix, .. }: &Passage<'_>,
     ) -> bool {
         let Some(abroad) = &destinations.abroad else { return false };
-        let group =
-            abroad.group(name).filter(|_| !self.accounts[account.index()].withholds(message.destination(), name));
+        let group = abroad.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
         let chosen = group.and_then(|group| group.choose_heir(&abroad.plain, origin, &mut self.rng));
         self.tell_neighbours();
         let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
@@ -206,7 +205,7 @@ impl Shard {
         }
         let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
         let prefix = if may_need_prefix { self.prefix_for(account, message) } else { None };
-        let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account.index()].name.as_bytes());
+        let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account].name.as_bytes());
         let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
         // An account has no name on a shard that is yet to get the configuration with it.
         let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };

@@ -38,6 +38,8 @@ pub(super) struct Heard {
 struct AccountInterest {
     /// `None` while it is not attached.
     number: Option<AccountNo>,
+    /// Its account was deleted here, so what is left of this is no reason to look for that.
+    was_retired: bool,
     /// By the cluster of leafnodes that it is from; under the empty name if it is from none.
     origins: BTreeMap<Box<[u8]>, OriginInterest>,
     mode: InterestMode,
@@ -56,7 +58,7 @@ struct OriginInterest {
 impl Heard {
     fn account(&mut self, name: &[u8], card: &Card) -> &mut AccountInterest {
         if !self.accounts.contains_key(name) {
-            let mode = if is_optimistic(card) { InterestMode::Optimistic } else { InterestMode::InterestOnly };
+            let mode = first_mode(card);
             self.accounts.insert(name.into(), AccountInterest { mode, ..AccountInterest::default() });
         }
         self.accounts.get_mut(name).expect("inserted above")
@@ -104,6 +106,10 @@ impl Heard {
     }
 }
 
+fn first_mode(card: &Card) -> InterestMode {
+    if is_optimistic(card) { InterestMode::Optimistic } else { InterestMode::InterestOnly }
+}
+
 /// Whether a cluster gets all messages of an account until it says otherwise.
 #[inline]
 pub(super) fn is_optimistic(card: &Card) -> bool {
@@ -123,7 +129,7 @@ impl Shard {
                 if weight > 0 && subject.starts_with(LOOP_PREFIX) && subject == self.loop_subject(leaf.account) {
                     return self.break_loop(io, slot, leaf.account);
                 }
-                leaf_account = self.accounts[leaf.account.index()].name.clone();
+                leaf_account = self.accounts[leaf.account].name.clone();
                 (leaf_account.as_bytes(), card.leaf_cluster(), leaf.max_subscriptions)
             }
             Role::Route(RouteSettings { accounts, has_origins_in_unsub, .. }) => {
@@ -172,7 +178,7 @@ impl Shard {
     }
 
     fn break_loop<I: Io>(&mut self, io: &mut I, slot: ConnSlot, account: AccountNo) {
-        let account = Quoted(self.accounts[account.index()].name.as_bytes());
+        let account = Quoted(self.accounts[account].name.as_bytes());
         let text = format!("Loop detected for leafnode account={account}. Delaying attempt to reconnect for 30s");
         tracing::error!("{} - {text}", self.local.conns[slot].label());
         self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
@@ -224,13 +230,16 @@ impl Shard {
     pub(super) fn attach_interest(&mut self, slot: ConnSlot) {
         let neighbour = self.local.neighbour(slot);
         let (card, mut heard) = (neighbour.card.clone(), std::mem::take(&mut neighbour.heard));
-        for facts in self.config.access.accounts().iter().filter(|_| is_optimistic(&card)) {
+        for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&card)) {
             heard.account(facts.name.as_bytes(), &card);
         }
         for (name, interest) in heard.accounts.iter_mut().filter(|(_, interest)| interest.number.is_none()) {
-            self.config.access.need(name);
+            if !interest.was_retired {
+                self.config.access.need(name);
+            }
             interest.number = self.config.access.account_named(name);
             let Some(number) = interest.number else { continue };
+            interest.was_retired = false;
             for (origin, of_origin) in &mut interest.origins {
                 of_origin.holder = Holder::new(&card, Stake::Interest { origin: origin.clone() });
                 self.set_all(number, of_origin, |weight| (0, weight));
@@ -243,15 +252,33 @@ impl Shard {
     /// Takes all interest of a neighbour out of the indexes.
     pub(super) fn detach_interest(&mut self, slot: ConnSlot) {
         let mut heard = std::mem::take(&mut self.local.neighbour(slot).heard);
-        for interest in heard.accounts.values_mut() {
-            let Some(number) = interest.number.take() else { continue };
-            for of_origin in interest.origins.values() {
-                self.set_all(number, of_origin, |weight| (weight, 0));
-            }
-            if let Some(holder) = interest.assumed.take() {
-                self.set_interest(number, &holder, REST, 1, 0);
-            }
+        heard.accounts.values_mut().for_each(|interest| self.detach(interest));
+        self.local.neighbour(slot).heard = heard;
+    }
+
+    fn detach(&mut self, interest: &mut AccountInterest) {
+        let Some(number) = interest.number.take() else { return };
+        for of_origin in interest.origins.values() {
+            self.set_all(number, of_origin, |weight| (weight, 0));
         }
+        if let Some(holder) = interest.assumed.take() {
+            self.set_interest(number, &holder, REST, 1, 0);
+        }
+    }
+
+    /// Detaches the interest of a neighbour in retired accounts, and forgets those of them in which it has none left.
+    pub(super) fn forget_retired(&mut self, slot: ConnSlot) {
+        let (neighbour, access) = (self.local.neighbour(slot), Arc::clone(&self.config.access));
+        neighbour.last_account.take_if(|(account, _)| access.is_retired(*account));
+        let (first_mode, mut heard) = (first_mode(&neighbour.card), std::mem::take(&mut neighbour.heard));
+        heard.accounts.retain(|_, interest| {
+            if interest.number.is_some_and(|number| access.is_retired(number)) {
+                self.detach(interest);
+                interest.was_retired = true;
+            }
+            let is_empty = || interest.origins.values().all(|origin| origin.weights.is_empty());
+            !(interest.was_retired && interest.mode == first_mode && is_empty())
+        });
         self.local.neighbour(slot).heard = heard;
     }
 
@@ -270,7 +297,7 @@ impl Shard {
         if old != new
             && (card.exports.lets_interest(pattern, queue, card.side.is_leaf()) || is_between_servers(pattern))
         {
-            self.accounts[account.index()].neighbour_interest(holder, key, old, new);
+            self.accounts[account].neighbour_interest(holder, key, old, new);
             if !self.siblings.is_empty() {
                 self.siblings.push_interest(account, Some(holder), old, new, key);
             }

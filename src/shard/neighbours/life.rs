@@ -34,7 +34,7 @@ impl Shard {
         if let Role::Leafnode(leaf) = &settings.role {
             conn.account = leaf.account;
         }
-        let is_known = conn.account.index() < self.config.access.accounts().len();
+        let is_known = self.config.access.accounts().get(conn.account).is_some();
         let first_ping = FIRST_PING.min(nanos(settings.ping_interval));
         let card = Card::new(self.id(), Address::new(id, self.next_slot()), settings);
         conn.neighbour = Some(Box::new(Neighbour::new(card, awaits_pong, events)));
@@ -98,6 +98,7 @@ impl Shard {
         self.choose_journals();
         self.recount_audiences(changed);
         for slot in self.neighbours.slots.clone().into_values() {
+            self.forget_retired(slot);
             self.join_audiences_of(changed, slot, None);
             self.attach_interest(slot);
         }

@@ -62,7 +62,7 @@ use self::telling::Audience;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};
-use crate::auth::AccountNo;
+use crate::auth::{AccountMap, AccountNo};
 use crate::wire::cluster::{Dialect, LINE_BYTES_MAX};
 use crate::wire::errors::Quoted;
 
@@ -72,7 +72,7 @@ pub(crate) struct Neighbours {
     /// By id.
     slots: BTreeMap<u64, ConnSlot>,
     /// Who is told what is wanted here, by account.
-    audiences: Vec<Vec<Audience>>,
+    audiences: AccountMap<Vec<Audience>>,
     pub(super) replies: Replies,
     pub(super) pulls: ForwardedPulls,
 }

@@ -216,7 +216,7 @@ impl Shard {
 
     /// The route to the server that a prefix names: that of the account, or else any that can name it.
     fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<Card>> {
-        let name = self.accounts[account.index()].name.clone();
+        let name = self.accounts[account].name.clone();
         let mut find = |fits: &dyn Fn(&RouteAccounts) -> bool| {
             let is_fit = |card: &Card| matches!(&card.settings.role, Role::Route(route) if fits(&route.accounts));
             self.find_card(|card| card.hash == hashes(prefix).1 && is_fit(card))
@@ -282,7 +282,7 @@ impl Shard {
         } else if is_for_cluster {
             let own = Passage { from: Side::Own, queues: None, ..*passage };
             self.publish_from(io, account, publisher, &message.redirected(subject), &own);
-        } else if let Some(abroad) = &self.accounts[account.index()].destinations(message.destination()).abroad {
+        } else if let Some(abroad) = &self.accounts[account].destinations(message.destination()).abroad {
             let hubs = abroad.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
             self.send_to_neighbours(account, publisher, message, passage, hubs.map(|holder| (&*holder.card, None)));
         }

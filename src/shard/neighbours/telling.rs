@@ -158,9 +158,21 @@ impl Shard {
         } else {
             Journalled::All
         };
-        let known = self.config.access.accounts().len();
-        self.neighbours.audiences.resize_with(known, Vec::new);
-        self.accounts[..known].iter_mut().for_each(|account| account.journalled = journalled);
+        for account in self.config.access.accounts().keys() {
+            self.neighbours.audiences.get_or_insert_with(account, Vec::new);
+            self.accounts[account].journalled = journalled;
+        }
+    }
+
+    /// Takes back all that was told of accounts that are retired now, while they still have their names.
+    pub(crate) fn dissolve_audiences(&mut self, retired: &[AccountNo]) {
+        for &account in retired {
+            self.accounts[account].journalled = Journalled::Nobody;
+            let audiences = self.neighbours.audiences.get_or_insert_with(account, Vec::new);
+            audiences.iter_mut().for_each(|audience| audience.tally.reset());
+            self.tell_changes(account);
+        }
+        self.neighbours.audiences.retain(|account, _| !self.config.access.is_retired(account));
     }
 
     /// Tells the neighbours what has changed.
@@ -173,13 +185,13 @@ impl Shard {
     /// The same for one account.
     #[inline]
     pub(super) fn tell_news(&mut self, account: AccountNo) {
-        if !self.accounts[account.index()].journal.is_empty() {
+        if !self.accounts[account].journal.is_empty() {
             self.read_journal(account);
         }
     }
 
     fn read_journal(&mut self, account: AccountNo) {
-        let journal = std::mem::take(&mut self.accounts[account.index()].journal);
+        let journal = std::mem::take(&mut self.accounts[account].journal);
         let access = Arc::clone(&self.config.access);
         let imports = access.account(account).crossings.iter().flat_map(|crossings| &crossings.stream_imports);
         for JournalEntry { holder, key, by } in &journal {
@@ -198,7 +210,7 @@ impl Shard {
 
     fn count_for_all(&mut self, account: AccountNo, holder: Option<&Holder>, key: &[u8], by: i64) {
         let is_paused = by < 0 && self.client_pauses.has_pattern(account, key);
-        for audience in &mut self.neighbours.audiences[account.index()] {
+        for audience in &mut self.neighbours.audiences[account] {
             if !is_paused || !matches!(audience.view, View::Leaf { side: Side::Spoke, .. }) {
                 audience.count(holder, key, by);
             } else if holder.is_none_or(|holder| audience.view.shows(holder, key)) {
@@ -212,12 +224,12 @@ impl Shard {
 
     /// A pause in this account has ended.
     pub(crate) fn tell_deferred(&mut self, account: AccountNo) {
-        if self.neighbours.audiences.get(account.index()).is_none_or(Vec::is_empty) {
+        if self.neighbours.audiences.get(account).is_none_or(Vec::is_empty) {
             return;
         }
         // The interest that takes its place comes first.
         self.tell_news(account);
-        for audience in &mut self.neighbours.audiences[account.index()] {
+        for audience in &mut self.neighbours.audiences[account] {
             let deferred = std::mem::take(&mut audience.deferred).into_iter();
             let (paused, ended) = deferred.partition(|(key, _)| self.client_pauses.has_pattern(account, key));
             audience.deferred = paused;
@@ -227,8 +239,8 @@ impl Shard {
     }
 
     fn tell_changes(&mut self, account: AccountNo) {
-        let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
-        let name = self.accounts[account.index()].name.clone();
+        let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
+        let name = self.accounts[account].name.clone();
         let (mut changes, mut text) = (Vec::new(), Vec::new());
         for audience in audiences.iter_mut().filter(|audience| audience.tally.has_changes()) {
             changes.clear();
@@ -244,7 +256,7 @@ impl Shard {
                 self.say_lines(*slot, &mut text);
             }
         }
-        self.neighbours.audiences[account.index()] = audiences;
+        self.neighbours.audiences[account] = audiences;
     }
 
     fn say_lines(&mut self, slot: ConnSlot, text: &mut Vec<u8>) {
@@ -257,7 +269,7 @@ impl Shard {
     /// Makes a neighbour a member of the audiences that its settings name, and of no other, and tells it the
     /// difference. `imports_before` are the permissions by which it has been told so far, if it has others now.
     pub(super) fn join_audiences(&mut self, slot: ConnSlot, imports_before: Option<&Filter>) {
-        let all = Vec::from_iter((0..self.neighbours.audiences.len()).map(AccountNo::at));
+        let all = Vec::from_iter(self.neighbours.audiences.keys());
         self.join_audiences_of(&all, slot, imports_before);
     }
 
@@ -272,8 +284,8 @@ impl Shard {
         let card = self.local.neighbour(slot).card.clone();
         let mut text = Vec::new();
         for &account in accounts {
-            let name = self.accounts[account.index()].name.clone();
-            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
+            let name = self.accounts[account].name.clone();
+            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
             let old = audiences.iter().position(|audience| audience.members.contains(&slot));
             let new = View::of(&card, account, &name).map(|view| self.audience_of(&mut audiences, account, view));
             if old != new || imports_before.is_some() {
@@ -301,7 +313,7 @@ impl Shard {
                 new.inspect(|new| audiences[*new].members.push(slot));
                 audiences.retain(|audience| !audience.members.is_empty());
             }
-            self.neighbours.audiences[account.index()] = audiences;
+            self.neighbours.audiences[account] = audiences;
         }
         self.say_lines(slot, &mut text);
     }
@@ -320,7 +332,7 @@ impl Shard {
     }
 
     pub(super) fn leave_audiences(&mut self, slot: ConnSlot) {
-        for audiences in &mut self.neighbours.audiences {
+        for audiences in self.neighbours.audiences.values_mut() {
             audiences.retain_mut(|audience| {
                 audience.members.retain(|member| *member != slot);
                 !audience.members.is_empty()
@@ -331,23 +343,23 @@ impl Shard {
     /// Counts anew by another configuration, and tells the difference. The journals have been read by the one before.
     pub(super) fn recount_audiences(&mut self, accounts: &[AccountNo]) {
         for &account in accounts {
-            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account.index()]);
+            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
             for audience in &mut audiences {
                 audience.tally.reset();
                 audience.deferred.clone().iter().for_each(|(key, by)| audience.count(None, key, -by));
                 self.count_all(audience, account);
             }
-            self.neighbours.audiences[account.index()] = audiences;
+            self.neighbours.audiences[account] = audiences;
             self.tell_changes(account);
         }
     }
 
     /// Counts all that is wanted in an account: by subscribers, by accounts that import from it, by the server itself.
     fn count_all(&self, audience: &mut Audience, account: AccountNo) {
-        self.accounts[account.index()].each_interest(|holder, key, weight| audience.count(holder, key, weight));
+        self.accounts[account].each_interest(|holder, key, weight| audience.count(holder, key, weight));
         let facts = self.config.access.account(account);
         for stream in facts.crossings.iter().flat_map(|crossings| crossings.streams.values()) {
-            self.accounts[stream.to.index()].each_interest(|holder, key, weight| {
+            self.accounts[stream.to].each_interest(|holder, key, weight| {
                 if let Some((holder, key)) = upstream(&stream.import, holder, key) {
                     audience.count(holder, &key, weight);
                 }
@@ -369,7 +381,7 @@ impl Shard {
 
     /// The subject by which this server finds a loop of leafnode connections in an account.
     pub(super) fn loop_subject(&self, account: AccountNo) -> Vec<u8> {
-        let name = format!("{} {}", self.config.info.server_id, self.accounts[account.index()].name);
+        let name = format!("{} {}", self.config.info.server_id, self.accounts[account].name);
         [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
     }
 }

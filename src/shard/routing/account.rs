@@ -214,8 +214,17 @@ impl Watched {
 }
 
 impl Account {
-    /// An account without a name, behind those that a shard has.
-    pub(crate) fn behind(accounts: &[Self], has_siblings: bool) -> Self {
+    /// The first account of a shard, without a name.
+    pub(super) fn new(has_siblings: bool) -> Self {
+        Self::sharing(AccountNo::DEFAULT, Rc::default(), InterestIndex::default(), has_siblings)
+    }
+
+    /// Another one of the same shard.
+    pub(super) fn another(&self, number: AccountNo) -> Self {
+        Self::sharing(number, Rc::clone(&self.changed), self.index.for_next_account(), self.has_siblings)
+    }
+
+    fn sharing(number: AccountNo, changed: Rc<ChangedAccounts>, index: InterestIndex, has_siblings: bool) -> Self {
         Self {
             name: "".into(),
             crosses: false,
@@ -224,9 +233,9 @@ impl Account {
             usage: Usage::default(),
             subscription_bytes: 0,
             memory: MemoryCharge::default(),
-            number: AccountNo::at(accounts.len()),
-            changed: accounts.first().map(|first| Rc::clone(&first.changed)).unwrap_or_default(),
-            index: accounts.first().map(|first| first.index.for_next_account()).unwrap_or_default(),
+            number,
+            changed,
+            index,
             generation: 1,
             memo: DestinationMemo::default(),
             last: None,
@@ -254,11 +263,21 @@ impl Account {
         }
     }
 
+    /// Whether anybody subscribes or watches here, or the siblings are yet to be told that nobody does.
+    pub(super) fn has_interest(&self) -> bool {
+        let is_watched = self.watched.as_ref().is_some_and(|watched| !watched.subjects.is_empty());
+        is_watched || !self.index.is_empty() || self.interest.has_changes()
+    }
+
     /// A subscription has come or gone. The charge changes in steps, because all shards write to its counter.
     pub(crate) fn charge_subscription(&mut self, facts: &AccountFacts, bytes: isize) {
         const STEP_BYTES: usize = 64 << 10;
         self.subscription_bytes = self.subscription_bytes.checked_add_signed(bytes).expect("it was charged before");
         self.memory.set(self.subscription_bytes / STEP_BYTES * STEP_BYTES, || Some(&facts.load));
+        if self.subscription_bytes == 0 {
+            // Even a charge of nothing would hold the account.
+            self.memory = MemoryCharge::default();
+        }
     }
 
     /// What it shares with all accounts of its shard.

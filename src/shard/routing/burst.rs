@@ -10,7 +10,6 @@ use super::deliver::{COMMON_SUBSCRIBERS_MIN, FLUSH_BYTES, Publisher, Rendered, r
 use crate::auth::{AccountNo, PermissionsId};
 use crate::shard::io::Io;
 use crate::shard::links::batch::{MessageFlags, Origin, QueueNames};
-use crate::shard::reload::know_account;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
 use crate::wire::burst::{Burst, Tails};
@@ -52,7 +51,7 @@ impl Shard {
         rules: Option<PermissionsId>,
     ) -> bool {
         let number = self.local.conns[slot].account;
-        let account = &self.accounts[number.index()];
+        let account = &self.accounts[number];
         let known = account.last_destinations(burst.subject()).filter(|it| !account.crosses && it.is_open_to(rules));
         let Some(destinations) = known.filter(|it| it.queues.is_empty() && it.abroad.is_none()).cloned() else {
             return false;
@@ -77,9 +76,8 @@ impl Shard {
 
     /// Delivers a burst of another shard to the plain subscriptions here.
     pub(super) fn receive_burst<I: Io>(&mut self, io: &mut I, account: AccountNo, origin: Origin, burst: &Burst<'_>) {
-        know_account(&mut self.accounts, account, true);
         let publisher = Publisher { origin, here: None, echo: true };
-        let destinations = self.accounts[account.index()].destinations(burst.subject());
+        let destinations = self.accounts[account].destinations(burst.subject());
         if !self.local.deliver_burst(&destinations.plain, burst, &publisher) {
             drop(destinations);
             let flags = MessageFlags { plain: true, ..MessageFlags::default() };

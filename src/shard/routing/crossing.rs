@@ -450,7 +450,7 @@ impl Shard {
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
-        let destinations = self.accounts[account.index()].destinations(&subject);
+        let destinations = self.accounts[account].destinations(&subject);
         Leg { account, subject, destinations, allows_trace: false }
     }
 
@@ -543,8 +543,7 @@ impl Shard {
                 assigned[n].abroad.push(recipient);
             } else if passage.queues.is_some()
                 && legs.iter().all(|leg| {
-                    leg.destinations.queue(name).is_none()
-                        && !self.accounts[leg.account.index()].withholds(&leg.subject, name)
+                    leg.destinations.queue(name).is_none() && !self.accounts[leg.account].withholds(&leg.subject, name)
                 })
             {
                 assigned[0].deserted.push(name);
@@ -671,7 +670,7 @@ impl Shard {
     ) -> Option<ServiceCrossing> {
         let service = self.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
         let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
-            self.accounts[service.to.index()].destinations(subject).abroad.is_some()
+            self.accounts[service.to].destinations(subject).abroad.is_some()
         } else {
             // The other end of a leafnode connection has a system account of its own.
             let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));

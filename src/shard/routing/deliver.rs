@@ -112,7 +112,7 @@ impl Shard {
     ) {
         let Conn { account, options, .. } = self.local.conns[conn_slot];
         let publisher = self.count_publisher(conn_slot, message);
-        let of_account = &mut self.accounts[account.index()];
+        let of_account = &mut self.accounts[account];
         if of_account.crosses {
             return self.publish_rarely(io, conn_slot, &publisher, message, rules);
         }
@@ -159,7 +159,7 @@ impl Shard {
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> Spread {
-        let account = &mut self.accounts[number.index()];
+        let account = &mut self.accounts[number];
         if account.crosses || passage.is_for_groups_only || passage.is_for_whole_cluster() {
             return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
         }

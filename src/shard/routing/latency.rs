@@ -194,11 +194,11 @@ impl Shard {
         let access = &self.config.access;
         let is_new = self.config.has_other_servers && self.local.latencies.subscription.is_none();
         let Some(system) = access.system_account().filter(|_| is_new) else { return };
-        let crossings = access.accounts().iter().filter_map(|account| account.crossings.as_ref());
+        let crossings = access.accounts().values().filter_map(|account| account.crossings.as_ref());
         if crossings.flat_map(|crossings| crossings.services.values()).any(|service| service.latency.is_some()) {
             let subject = [HALVES, &self.awaited.token()].concat();
             let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, &subject));
-            self.accounts[system.index()].subscribe(&subject, None, slot);
+            self.accounts[system].subscribe(&subject, None, slot);
             self.local.latencies.subscription = Some(slot);
         }
     }
@@ -318,7 +318,7 @@ impl Shard {
 
     fn is_requestor_gone(&mut self, Measurement { inbox: (account, reply), .. }: &Measurement) -> bool {
         !reply.starts_with(ANSWER_PREFIX)
-            && self.accounts[account.index()].destinations(reply).is_empty()
+            && self.accounts[*account].destinations(reply).is_empty()
             && !crate::shard::service::interest::imports_service(&self.config.access, *account, reply)
     }
 

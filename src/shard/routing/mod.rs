@@ -73,6 +73,7 @@
 //! Buffers, chunks and batches are reused, so that a steady flow of small messages allocates nothing per message.
 
 pub(crate) mod account;
+pub(crate) mod accounts;
 mod burst;
 pub(crate) mod changed;
 pub(crate) mod crossing;

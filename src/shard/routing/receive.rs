@@ -13,7 +13,6 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::neighbours::card::Passage;
-use crate::shard::reload::know_account;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 use crate::wire::message::{self, Message, Tail};
@@ -62,7 +61,6 @@ impl Shard {
         mut queues: QueueNames<'_>,
         message: &Message<'_>,
     ) {
-        know_account(&mut self.accounts, account, true);
         let here = (origin.shard == self.siblings.shard()).then_some(origin.conn);
         let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.echoes(slot, origin.cid)) };
         if flags.abroad {
@@ -73,7 +71,7 @@ impl Shard {
             self.commit_large(io, self.siblings.all());
             return;
         }
-        let destinations: Rc<Destinations> = self.accounts[account.index()].destinations(message.destination());
+        let destinations: Rc<Destinations> = self.accounts[account].destinations(message.destination());
         let mut taken = 0;
         if flags.plain {
             taken += self.local.deliver_to_all(&destinations.plain, message, &publisher);
@@ -201,7 +199,7 @@ impl Shard {
 
     /// Answers a request that nobody took, if the requester listens on the reply itself.
     pub(crate) fn no_responders(&mut self, account: AccountNo, conn_slot: ConnSlot, subject: &[u8], reply: &[u8]) {
-        let destinations = self.accounts[account.index()].destinations(reply);
+        let destinations = self.accounts[account].destinations(reply);
         let own = destinations.plain.iter().find(|slot| self.local.subs[**slot].conn == conn_slot);
         let Some(&slot) = own.filter(|_| self.local.conns[conn_slot].options.no_responders) else { return };
         let mut tail = Vec::with_capacity(subject.len() + 64);

@@ -19,7 +19,7 @@ use super::signals::Signal;
 use super::{
     Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES, each_pattern,
 };
-use crate::auth::AccountNo;
+use crate::auth::{AccountHold, AccountNo};
 use crate::base::clock::{Clock, Tick};
 use crate::shard::Shard;
 use crate::shard::connection::blocks::BlockPool;
@@ -30,7 +30,6 @@ use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::card::Passage;
 use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
-use crate::shard::reload::know_account;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
@@ -40,8 +39,8 @@ use crate::wire::message::{self, Message, Tail};
 
 /// A service that always has something more to say to itself goes on in the next turn after so many rounds.
 const ROUNDS_MAX: usize = 32;
-/// Where a subscription of the service stands, and whether other shards know of it.
-type ListeningSlot = (SubSlot, bool);
+/// Where a subscription of the service stands, and whether other shards know of it. Its account keeps its number.
+type ListeningSlot = (SubSlot, bool, AccountHold);
 
 /// A service and what its shard knows of it.
 pub(crate) struct Hosted {
@@ -117,7 +116,7 @@ impl Shard {
         assert!(self.service.is_none(), "a shard has one service");
         let slots = service.subscriptions().iter().map(|subscription| self.listen(subscription)).collect();
         if let Some(joined) = service.joined() {
-            self.accounts[AccountNo::DEFAULT.index()].join(joined, slots);
+            self.accounts[AccountNo::DEFAULT].join(joined, slots);
         }
         self.local.hosts_service = true;
         self.service = Some(Box::new(Hosted {
@@ -143,8 +142,7 @@ impl Shard {
         let Subscription { account, pattern, of_own_shard, .. } = subscription;
         let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, b""));
         self.local.intake.listen(self.id(), slot, subscription);
-        know_account(&mut self.accounts, *account, !self.siblings.is_empty());
-        let account = &mut self.accounts[account.index()];
+        let account = &mut self.accounts[*account];
         if *of_own_shard {
             for pattern in each_pattern(pattern) {
                 account.share_pattern(pattern);
@@ -431,12 +429,13 @@ impl Shard {
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);
                     let Subscription { account, tag, pattern, of_own_shard } = subscription;
-                    hosted.subscriptions.insert((account, tag, pattern.into()), (slot, !of_own_shard));
+                    let hold = self.config.access.hold(account);
+                    hosted.subscriptions.insert((account, tag, pattern.into()), (slot, !of_own_shard, hold));
                 }
                 ServiceAction::Unsubscribe { account, tag, pattern } => {
                     let known = hosted.subscriptions.remove(&(account, tag, pattern.into()));
-                    let Some((slot, is_told)) = known else { continue };
-                    let index = &mut self.accounts[account.index()];
+                    let Some((slot, is_told, _)) = known else { continue };
+                    let index = &mut self.accounts[account];
                     if is_told {
                         index.unsubscribe(pattern, None, slot);
                     } else {
@@ -446,7 +445,6 @@ impl Shard {
                     self.local.subs.remove(slot);
                 }
                 ServiceAction::Watch { account, subject, is_on: true } => {
-                    know_account(&mut self.accounts, account, !self.siblings.is_empty());
                     hosted.watches.add(&mut self.accounts, &self.config.access, (account, subject.into()));
                 }
                 ServiceAction::Watch { account, subject, is_on: false } => {
@@ -477,10 +475,8 @@ impl Shard {
     ) {
         // Another account or another server may have what this service has not.
         let is_imported = imports_service(&self.config.access, account, subject);
-        if reply.is_empty() || is_imported || self.accounts[account.index()].destinations(subject).abroad.is_some() {
-        } else if reply.starts_with(ANSWER_PREFIX)
-            || self.accounts[account.index()].destinations(reply).is_only_abroad()
-        {
+        if reply.is_empty() || is_imported || self.accounts[account].destinations(subject).abroad.is_some() {
+        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account].destinations(reply).is_only_abroad() {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
@@ -504,7 +500,7 @@ impl Shard {
         if group.is_empty() {
             return self.publish_for(io, account, &publisher, message, &Passage::OWN);
         }
-        let of_account = &mut self.accounts[account.index()];
+        let of_account = &mut self.accounts[account];
         let destinations = of_account.destinations(message.destination());
         let is_only_here =
             !of_account.crosses && destinations.abroad.as_ref().is_none_or(|abroad| abroad.group(group).is_none());

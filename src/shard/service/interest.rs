@@ -8,7 +8,7 @@ use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
 use crate::shard::neighbours::card::Passage;
-use crate::shard::routing::account::Account;
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 
 /// A subject in an account.
@@ -16,7 +16,7 @@ type Place = (AccountNo, Box<[u8]>);
 
 /// The subscription indexes, for questions of the service.
 pub(super) struct Listeners<'a> {
-    pub(super) accounts: &'a mut [Account],
+    pub(super) accounts: &'a mut Accounts,
     pub(super) access: &'a AccessTable,
     pub(super) awaited: &'a Awaited,
 }
@@ -26,15 +26,14 @@ const IMPORTED: Passage<'static> = Passage { is_imported: true, ..Passage::OWN }
 
 impl Listeners<'_> {
     fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
-        let Some(account) = self.accounts.get_mut(account.index()) else { return false };
-        let destinations = account.destinations(subject);
+        let destinations = self.accounts[account].destinations(subject);
         let is_here =
             if group.is_empty() { destinations.is_wanted_here() } else { destinations.queue(group).is_some() };
         is_here || destinations.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, passage))
     }
 
     fn has_literal(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
-        self.accounts.get_mut(account.index()).is_some_and(|account| account.is_named(subject, group, passage))
+        self.accounts[account].is_named(subject, group, passage)
     }
 }
 
@@ -43,7 +42,7 @@ impl Interest for Listeners<'_> {
         if self.has_any(account, subject, b"", &Passage::OWN) {
             return true;
         }
-        if !self.accounts.get(account.index()).is_some_and(|account| account.crosses) {
+        if !self.accounts[account].crosses {
             return false;
         }
         // Whoever waits for an answer there is known to the shard that the subject names.
@@ -77,14 +76,14 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn add(&mut self, accounts: &mut [Account], access: &AccessTable, subject: Place) {
+    pub(super) fn add(&mut self, accounts: &mut Accounts, access: &AccessTable, subject: Place) {
         match self.subjects.get_mut(&subject) {
             Some((count, _)) => *count += 1,
             None => self.begin(accounts, access, subject, 1),
         }
     }
 
-    pub(super) fn remove(&mut self, accounts: &mut [Account], subject: &Place) {
+    pub(super) fn remove(&mut self, accounts: &mut Accounts, subject: &Place) {
         let Some((count, places)) = self.subjects.get_mut(subject) else { return };
         *count -= 1;
         if *count == 0 {
@@ -95,7 +94,7 @@ impl Watches {
     }
 
     /// Follows the imports of another configuration. All subjects of the accounts that it has changed count as changed.
-    pub(super) fn reload(&mut self, accounts: &mut [Account], access: &Arc<AccessTable>) {
+    pub(super) fn reload(&mut self, accounts: &mut Accounts, access: &Arc<AccessTable>) {
         for account in access.changed_since(self.access.replace(access.clone()).as_deref()) {
             let from_here = self.subjects.range((account, Box::default())..).map(|(subject, _)| subject);
             for subject in Vec::from_iter(from_here.take_while(|subject| subject.0 == account).cloned()) {
@@ -106,20 +105,20 @@ impl Watches {
         }
     }
 
-    fn begin(&mut self, accounts: &mut [Account], access: &AccessTable, subject: Place, count: u32) {
+    fn begin(&mut self, accounts: &mut Accounts, access: &AccessTable, subject: Place, count: u32) {
         let imported = carried(access, subject.0, &subject.1).map(|(account, subject)| (account, subject.into()));
         let places: Vec<Place> = imported.chain([subject.clone()]).collect();
         for place in &places {
-            accounts[place.0.index()].watch(&place.1, true);
+            accounts[place.0].watch(&place.1, true);
             self.count_topic(place, 1);
             self.decided.entry(place.clone()).or_default().push(subject.clone());
         }
         self.subjects.insert(subject, (count, places));
     }
 
-    fn end(&mut self, accounts: &mut [Account], subject: &Place, places: Vec<Place>) {
+    fn end(&mut self, accounts: &mut Accounts, subject: &Place, places: Vec<Place>) {
         for place in places {
-            accounts[place.0.index()].watch(&place.1, false);
+            accounts[place.0].watch(&place.1, false);
             self.count_topic(&place, -1);
             let mut subjects = self.decided.remove(&place).unwrap_or_default();
             subjects.retain(|known| known != subject);
@@ -148,11 +147,11 @@ impl Watches {
     /// Calls `changed` for the subjects whose interest may have changed through that in an account since the last call.
     pub(super) fn take_changes(
         &self,
-        accounts: &mut [Account],
+        accounts: &mut Accounts,
         of: AccountNo,
         mut changed: impl FnMut(AccountNo, &[u8]),
     ) {
-        for touched in accounts[of.index()].take_touched() {
+        for touched in accounts[of].take_touched() {
             for (account, subject) in self.decided.get(&(of, touched)).into_iter().flatten() {
                 changed(*account, subject);
             }
@@ -183,5 +182,5 @@ fn stream_imports<'a>(
 }
 
 fn crossings(access: &AccessTable, account: AccountNo) -> Option<&Crossings> {
-    access.accounts().get(account.index())?.crossings.as_ref()
+    access.accounts().get(account)?.crossings.as_ref()
 }

@@ -24,7 +24,7 @@ impl Shard {
         let open = || {
             self.local.conns.iter().filter(|(_, conn)| {
                 let is_open = wanted(conn.cid) && conn.closing.is_none() && conn.role().has_account();
-                is_open && is_of_account(&self.accounts[conn.account.index()].name)
+                is_open && is_of_account(&self.accounts[conn.account].name)
             })
         };
         let accounts = want.accounts.then(|| self.ledger.accounts(open().map(|(_, conn)| conn)));
@@ -137,7 +137,7 @@ impl Shard {
             lang: identity.lang,
             version: identity.version,
             authorized_user: identity.user,
-            account: self.accounts[conn.account.index()].name.to_string(),
+            account: self.accounts[conn.account].name.to_string(),
             name_tag: self.config.access.account(conn.account).name_tag.clone(),
             token_user: conn.basis.token_user().cloned(),
             proxy: conn.basis.proxy.clone(),

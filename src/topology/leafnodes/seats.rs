@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use tokio::sync::mpsc;
 
-use crate::auth::{AccessTable, AccountNo};
+use crate::auth::{AccessTable, AccountHold, AccountNo};
 use crate::topology::greeting::Failure;
 use crate::wire::errors::{CloseReason, Lapse};
 
@@ -32,6 +32,7 @@ pub(super) struct Seat {
     account: AccountNo,
     occupant: Occupant,
     claims: mpsc::Receiver<()>,
+    _hold: AccountHold,
 }
 
 impl Seats {
@@ -53,7 +54,7 @@ impl Seats {
         }
         let (claim, claims) = mpsc::channel(1);
         self.0.borrow_mut().entry(account).or_default().insert(occupant.clone(), claim);
-        let seat = Seat { seats: self.clone(), account, occupant, claims };
+        let seat = Seat { seats: self.clone(), account, occupant, claims, _hold: access.hold(account) };
         seat.review(access)?;
         Ok(seat)
     }
@@ -84,6 +85,11 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.seats.0.borrow_mut().entry(self.account).or_default().remove(&self.occupant);
+        let mut seats = self.seats.0.borrow_mut();
+        let occupants = seats.entry(self.account).or_default();
+        occupants.remove(&self.occupant);
+        if occupants.is_empty() {
+            seats.remove(&self.account);
+        }
     }
 }

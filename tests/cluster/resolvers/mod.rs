@@ -1,5 +1,6 @@
 //! Accounts that are pushed, looked up and deleted while servers run: alone, and together with nats-server.
 
+mod deletions;
 mod fields;
 mod lookups;
 mod pushes;

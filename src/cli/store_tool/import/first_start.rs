@@ -259,7 +259,7 @@ fn tell_of_unserved_accounts(streams: &[Found], options: &Options) {
     }
     let access = AccessTable::new(options);
     for Found { account, .. } in streams.chunk_by(|one, other| one.account == other.account).map(|same| &same[0]) {
-        if !access.accounts().iter().any(|facts| *facts.name == **account && facts.storage.is_some()) {
+        if !access.accounts().values().any(|facts| *facts.name == **account && facts.storage.is_some()) {
             tracing::warn!(
                 "JetStream: account {account:?} has no JetStream in this configuration; its streams are imported, and \
                  served when it has"

@@ -54,6 +54,10 @@ impl InterestIndex {
         Some(1 << place??)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.own.is_empty() && self.targets.is_empty()
+    }
+
     fn place_of(&self, target: Target) -> Option<usize> {
         self.targets.iter().position(|(known, _)| *known == target)
     }

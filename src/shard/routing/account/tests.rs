@@ -14,7 +14,7 @@ fn destinations(account: &mut Account, subject: &[u8]) -> (Vec<u32>, SiblingMask
 
 #[test]
 fn memoised_destinations_follow_every_change() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     account.subscribe(b"a.b", None, SubSlot(1));
     assert_eq!(destinations(&mut account, b"a.b"), (vec![1], SiblingMask::NONE));
     account.subscribe(b"a.b", None, SubSlot(2));
@@ -41,7 +41,7 @@ fn memoised_destinations_follow_every_change() {
 /// Acknowledgements share their destinations, and whoever listens to some of them gets those all the same.
 #[test]
 fn acknowledgements_go_one_way_until_somebody_chooses() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     account.subscribe_here(b"$JS.ACK.>", None, SubSlot(1));
     account.subscribe(b">", None, SubSlot(2));
     let (a, b) = (b"$JS.ACK.s.c.1.1.1.0.0", b"$JS.ACK.s.d.1.2.2.0.0");
@@ -57,7 +57,7 @@ fn acknowledgements_go_one_way_until_somebody_chooses() {
 
 #[test]
 fn acknowledgements_go_one_way_for_each_consumer_where_leaders_take_those_of_their_streams() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     account.subscribe(b"$JS.ACK.s.>", None, SubSlot(1));
     account.subscribe(b"$JS.ACK._.hash.s.*.*.*.*.*.>", None, SubSlot(2));
     account.sibling_interest(SiblingPos(5), b"$JS.ACK.t.>", 0, 1);
@@ -71,7 +71,7 @@ fn acknowledgements_go_one_way_for_each_consumer_where_leaders_take_those_of_the
 
 #[test]
 fn siblings_are_told_only_transitions_and_weights() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     let told = |account: &mut Account| {
         let mut all = Vec::new();
         account.take_changes(|change| all.push((change.key.to_vec(), change.old, change.new)));
@@ -99,7 +99,7 @@ fn siblings_are_told_only_transitions_and_weights() {
 
 #[test]
 fn queue_members_of_all_patterns_form_one_group() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     account.subscribe(b"foo.*", Some(b"q"), SubSlot(1));
     account.subscribe(b"foo.bar", Some(b"q"), SubSlot(2));
     account.sibling_interest(SiblingPos(0), b"foo.> q", 0, 3);
@@ -114,7 +114,7 @@ fn queue_members_of_all_patterns_form_one_group() {
 /// A service takes subjects that are joined; clients get what they have subscribed to.
 #[test]
 fn joined_subjects_reach_the_service() {
-    let mut account = Account::behind(&[], true);
+    let mut account = Account::new(true);
     account.subscribe(b"in.ab.*", None, SubSlot(0));
     account.subscribe(b">", None, SubSlot(1));
     account.subscribe(b"in.*.*", None, SubSlot(2));
@@ -130,7 +130,7 @@ fn joined_subjects_reach_the_service() {
 
 #[test]
 fn the_memo_is_bounded() {
-    let mut account = Account::behind(&[], false);
+    let mut account = Account::new(false);
     account.subscribe(b">", None, SubSlot(1));
     for n in 0..MEMO_ENTRIES_MAX * 3 {
         let subject = n.to_string();

@@ -240,7 +240,7 @@ impl Shard {
     /// What a block of headers asks for in an account.
     #[inline]
     pub(crate) fn trace_wish<'a>(&self, account: AccountNo, headers: &'a [u8]) -> Option<Wish<'a>> {
-        headers::wish(headers, self.accounts[account.index()].samples)
+        headers::wish(headers, self.accounts[account].samples)
     }
 
     /// Decides about a message with a `wish` that a client or another server has sent. `body` has `header_bytes`.
@@ -491,7 +491,7 @@ impl Shard {
         payload: &[u8],
     ) {
         // Another shard may have got the configuration with the account first.
-        if account.index() < self.config.access.accounts().len() {
+        if self.config.access.accounts().get(account).is_some() {
             let event = Owned::with_body([headers, payload, b"\r\n"].concat(), headers.len(), b"");
             let origin = Source { shard: self.id(), conn: Purpose::Publication.slot(), cid: 0 };
             let publisher = Publisher { origin, here: None, echo: true };
