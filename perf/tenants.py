@@ -142,6 +142,9 @@ def accounts(command: list[str], count: int) -> Rows:
             before = server.cpu_seconds()
             admin.insist([("$SYS.REQ.CLAIMS.UPDATE", operator.account(operator.tenants[0])) for _ in range(PUSHES)])
             yield f"a push with {used} of them in use: CPU, ms", 1000 * (server.cpu_seconds() - before) / PUSHES
+    with operator.configuration() as more, running(command, more=more) as [server, *_]:
+        yield f"start of a cluster with {count:,} idle accounts: CPU of a server, ms", 1000 * server.cpu_seconds()
+        yield "the same: MiB", server.resident_mib()
     sizes = []
     for operator in (Operator(1), Operator(1 + count // 20)):
         with operator.configuration() as more, running(command, more=more) as [server, *_]:

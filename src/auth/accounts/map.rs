@@ -101,6 +101,10 @@ impl<T> AccountMap<T> {
         AccountMap { entries: self.keys().map(|number| (number, U::default())).collect(), hints: self.hints.clone() }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// In the order of the numbers, as are the other iterators.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (AccountNo, &T)> {
         self.entries.iter().map(|(number, value)| (*number, value))

@@ -100,7 +100,7 @@ pub(super) struct PurgeWish {
     next_seq: Option<u64>,
     /// It visits more than [`FEW_CONSUMERS`].
     visits_many: bool,
-    /// Of one with a filter or `keep`.
+    /// Of such a one, and of one with a filter or `keep`.
     pub(super) running: Option<RunningPurge>,
 }
 

@@ -42,7 +42,7 @@ fn check(data: &[u8]) {
             if options.check().is_ok() {
                 options.advice(SecretOrigin::File);
                 let table = AccessTable::new(&options);
-                assert_eq!(table.successor(&options).accounts().keys().count(), table.accounts().keys().count());
+                assert_eq!(table.successor(&options).accounts().len(), table.accounts().len());
             }
         }
     }
