@@ -65,6 +65,7 @@ def scans(command: list[str], keys: int, rounds: int) -> Rows:
         ("`subjects_filter` for all keys", "STREAM.INFO.K", {"subjects_filter": ">"}, 1),
         ("5 `multi_last`", "DIRECT.GET.K", {"multi_last": ["*.7.*"]}, 5),
         ("5 gets with a wildcard", "STREAM.MSG.GET.K", {"last_by_subj": "*.7.*"}, 5),
+        ("300 lists of the names of 1,000 consumers", "CONSUMER.NAMES.C", {}, 300),
         ("a purge of a thousandth", "STREAM.PURGE.K", {"filter": ALARMS}, 1),
         ("a purge of the rest, by a filter", "STREAM.PURGE.K", {"filter": "k.*.state"}, 1),
     ]
@@ -75,6 +76,10 @@ def scans(command: list[str], keys: int, rounds: int) -> Rows:
         for first in range(0, keys, 1000):
             busy.socket.sendall(b"".join(b"PUB k.%d.state 1\r\nx\r\n" % (first + key) for key in range(1, 1000)))
             busy.insist([(f"k.{first}.alarm", "x")])
+        busy.insist([("$JS.API.STREAM.CREATE.C", json.dumps({"name": "C", "max_consumers": 1000}))])
+        for number in range(1000):
+            durable = {"stream_name": "C", "config": {"durable_name": str(number), "mem_storage": True}}
+            busy.insist([(f"$JS.API.CONSUMER.CREATE.C.{number}", json.dumps(durable))])
         for name, call, body, count in requests:
             start = time.monotonic()
             pings = [longest_ping(busy, quiet, call, body, count) for _ in range(1 if "PURGE" in call else rounds)]
