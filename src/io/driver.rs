@@ -17,7 +17,7 @@ use super::net::logins::Logins;
 use super::net::sockets::{Link, ListenerNumber, Sockets};
 use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
 use super::net::upgrades::{Upgraded, Upgrades};
-use crate::auth::{AccountNo, Decision};
+use crate::auth::Decision;
 use crate::base::clock::Clock;
 use crate::config::IoMethod;
 use crate::io::disk::log_directory::LogDirectory;
@@ -61,8 +61,6 @@ pub(crate) enum Order {
     AdoptNeighbour(Link, Box<Established>),
     /// Do something with the connection to another server that has this id.
     Instruct(u64, Instruction),
-    /// Say whether the login of a leafnode has to wait until other servers have this account.
-    AwaitsAccount(AccountNo, tokio::sync::oneshot::Sender<bool>),
     /// Tell clients of the cluster.
     SetCluster(Arc<ClusterNotice>),
     /// Take over this shard's connections of a replication link.
@@ -340,9 +338,6 @@ impl Driver {
             Order::AdoptWebSocket(upgraded) => adopt_websocket(shard, sockets, *upgraded),
             Order::AdoptNeighbour(link, established) => adopt_neighbour(shard, sockets, link, *established),
             Order::Instruct(id, instruction) => shard.instruct(sockets, id, instruction),
-            Order::AwaitsAccount(account, answer) => {
-                _ = answer.send(shard.leafnode_awaits_other_servers(sockets, account))
-            }
             Order::SetCluster(cluster) => shard.set_cluster(cluster),
             Order::AdoptLink(connections, established) => adopt_link(shard, sockets, connections, *established),
             Order::CloseLink(id) => shard.close_link(sockets, id),

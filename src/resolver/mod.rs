@@ -72,8 +72,6 @@ pub(crate) struct Resolver {
     /// Stands in for the JWT of the system account in a new directory, so that its users can push the first ones.
     bootstrap: Option<AccountToken>,
     wanted: Arc<WantedAccounts>,
-    /// Of what was last taken from there.
-    wanted_mark: u64,
     lookups: Lookups,
     /// Logins whose accounts are here, and not yet in force.
     found: Vec<Login>,
@@ -116,7 +114,6 @@ impl Resolver {
             is_unreachable: false,
             bootstrap: None,
             wanted,
-            wanted_mark: 0,
             lookups: Lookups::default(),
             found: Vec::new(),
             next_sync: None,
@@ -125,10 +122,7 @@ impl Resolver {
             rejected: HashSet::new(),
             quarantined: HashMap::new(),
         };
-        // Another cluster sees that some server here listens in an account, and cannot wait until the leader does.
-        if options.jetstream.is_some() && options.gateway.is_some() {
-            resolver.store.want_all_with_jetstream();
-        }
+        resolver.store.serves_jetstream_to_others = options.jetstream.is_some() && options.has_links();
         resolver.reload(options)?;
         // A cache that has other servers to ask must not let in a user whom those know to be revoked.
         let needs_push = resolver.is_full() || resolver.kind().is_some() && !options.has_links();
@@ -460,18 +454,9 @@ impl Resolver {
     }
 
     fn take_wants(&mut self, now: Instant) {
-        let wants;
-        (wants, self.wanted_mark) = self.wanted.take();
-        if self.wanted.has_all_with_jetstream() && self.store.want_all_with_jetstream() {
-            self.rests_until = now;
-        }
-        for (key, want) in wants {
+        for (key, want) in self.wanted.take() {
             if want.is_needed {
                 self.store.want(&key);
-                // A login on another server may wait for it.
-                if self.is_full() && self.store.has(&key) {
-                    self.rests_until = now;
-                }
             }
             let deadline = now + self.timeout;
             let logins = want.waiters.into_iter().map(|waiter| Login { account: key.clone(), waiter, deadline });
@@ -518,7 +503,6 @@ impl Resolver {
             is_in_force = install(Arc::new(tokens));
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
         }
-        self.wanted.confirm(self.wanted_mark);
         for Login { account, waiter, .. } in std::mem::take(&mut self.found) {
             waiter(is_in_force && self.store.has(&account));
         }

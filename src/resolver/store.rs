@@ -102,7 +102,6 @@ struct Entry {
     /// When it has last come from elsewhere.
     confirmed_at: Instant,
     is_saved: bool,
-    has_jetstream: bool,
 }
 
 impl Entry {
@@ -150,7 +149,8 @@ pub(super) struct Store {
     /// The accounts in use as they were last taken, and those that have changed since.
     tokens: AccountTokens,
     changed: HashSet<String>,
-    wants_all_with_jetstream: bool,
+    /// Accounts with JetStream are always in use: a client of another server may send its first request here.
+    pub(super) serves_jetstream_to_others: bool,
 }
 
 impl Store {
@@ -170,7 +170,7 @@ impl Store {
             wanted,
             missing_exporters,
             tokens,
-            wants_all_with_jetstream: false,
+            serves_jetstream_to_others: false,
         }
     }
 
@@ -252,16 +252,6 @@ impl Store {
         if let Some(what) = outcome.err().filter(|_| is_news) {
             tracing::warn!("The resolver leaves out {file:?}: {what}");
         }
-    }
-
-    /// All accounts with JetStream are in use from now on, also later ones. Gives whether that is new.
-    pub(super) fn want_all_with_jetstream(&mut self) -> bool {
-        let is_new = !std::mem::replace(&mut self.wants_all_with_jetstream, true);
-        if is_new {
-            let all = self.entries.iter().filter(|(_, entry)| entry.has_jetstream);
-            Vec::from_iter(all.map(|(key, _)| key.clone())).iter().for_each(|key| self.want(key));
-        }
-        is_new
     }
 
     /// An account is in use from now on.
@@ -396,13 +386,12 @@ impl Store {
         let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
         if is_new {
             self.admit(&token, &hash, origin)?;
-            let has_jetstream = claims::storage(&token.claims.limits).is_some();
             let is_in_use = !matches!(self.kind(), Some(Kind::Full { .. }))
                 || self.wanted.contains(&key)
                 || self.missing_exporters.contains(&key)
                 // Whoever needed it before it was deleted may not ask again.
                 || self.deleted.contains_key(&key)
-                || self.wants_all_with_jetstream && has_jetstream;
+                || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some();
             // That checks the signature of each activation, which a start leaves until the account is wanted.
             if is_in_use || origin != Origin::File || self.has(&key) {
                 claims::account(&token).map_err(Rejection::Invalid)?;
@@ -428,7 +417,6 @@ impl Store {
                 disputed_since: None,
                 confirmed_at: Instant::now(),
                 is_saved: false,
-                has_jetstream,
             };
             self.entries.insert(key.clone(), entry);
         }

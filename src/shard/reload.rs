@@ -22,7 +22,7 @@ impl Shard {
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
         let changed = config.access.changed_since(Some(&before));
-        self.new_accounts.forget_gone(&config.access);
+        self.new_accounts.follow(self.now, &before, &config.access, &changed);
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;

@@ -3,21 +3,18 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_local;
 
 use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
-use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
-use crate::shard::connection::new_accounts::LOOK_GAP;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 use crate::shard::peers::EstablishedLink;
 use crate::shard::service::Roster;
@@ -125,18 +122,6 @@ impl Node {
         let established = Established { id, peer, tls, settings: link_settings, unread, awaits_pong, events };
         self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
         (Adopted { id, shard }, heard)
-    }
-
-    /// Waits as the login of a client does, until the other servers with JetStream have an account.
-    pub(super) async fn await_account(&self, account: AccountNo) {
-        loop {
-            let (answer, has_to_wait) = oneshot::channel();
-            self.shards.order(0, Order::AwaitsAccount(account, answer));
-            if !has_to_wait.await.unwrap_or(false) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_nanos(LOOK_GAP)).await;
-        }
     }
 
     /// Has no effect on a connection that has ended.

@@ -63,7 +63,6 @@ mod system;
 mod unserved;
 mod usage;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -313,8 +312,6 @@ pub(super) struct Cluster {
     definitions: definitions::Requests,
     succession: Succession,
     unserved: Unserved,
-    /// Monitoring has been told so. Accounts that are loaded after that are no reason to fail a probe.
-    was_current: Cell<bool>,
     balance: Balance,
     handovers: Handovers,
     pulls: WaitingPulls,
@@ -376,7 +373,6 @@ impl Cluster {
             definitions: definitions::Requests::default(),
             succession,
             unserved: Unserved::default(),
-            was_current: Cell::new(false),
             balance: Balance::default(),
             handovers: Handovers::default(),
             pulls: WaitingPulls::default(),

@@ -124,7 +124,7 @@ impl Shard {
             let version = if broken(Rule::OldVerdicts) { self.config.access.version() } else { version };
             match self.config.access.confirm(decision, version, conn.kind()) {
                 None => self.judge(io, slot, *connect),
-                Some(Ok(grant)) if self.awaits_other_servers(grant.account) => {
+                Some(Ok(grant)) if self.awaits_other_servers(&grant) => {
                     let (version, held) = (self.config.access.version(), Some(Box::new(grant)));
                     self.local.conns[slot].undecided = Some(Undecided { connect, version, presence, held });
                     self.timers.set(self.now + new_accounts::LOOK_GAP, (slot, cid, Timer::HeldLogin));

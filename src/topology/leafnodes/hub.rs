@@ -172,9 +172,6 @@ impl Hub {
         let grant = login.map_err(|_| CloseReason::AuthenticationTimeout)??;
         check_server(&connect, &told.cluster, options.min_version)?;
         let version = Version::parse(&connect.version);
-        if grant.basis.token_user().is_some() {
-            self.node().await_account(grant.account).await;
-        }
 
         let access = self.node().settings().access.clone();
         if !access.pins_allow(kind, greeting.connection.tls().map(AsRef::as_ref)) {

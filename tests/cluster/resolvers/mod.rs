@@ -2,7 +2,6 @@
 
 mod deletions;
 mod fields;
-mod first_requests;
 mod lookups;
 mod pushes;
 
