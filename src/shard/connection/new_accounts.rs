@@ -14,7 +14,7 @@ const NEW_FOR: u64 = 1_000_000_000;
 pub(super) const LOOK_GAP: u64 = 5_000_000;
 /// Each server with JetStream listens to the first in the system account, and to the second in each account that it has.
 const OF_SYSTEM_ACCOUNT: &[u8] = b"$JS.API.ACCOUNT.PURGE._";
-const OF_ACCOUNT: &[u8] = b"$JS.API.INFO";
+pub(crate) const OF_ACCOUNT: &[u8] = b"$JS.API.INFO";
 
 /// Until when each is new.
 #[derive(Debug, Default)]

@@ -17,6 +17,7 @@ use super::telling::{LOOP_PREFIX, is_between_servers};
 use crate::auth::AccountNo;
 use crate::base::subject::{self, REST};
 use crate::shard::Shard;
+use crate::shard::connection::new_accounts::OF_ACCOUNT;
 use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
@@ -139,6 +140,10 @@ impl Shard {
             }
             Role::OutboundGateway { .. } => (account, origin, None),
         };
+        // The account may have been deleted, and be back on that server.
+        if weight > 0 && subject == OF_ACCOUNT {
+            self.config.access.need(account);
+        }
         let known = self.account_interest(slot, account);
         if known.mode == InterestMode::Optimistic && queue.is_none() {
             if weight > 0 {

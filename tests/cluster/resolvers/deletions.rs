@@ -55,3 +55,21 @@ fn accounts_that_come_and_go_leave_nothing_behind() {
     live(&plain, &create_and_delete);
     live(&resting, &|caller| assert_eq!(caller.store("S", "two"), 2));
 }
+
+#[test]
+fn caches_load_an_account_that_comes_back() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let cluster = Cluster::start_with(&[1, 1, 1], |number, it| {
+        it.top = realm.text(if number == 0 { "type: full, allow_delete: true" } else { "type: cache" }, "");
+    });
+    (1..3).for_each(|number| talk(&mut realm.admin(&cluster[0]).client, &mut realm.admin(&cluster[number]).client));
+    let mut admin = realm.admin(&cluster[0]);
+    let all_have = |count: u64| (0..3).all(|number| cluster[number].get_json("/jsz")["accounts"] == count);
+    for _ in 0..2 {
+        admin.send("$SYS.REQ.CLAIMS.UPDATE", &[], &realm.storing(&account));
+        wait_until("a client gets in", PATIENCE, || realm.try_log_in(&cluster[0], &account).is_ok());
+        wait_until("all have loaded it", PATIENCE, || all_have(1));
+        admin.send("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account));
+        wait_until("all have deleted it", PATIENCE, || all_have(0));
+    }
+}
