@@ -199,17 +199,34 @@ struct Watched {
     /// How often each is watched.
     subjects: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
     touched: Vec<Box<[u8]>>,
+    /// Patterns with wildcards since those were last taken.
+    scans: usize,
 }
 
 impl Watched {
+    /// After so many scans of at least so many subjects, all count as touched: one read can bring thousands of subscriptions.
+    const SCANS_MAX: usize = 64;
+
     /// A subscription to `pattern` has come or gone.
     fn touch(&mut self, pattern: &[u8]) {
+        if self.scans == Self::SCANS_MAX {
+            return;
+        }
         if subject::has_wildcard(pattern) {
             let matching = self.subjects.keys().filter(|watched| subject::matches(pattern, watched));
             self.touched.extend(matching.cloned());
+            self.scans += usize::from(self.subjects.len() >= Self::SCANS_MAX);
+            if self.scans == Self::SCANS_MAX || self.scans > 0 && self.touched.len() > self.subjects.len() {
+                (self.touched, self.scans) = (self.subjects.keys().cloned().collect(), Self::SCANS_MAX);
+            }
         } else if self.subjects.contains_key(pattern) {
             self.touched.push(pattern.into());
         }
+    }
+
+    fn take_touched(&mut self) -> Vec<Box<[u8]>> {
+        self.scans = 0;
+        std::mem::take(&mut self.touched)
     }
 }
 
@@ -462,7 +479,7 @@ impl Account {
 
     /// The watched subjects in which interest may have changed since the last call.
     pub(crate) fn take_touched(&mut self) -> Vec<Box<[u8]>> {
-        self.watched.as_mut().map(|watched| std::mem::take(&mut watched.touched)).unwrap_or_default()
+        self.watched.as_mut().map(|watched| watched.take_touched()).unwrap_or_default()
     }
 
     #[inline]

@@ -140,3 +140,13 @@ fn the_memo_is_bounded() {
     assert!(account.memo.recent.len() <= MEMO_ENTRIES_MAX);
     assert!(account.memo.older.len() <= MEMO_ENTRIES_MAX);
 }
+
+#[test]
+fn many_wildcards_touch_each_watched_subject_once() {
+    let mut watched = super::Watched::default();
+    watched.subjects.extend((0..100).map(|number| (format!("d.{number}").into_bytes().into(), 1)));
+    for (pattern, times, touched) in [("d.*", 1000, 100), ("*.7", 1, 1), ("e.*", 1, 0), ("e.*", 1000, 100)] {
+        (0..times).for_each(|_| watched.touch(pattern.as_bytes()));
+        assert_eq!(watched.take_touched().len(), touched, "{times} times {pattern}");
+    }
+}
