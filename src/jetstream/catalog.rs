@@ -32,6 +32,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::base::subject::{OverlapSet, is_valid_subscription, overlaps};
+use crate::base::work;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::{Options, REPLICAS_MAX, StorageLimits};
 use crate::shard::service::{Outbox, Source};
@@ -362,6 +363,7 @@ impl AccountStreams {
             .iter()
             .try_fold(false, |found, subject| Some(found || subjects.overlaps_within(subject.as_bytes(), &mut steps)?));
         own.iter().for_each(|subject| subjects.insert(subject.as_bytes()));
+        work::count_undivided(COMPARISONS_MAX - steps);
         overlaps.ok_or(TOO_MANY_COMPARISONS)
     }
 }

@@ -1,14 +1,15 @@
-//! Requests for infos and lists and those for the catalog, which wait for their account's share of the
-//! [budget of work](crate::base::work).
+//! Requests of the API that wait for their account's share of the [budget of work](crate::base::work).
 //!
 //! A few bytes of them can take milliseconds, and one read brings a thousand. They wait only behind their own account, and only
-//! at the server that has taken them up. Other requests stay in the order of their connection's publishes, so they cannot wait here.
+//! at the server that has taken them up.
 
 use std::collections::BTreeMap;
 
+use super::Server;
 use super::api::subjects::Call;
 use super::relay::{Passed, RelayMessage};
 use crate::auth::AccountNo;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::base::work::{self, STEP, WorkQueue};
 use crate::shard::service::{Backpressure, Outbox, Source};
 use crate::storage::log::Incarnation;
@@ -21,21 +22,35 @@ pub(super) const ALLOWANCE_BYTES: usize = 32 << 20;
 pub(super) const REQUEST_BYTES: usize = 512;
 /// Reading or writing so many bytes of JSON takes as long as a look at a subject.
 const BYTES_PER_LOOK: usize = 16;
+/// What an account's changes may take in a turn before further ones wait.
+const CHANGES_WORK_MAX: u64 = 4 * STEP;
 
-/// Whether a request is of those that can wait.
-pub(super) fn can_wait(call: &Call<'_>) -> bool {
-    call.at_home_of().is_none()
-        || matches!(
-            call,
-            Call::StreamInfo(_) | Call::ConsumerInfo { .. } | Call::ConsumerNames(_) | Call::ConsumerList(_)
-        )
+/// How readily a request waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Class {
+    /// An info, a list, or any request for the catalog. Its work is an estimate, because some is done later or on another shard.
+    Query { work: u64 },
+    /// A client may count on the order of this and its publishes, so it waits only behind changes that have proved costly.
+    Change,
 }
 
-/// An estimate, because the work may be done later or on another shard. Request and answer have so many bytes that vary.
-pub(super) fn work_of(call: &Call<'_>, json_bytes: usize) -> u64 {
-    match call {
-        Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => STEP,
-        _ => STEP.min(((REQUEST_BYTES + json_bytes) / BYTES_PER_LOOK) as u64),
+impl Class {
+    /// `None` for those that have a budget in their homes, or need none. Request and answer have so many bytes that vary.
+    pub(super) fn of(call: &Call<'_>, json_bytes: impl FnOnce() -> usize) -> Option<Self> {
+        let query = || Self::Query { work: STEP.min(((REQUEST_BYTES + json_bytes()) / BYTES_PER_LOOK) as u64) };
+        match call {
+            Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => {
+                Some(Self::Query { work: STEP })
+            }
+            Call::StreamInfo(_) | Call::ConsumerInfo { .. } => Some(query()),
+            Call::PurgeStream(_) | Call::StepDown { .. } => None,
+            _ if call.at_home_of().is_none() => Some(query()),
+            _ => call.is_change().then_some(Self::Change),
+        }
+    }
+
+    fn estimate(self) -> u64 {
+        if let Self::Query { work } = self { work } else { 0 }
     }
 }
 
@@ -53,7 +68,7 @@ pub(super) struct QueuedRequest {
     pub(super) target: Target,
     /// As it is relayed.
     encoded: Vec<u8>,
-    work: u64,
+    class: Class,
 }
 
 impl QueuedRequest {
@@ -81,7 +96,16 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 struct Waiting {
     bytes: usize,
+    changes: usize,
+    charge: MemoryCharge,
     pressure: Backpressure,
+}
+
+/// The work of an account's requests that were served at once in this turn.
+#[derive(Clone, Copy, Debug, Default)]
+struct Spent {
+    queries: u64,
+    changes: u64,
 }
 
 /// Of one shard.
@@ -89,8 +113,7 @@ struct Waiting {
 pub(super) struct RequestQueue {
     queue: WorkQueue<AccountNo, QueuedRequest>,
     waiting: BTreeMap<AccountNo, Waiting>,
-    /// The work of the requests that were served at once in this turn.
-    spent: BTreeMap<AccountNo, u64>,
+    spent: BTreeMap<AccountNo, Spent>,
     for_catalog: usize,
 }
 
@@ -103,26 +126,45 @@ impl RequestQueue {
         self.for_catalog > 0
     }
 
+    pub(super) fn has_changes(&self, account: AccountNo) -> bool {
+        self.waiting.get(&account).is_some_and(|waiting| waiting.changes > 0)
+    }
+
+    /// A request was served at once, and has counted so much work.
+    pub(super) fn charge(&mut self, account: AccountNo, class: Class, work: u64) {
+        let spent = self.spent.entry(account).or_default();
+        *(if class == Class::Change { &mut spent.changes } else { &mut spent.queries }) += class.estimate() + work;
+    }
+
     pub(super) fn admit(
         &mut self,
+        server: &Server,
         source: Source,
         passed: Passed<'_>,
-        work: u64,
+        class: Class,
         target: Target,
         out: &mut Outbox,
     ) -> Verdict {
-        let spent = self.spent.entry(passed.account).or_default();
-        if *spent <= STEP && !self.waiting.contains_key(&passed.account) {
-            *spent += work;
+        let (account, spent) = (passed.account, self.spent.get(&passed.account).copied().unwrap_or_default());
+        let has_to_wait = match class {
+            Class::Query { .. } => spent.queries > STEP || self.waiting.contains_key(&account),
+            Class::Change => spent.changes > CHANGES_WORK_MAX || self.has_changes(account),
+        };
+        if !has_to_wait {
             return Verdict::Serve;
         }
-        let mut request = QueuedRequest { source, target, encoded: Vec::new(), work };
-        RelayMessage::Request(passed).encode(&mut request.encoded);
-        let Waiting { bytes, pressure } = self.waiting.entry(passed.account).or_default();
-        if *bytes > WAITING_BYTES_MAX && pressure.suspend(source, request.bytes(), out) > ALLOWANCE_BYTES {
-            return Verdict::Refuse;
+        let waiting = self.waiting.entry(account).or_default();
+        if waiting.bytes > WAITING_BYTES_MAX {
+            if waiting.bytes > WAITING_BYTES_MAX + ALLOWANCE_BYTES || !server.has_room_to_grow(account) {
+                return Verdict::Refuse;
+            }
+            waiting.pressure.suspend(source, 0, out);
         }
-        *bytes += request.bytes();
+        let mut request = QueuedRequest { source, target, encoded: Vec::new(), class };
+        RelayMessage::Request(passed).encode(&mut request.encoded);
+        waiting.bytes += request.bytes();
+        waiting.changes += usize::from(class == Class::Change);
+        waiting.charge.set(waiting.bytes, || server.accounts.load(account));
         self.for_catalog += usize::from(target == Target::Catalog);
         self.queue.push(passed.account, request);
         Verdict::Queued
@@ -137,7 +179,7 @@ impl RequestQueue {
     /// The next request, while the budget lasts.
     pub(super) fn pop(&mut self, out: &mut Outbox) -> Option<QueuedRequest> {
         let request = self.queue.pop()?;
-        work::count(request.work);
+        work::count(request.class.estimate());
         self.uncount(&request, out);
         Some(request)
     }
@@ -153,6 +195,8 @@ impl RequestQueue {
         let account = request.passed().account;
         let waiting = self.waiting.get_mut(&account).expect("its bytes were counted");
         waiting.bytes -= request.bytes();
+        waiting.changes -= usize::from(request.class == Class::Change);
+        waiting.charge.set(waiting.bytes, || None);
         if waiting.bytes <= WAITING_BYTES_MAX / 2 {
             waiting.pressure.resume(out);
         }

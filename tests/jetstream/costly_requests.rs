@@ -164,5 +164,4 @@ fn pipelined_requests_do_not_hold_up_other_work() {
         let config = json!({"durable_name": number.to_string(), "ack_policy": "explicit", "filter_subject": format!("s.{number}")});
         (format!("CONSUMER.CREATE.S.{number}"), json!({"stream_name": "S", "config": config}))
     });
-    assert_take_turns(&mut api, |_| ("STREAM.PURGE.S".to_owned(), json!({})));
 }

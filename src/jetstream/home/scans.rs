@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use super::purge_queues::PurgeQueues;
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
-use crate::base::work::{self, STEP, WorkMeter, WorkQueue};
+use crate::base::work::{STEP, WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::{Passed, RelayMessage};
@@ -17,15 +17,8 @@ use crate::storage::log::Incarnation;
 
 /// Suspended clients go on when so many requests are left.
 pub(super) const FEW: usize = 16;
-/// A request that visits more consumers than this counts as a scan.
-pub(super) const FEW_CONSUMERS: usize = 64;
 /// Requests wait behind the creations of their consumers up to so many bytes. Further ones find no consumer.
 const BEHIND_BYTES_MAX: usize = 8 << 20;
-
-/// Counts a visit to so many consumers, which is not divided.
-pub(super) fn count_consumers(consumers: usize) {
-    work::count(STEP.min(4 * consumers as u64));
-}
 
 /// A few of each lane run at a time, so a kind that may take long has its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

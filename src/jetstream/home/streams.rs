@@ -7,7 +7,6 @@ use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
 use super::quota::Charge;
-use super::scans::{FEW_CONSUMERS, count_consumers};
 use super::sourcing::Occasion;
 use super::{Asker, Context, Home, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
@@ -98,16 +97,13 @@ pub(super) struct PurgeWish {
     keep: u64,
     /// The number with which the stream is to go on, if that is a later one.
     next_seq: Option<u64>,
-    /// It visits more than [`FEW_CONSUMERS`].
-    visits_many: bool,
-    /// Of such a one, and of one with a filter or `keep`.
+    /// Of one with a filter or `keep`.
     pub(super) running: Option<RunningPurge>,
 }
 
 impl PurgeWish {
     pub(super) fn is_scanning(&self) -> bool {
-        (self.visits_many || has_wildcard(&self.filter))
-            && self.running.as_ref().is_some_and(|running| !running.awaits_disk())
+        has_wildcard(&self.filter) && self.running.as_ref().is_some_and(|running| !running.awaits_disk())
     }
 }
 
@@ -647,20 +643,11 @@ impl Home {
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let is_for_all = matches!(&*request.filter, "" | ">");
-        // In memory each purge is a commit of its own, which all consumers hear of.
-        let visits_many = self.streams[&of].charge.is_memory() && self.streams[&of].consumers.len() > FEW_CONSUMERS;
-        let running = (!is_for_all || request.keep > 0 || visits_many).then(RunningPurge::default);
+        let running = (!is_for_all || request.keep > 0).then(RunningPurge::default);
         // The numbers of a mirror are those of its origin.
         let may_skip = is_for_all && self.streams[&of].config.mirror.is_none();
         let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
-        let wish = PurgeWish {
-            filter: request.filter.into_bytes(),
-            below,
-            keep: request.keep,
-            next_seq,
-            visits_many,
-            running,
-        };
+        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
         self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
     }
 
@@ -702,7 +689,6 @@ impl Home {
                     after = self.skip_to(context, of, last).unwrap_or(after);
                 }
                 self.sweep_schedules(context, of);
-                count_consumers(self.streams[&of].consumers.len());
                 self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => {

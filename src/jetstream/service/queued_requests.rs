@@ -1,12 +1,13 @@
-//! The way of requests through the [`request_queue`].
+//! The way of requests through the [queue](crate::jetstream::request_queue).
 
 use super::{JetStream, TakenRequest};
 use crate::base::clock::Clock;
+use crate::base::work::WorkMeter;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::home::{Asker, Context, Kept, StoreView, refuse};
-use crate::jetstream::request_queue::{self, Target, Verdict};
+use crate::jetstream::home::{Asker, Context, Kept, StoreView, refuse, status};
+use crate::jetstream::request_queue::{Class, Target, Verdict};
 use crate::shard::service::Outbox;
 use crate::storage::shared::SharedLog;
 
@@ -20,20 +21,28 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         let TakenRequest { place, source, call, passed } = request;
-        let Some(home) = self.homes.get(place).filter(|_| request_queue::can_wait(&call)) else {
-            return self.serve(now, logs, request, out);
+        let Some(home) = self.homes.get(place) else { return };
+        let of = || home.find(passed.account, call.at_home_of()?.as_bytes());
+        let consumer = |name: &str| home.find_consumer(of()?, name.as_bytes());
+        let config = || match call {
+            Call::ConsumerInfo { name, .. } => logs[place].store.consumer_meta(consumer(name)?),
+            _ => logs[place].store.stream_meta(of()?),
         };
-        let of = call.at_home_of().and_then(|stream| home.find(passed.account, stream.as_bytes()));
-        let config = of.and_then(|of| match call {
-            Call::ConsumerInfo { name, .. } => {
-                logs[place].store.consumer_meta(home.find_consumer(of, name.as_bytes())?)
+        let class = match call {
+            // It must not overtake the creation of its consumer.
+            Call::Next { name, .. } if self.requests.has_changes(passed.account) && consumer(name).is_none() => {
+                Some(Class::Change)
             }
-            _ => logs[place].store.stream_meta(of),
-        });
-        let work = request_queue::work_of(&call, passed.payload.len() + config.map_or(0, <[u8]>::len));
-        let target = if call.at_home_of().is_some() { Target::Home(place, of) } else { Target::Catalog };
-        match self.requests.admit(source, passed, work, target, out) {
-            Verdict::Serve => self.serve(now, logs, request, out),
+            _ => Class::of(&call, || passed.payload.len() + config().map_or(0, <[u8]>::len)),
+        };
+        let Some(class) = class else { return self.serve(now, logs, request, out) };
+        let target = if call.at_home_of().is_some() { Target::Home(place, of()) } else { Target::Catalog };
+        match self.requests.admit(&self.server, source, passed, class, target, out) {
+            Verdict::Serve => {
+                let meter = WorkMeter::start();
+                self.serve(now, logs, request, out);
+                self.requests.charge(passed.account, class, meter.spent());
+            }
             Verdict::Queued => {}
             Verdict::Refuse => self.refuse(now, logs, request, &errors::TOO_MANY_REQUESTS, out),
         }
@@ -45,10 +54,13 @@ impl JetStream {
         while let Some(queued) = self.requests.pop(out) {
             let (source, passed) = (queued.source, queued.passed());
             let call = Call::parse(passed.subject).expect("it was parsed before it was queued");
-            let place = if let Target::Home(place, _) = queued.target { place } else { 0 };
+            let (place, of) = if let Target::Home(place, of) = queued.target { (place, of) } else { (0, None) };
             let request = TakenRequest { place, source, call, passed };
             let is_led = |stream| self.homes[place].leads(passed.account, stream);
-            if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
+            // A change must not reach a later stream of the same name.
+            if of.is_some_and(|of| logs[place].store.stream(of).is_none()) {
+                self.refuse(now, logs, request, &errors::STREAM_NOT_FOUND, out);
+            } else if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
                 self.serve(now, logs, request, out);
             } else {
                 self.refuse(now, logs, request, &errors::UNAVAILABLE, out);
@@ -83,6 +95,9 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         let TakenRequest { place, call, passed, .. } = request;
+        if matches!(call, Call::Next { .. }) {
+            return status(out, passed.account, passed.reply, "503", "");
+        }
         self.server.accounts.count_request(passed.account);
         refuse(context!(self, now, logs[place], out), &Asker::of(passed.account, passed.reply, &call), error);
     }

@@ -26,12 +26,12 @@ use self::start::StartSearch;
 use super::definitions::Answer;
 use super::quota::memory_of_record;
 use super::scans::Lane;
-use super::scans::{FEW_CONSUMERS, count_consumers};
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::{Tick, Time};
 use crate::base::version;
+use crate::base::work;
 use crate::jetstream::accounts::tier_name;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
@@ -271,10 +271,8 @@ impl Home {
     ) {
         match self.read_creation(context, &asker, call, headers, body) {
             Ok(mut creation) => {
-                let stream = &self.streams[&creation.of];
-                let scans = stream.config.retention == RetentionPolicy::WorkQueue
-                    && stream.consumers.len() > FEW_CONSUMERS
-                    || matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
+                let scans =
+                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
                         && self.find_consumer(creation.of, creation.name.as_bytes()).is_none();
                 creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
                 self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation)));
@@ -351,7 +349,7 @@ impl Home {
         let is_refused =
             !config.copies() && known.is_some_and(|key| policies(&self.consumers[&key].config) != policies(config));
         if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
-            count_consumers(entry.consumers.len());
+            work::count_undivided(4 * entry.consumers.len());
             config.check_work_queue(others())?;
         }
         Ok(known)

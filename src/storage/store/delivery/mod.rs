@@ -342,8 +342,9 @@ impl Store {
                             entry.uncount_range(&slot.stream, range);
                         }
                     }
-                    concerned.push(*number);
+                    concerned.extend((!entry.dirty).then_some(*number));
                 }
+                work::count_undivided(slot.consumers.len());
             }
         }
         removed.clear();
@@ -362,7 +363,7 @@ impl Store {
         let mut to_record = Numbers::new();
         for (number, entry) in &mut slot.consumers {
             entry.consumer.removed_below(first);
-            to_record.extend(entry.consumer.changed().map(|_| *number));
+            to_record.extend(entry.consumer.changed().filter(|_| !entry.dirty).map(|_| *number));
         }
         self.wake_these(of, &to_record);
     }
@@ -373,13 +374,14 @@ impl Store {
 
     /// Of a stream's configuration, only this concerns its consumers.
     pub(super) fn retention_changed(&mut self, of: Incarnation) {
-        if let Some(slot) = self.streams.get_mut(&of) {
-            slot.consumers.values_mut().for_each(|entry| entry.stop_counting_behind());
+        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let mut asleep = Numbers::new();
+        for (number, entry) in &mut slot.consumers {
+            entry.stop_counting_behind();
+            entry.note_held(*number, slot.draft.config().retention, &mut slot.audience);
+            asleep.extend((!entry.dirty).then_some(*number));
         }
-        for key in self.consumers(of).collect::<Vec<_>>() {
-            self.note_held(key);
-            self.wake(Wake::Consumer(key));
-        }
+        self.wake_these(of, &asleep);
     }
 
     /// Messages of a stream in memory can be read now.
