@@ -33,6 +33,8 @@ const HANDOVER_TIMEOUT_NS: i64 = 4_000_000_000;
 const ELECTION_TIMEOUT_NS: i64 = 500_000_000;
 /// The longest wait for the answers of servers, or of routes.
 const ANSWER_TIMEOUT_NS: i64 = 250_000_000;
+/// The longest wait of a meta leader for the requests that it has queued.
+const QUEUE_TIMEOUT_NS: i64 = 2_000_000_000;
 
 /// What a leader asks of all shards of all servers. Behind their answers and a fence it has all that they sent before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -45,6 +47,7 @@ pub(in crate::jetstream) enum Round {
 /// Of a group that is handed over here.
 #[derive(Debug)]
 struct Handover {
+    begun: Tick,
     round: Round,
     /// The servers that have not answered yet.
     awaited: Vec<ServerId>,
@@ -197,10 +200,13 @@ impl Handovers {
                 desk.out,
             );
             let awaited = peers.hellos().map(|(id, _)| id).filter(|id| !self.silent.contains(id)).collect();
-            self.own.insert(number, Handover { round, awaited, fence: None, deadline: now + ANSWER_TIMEOUT_NS });
+            self.own.insert(
+                number,
+                Handover { round, awaited, fence: None, begun: now, deadline: now + ANSWER_TIMEOUT_NS },
+            );
         }
         let (mut raised, mut ready) = (None, Vec::new());
-        self.own.retain(|number, Handover { round, awaited, fence, deadline }| {
+        self.own.retain(|number, Handover { round, awaited, fence, deadline, .. }| {
             awaited.retain(|server| peers.is_online(*server));
             if fence.is_none() && (awaited.is_empty() || *deadline <= now) {
                 self.silent.extend(awaited.drain(..));
@@ -219,6 +225,12 @@ impl Handovers {
             !is_ready
         });
         ready
+    }
+
+    /// Gives a meta leader that hands over more time for its queued requests. Returns whether it does.
+    pub(super) fn await_requests(&mut self, now: Tick) -> bool {
+        let handover = self.own.get_mut(&META_GROUP).filter(|it| now < it.begun + QUEUE_TIMEOUT_NS);
+        handover.map(|it| it.deadline = now + ANSWER_TIMEOUT_NS).is_some()
     }
 
     /// Whether a turn is due at once.

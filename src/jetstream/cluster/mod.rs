@@ -796,6 +796,9 @@ impl Cluster {
         let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
         let failovers = self.failovers.turn(desk);
         self.handovers.review_pauses(desk, &self.directory, &self.peers);
+        if let Some(of) = self.replica.filter(|_| has_requests && self.handovers.await_requests(desk.now.tick())) {
+            desk.log.groups.postpone_handover(of, desk.now.tick());
+        }
         let is_busy =
             has_requests || !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(desk, &self.peers, is_busy) {

@@ -110,6 +110,9 @@ impl Home {
         for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued) {
             match task {
                 Task::Purge(asker, ..) => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
+                Task::CreateConsumer(creation) => {
+                    self.leader.answers.refuse(context, &creation.asker, &errors::UNAVAILABLE)
+                }
                 Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
                 Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
                 Task::Describe { gather, index, .. } => catalog::described(context.out, gather, index, b""),

@@ -9,9 +9,9 @@ use crate::shard::service::{Outbox, Source, Surroundings};
 use crate::storage::shared::{PlaceKey, SharedLog};
 
 impl JetStream {
-    /// See [`Home::is_transferring`].
-    pub(crate) fn is_transferring(&self) -> bool {
-        self.homes.iter().any(Home::is_transferring)
+    /// Whether a stop has to wait: for queued requests, or a home that [is transferring](Home::is_transferring).
+    pub(crate) fn holds_up_stop(&self) -> bool {
+        !self.requests.is_empty() || self.homes.iter().any(Home::is_transferring)
     }
 
     pub(super) fn handover_news(

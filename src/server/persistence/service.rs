@@ -159,7 +159,7 @@ impl Service for Persistence {
 
     fn is_handing_over(&self) -> bool {
         self.logs.iter().any(|log| log.groups.is_handing_over())
-            || self.jetstream.as_ref().is_some_and(JetStream::is_transferring)
+            || self.jetstream.as_ref().is_some_and(JetStream::holds_up_stop)
     }
 
     fn turn(&mut self, now: &Clock, around: &mut Surroundings<'_>, out: &mut Outbox) -> Due {
