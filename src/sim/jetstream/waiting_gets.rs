@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::world::{API, Served, World};
+use crate::shard::memory::Budget;
 
 const SERVER: u64 = 7;
 const CLIENT: u64 = 8;
@@ -15,6 +16,7 @@ fn stopped() -> World {
         world.done(0, &format!("STREAM.CREATE.{name}"), &config);
     }
     world.request(0, "COLD", b"x").unwrap();
+    world.budget = Budget::new(Some(512 << 20)).into();
     world.restart(1);
     world.settle();
     world.delay = u32::MAX;
