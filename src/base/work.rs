@@ -4,7 +4,7 @@
 //! after a [`STEP`]. Unlike a clock, the count is the same in each run, so the simulator can fail a turn that exceeds it.
 //!
 //! Requests and consumers each have a [`WorkQueue`] with half of a log's budget, so that neither starves the other. A shard has one
-//! more for requests of the API that scan no stream.
+//! more for infos and lists.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,11 +36,6 @@ pub(crate) fn count(looks: u64) {
 #[inline]
 pub(crate) fn count_subject(subject: &[u8]) {
     count(1 + subject.len() as u64 / 64);
-}
-
-/// Counts work that cannot be divided. It uses up a step at most: nothing more follows it in any case.
-pub(crate) fn count_undivided(looks: usize) {
-    count(STEP.min(looks as u64));
 }
 
 /// Measures the work of this thread from a moment on.

@@ -1,7 +1,9 @@
-//! Requests of the API that wait for their account's share of the [budget of work](crate::base::work).
+//! Requests for infos and lists and those for the catalog, which wait for their account's share of the
+//! [budget of work](crate::base::work).
 //!
 //! A few bytes of them can take milliseconds, and one read brings a thousand. They wait only behind their own account, and only
-//! at the server that has taken them up.
+//! at the server that has taken them up. Changes of consumers and messages never wait here: a publish that overtook the
+//! creation of its consumer would be dropped by a stream with interest retention.
 
 use std::collections::BTreeMap;
 
@@ -22,35 +24,15 @@ pub(super) const ALLOWANCE_BYTES: usize = 32 << 20;
 pub(super) const REQUEST_BYTES: usize = 512;
 /// Reading or writing so many bytes of JSON takes as long as a look at a subject.
 const BYTES_PER_LOOK: usize = 16;
-/// What an account's changes may take in a turn before further ones wait.
-const CHANGES_WORK_MAX: u64 = 4 * STEP;
 
-/// How readily a request waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
-    /// An info, a list, or any request for the catalog. Its work is an estimate, because some is done later or on another shard.
-    Query { work: u64 },
-    /// A client may count on the order of this and its publishes, so it waits only behind changes that have proved costly.
-    Change,
-}
-
-impl Class {
-    /// `None` for those that have a budget in their homes, or need none. Request and answer have so many bytes that vary.
-    pub(super) fn of(call: &Call<'_>, json_bytes: impl FnOnce() -> usize) -> Option<Self> {
-        let query = || Self::Query { work: STEP.min(((REQUEST_BYTES + json_bytes()) / BYTES_PER_LOOK) as u64) };
-        match call {
-            Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => {
-                Some(Self::Query { work: STEP })
-            }
-            Call::StreamInfo(_) | Call::ConsumerInfo { .. } => Some(query()),
-            Call::PurgeStream(_) | Call::StepDown { .. } => None,
-            _ if call.at_home_of().is_none() => Some(query()),
-            _ => call.is_change().then_some(Self::Change),
-        }
-    }
-
-    fn estimate(self) -> u64 {
-        if let Self::Query { work } = self { work } else { 0 }
+/// An estimate, because some is done later or on another shard; `None` if the request cannot wait. It and its answer have so
+/// many bytes that vary.
+pub(super) fn work_of(call: &Call<'_>, json_bytes: impl FnOnce() -> usize) -> Option<u64> {
+    let by_size = || STEP.min(((REQUEST_BYTES + json_bytes()) / BYTES_PER_LOOK) as u64);
+    match call {
+        Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => Some(STEP),
+        Call::StreamInfo(_) | Call::ConsumerInfo { .. } => Some(by_size()),
+        _ => call.at_home_of().is_none().then(by_size),
     }
 }
 
@@ -68,7 +50,7 @@ pub(super) struct QueuedRequest {
     pub(super) target: Target,
     /// As it is relayed.
     encoded: Vec<u8>,
-    class: Class,
+    work: u64,
 }
 
 impl QueuedRequest {
@@ -96,24 +78,18 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 struct Waiting {
     bytes: usize,
-    changes: usize,
     charge: MemoryCharge,
     pressure: Backpressure,
-}
-
-/// The work of an account's requests that were served at once in this turn.
-#[derive(Clone, Copy, Debug, Default)]
-struct Spent {
-    queries: u64,
-    changes: u64,
 }
 
 /// Of one shard.
 #[derive(Debug, Default)]
 pub(super) struct RequestQueue {
-    queue: WorkQueue<AccountNo, QueuedRequest>,
+    /// An account has a second lane for the catalog, since a handover of the meta leader waits for that.
+    queue: WorkQueue<(AccountNo, bool), QueuedRequest>,
     waiting: BTreeMap<AccountNo, Waiting>,
-    spent: BTreeMap<AccountNo, Spent>,
+    /// The work of the requests that were served at once in this turn.
+    spent: BTreeMap<AccountNo, u64>,
     for_catalog: usize,
 }
 
@@ -126,14 +102,9 @@ impl RequestQueue {
         self.for_catalog > 0
     }
 
-    pub(super) fn has_changes(&self, account: AccountNo) -> bool {
-        self.waiting.get(&account).is_some_and(|waiting| waiting.changes > 0)
-    }
-
-    /// A request was served at once, and has counted so much work.
-    pub(super) fn charge(&mut self, account: AccountNo, class: Class, work: u64) {
-        let spent = self.spent.entry(account).or_default();
-        *(if class == Class::Change { &mut spent.changes } else { &mut spent.queries }) += class.estimate() + work;
+    /// For a request that was served at once.
+    pub(super) fn charge(&mut self, account: AccountNo, work: u64) {
+        *self.spent.entry(account).or_default() += work;
     }
 
     pub(super) fn admit(
@@ -141,16 +112,12 @@ impl RequestQueue {
         server: &Server,
         source: Source,
         passed: Passed<'_>,
-        class: Class,
+        work: u64,
         target: Target,
         out: &mut Outbox,
     ) -> Verdict {
-        let (account, spent) = (passed.account, self.spent.get(&passed.account).copied().unwrap_or_default());
-        let has_to_wait = match class {
-            Class::Query { .. } => spent.queries > STEP || self.waiting.contains_key(&account),
-            Class::Change => spent.changes > CHANGES_WORK_MAX || self.has_changes(account),
-        };
-        if !has_to_wait {
+        let account = passed.account;
+        if self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.waiting.contains_key(&account) {
             return Verdict::Serve;
         }
         let waiting = self.waiting.entry(account).or_default();
@@ -160,13 +127,12 @@ impl RequestQueue {
             }
             waiting.pressure.suspend(source, 0, out);
         }
-        let mut request = QueuedRequest { source, target, encoded: Vec::new(), class };
+        let mut request = QueuedRequest { source, target, encoded: Vec::new(), work };
         RelayMessage::Request(passed).encode(&mut request.encoded);
         waiting.bytes += request.bytes();
-        waiting.changes += usize::from(class == Class::Change);
         waiting.charge.set(waiting.bytes, || server.accounts.load(account));
         self.for_catalog += usize::from(target == Target::Catalog);
-        self.queue.push(passed.account, request);
+        self.queue.push((account, target == Target::Catalog), request);
         Verdict::Queued
     }
 
@@ -179,7 +145,7 @@ impl RequestQueue {
     /// The next request, while the budget lasts.
     pub(super) fn pop(&mut self, out: &mut Outbox) -> Option<QueuedRequest> {
         let request = self.queue.pop()?;
-        work::count(request.class.estimate());
+        work::count(request.work);
         self.uncount(&request, out);
         Some(request)
     }
@@ -195,7 +161,6 @@ impl RequestQueue {
         let account = request.passed().account;
         let waiting = self.waiting.get_mut(&account).expect("its bytes were counted");
         waiting.bytes -= request.bytes();
-        waiting.changes -= usize::from(request.class == Class::Change);
         waiting.charge.set(waiting.bytes, || None);
         if waiting.bytes <= WAITING_BYTES_MAX / 2 {
             waiting.pressure.resume(out);

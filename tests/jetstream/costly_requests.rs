@@ -137,31 +137,36 @@ fn an_increment_costs_about_as_much_as_storing_its_result() {
     assert!(counted < 5 * plain + 20, "{counted} ticks against {plain}");
 }
 
-/// Sends requests and a get in one write. The get must not wait for all of them.
-fn assert_take_turns(api: &mut JsApi, request: impl Fn(usize) -> (String, Value)) {
-    const COUNT: usize = 150;
-    let command =
-        |(call, body): (String, Value)| format!("PUB $JS.API.{call} _JS {}\r\n{body}\r\n", body.to_string().len());
-    api.0
-        .send(String::from_iter((0..COUNT).map(&request).map(command)) + "PUB $JS.API.DIRECT.GET.S.none _JS 0\r\n\r\n");
-    let answers = api.0.next_msgs(COUNT + 1);
-    answers.iter().for_each(|answer| assert!(!answer.text().contains("error"), "{}", answer.text()));
-    assert!(answers[..COUNT].iter().any(|answer| answer.payload.is_empty()), "the get waits for {}", request(0).0);
+/// One read brings all the requests, and the get behind them.
+#[test]
+fn pipelined_lists_and_infos_do_not_hold_up_other_work() {
+    const COUNT: usize = 500;
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"allow_direct": true}));
+    for call in ["STREAM.NAMES", "STREAM.LIST", "STREAM.INFO.S", "CONSUMER.NAMES.S", "CONSUMER.LIST.S"] {
+        let requests = format!("PUB $JS.API.{call} _JS 0\r\n\r\n").repeat(COUNT);
+        api.0.send(format!("{requests}PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n"));
+        let answers = api.0.next_msgs(COUNT + 1);
+        answers.iter().for_each(|answer| assert!(!answer.text().contains("error"), "{}", answer.text()));
+        assert!(answers[..COUNT / 2].iter().any(|answer| answer.payload.is_empty()), "the get waits for {call}");
+    }
 }
 
 #[test]
-fn pipelined_requests_do_not_hold_up_other_work() {
+fn a_publish_behind_many_requests_does_not_overtake_its_consumer() {
     let server = Config::new(CONFIG).server().shards(1).start();
     let mut api = JsApi::new(server.requester());
-    api.create_stream(
-        "S",
-        &json!({"subjects": ["s.*"], "allow_direct": true, "storage": "memory", "retention": "workqueue"}),
-    );
-    for call in ["STREAM.NAMES", "STREAM.LIST", "STREAM.INFO.S", "CONSUMER.NAMES.S", "CONSUMER.LIST.S"] {
-        assert_take_turns(&mut api, |_| (call.to_owned(), json!({})));
-    }
-    assert_take_turns(&mut api, |number| {
-        let config = json!({"durable_name": number.to_string(), "ack_policy": "explicit", "filter_subject": format!("s.{number}")});
-        (format!("CONSUMER.CREATE.S.{number}"), json!({"stream_name": "S", "config": config}))
-    });
+    api.create_stream("Q", &json!({"subjects": ["q.*"], "retention": "workqueue"}));
+    api.create_stream("S", &json!({"retention": "interest"}));
+    let list_and_create = |stream: &str, name: usize, filter: &str| {
+        let config = json!({"durable_name": name.to_string(), "ack_policy": "explicit", "filter_subject": filter});
+        let body = json!({"stream_name": stream, "config": config}).to_string();
+        let create = format!("PUB $JS.API.CONSUMER.CREATE.{stream}.{name} _JS {}\r\n{body}\r\n", body.len());
+        format!("PUB $JS.API.STREAM.NAMES _JS 0\r\n\r\n{create}")
+    };
+    let others = String::from_iter((0..150).map(|name| list_and_create("Q", name, &format!("q.{name}"))));
+    api.0.send(others + &list_and_create("S", 0, "S") + "PUB S _JS 0\r\n\r\n");
+    api.0.next_msgs(2 * 151 + 1);
+    assert_eq!(api.messages("S"), 1);
 }

@@ -6,8 +6,8 @@ use crate::base::work::WorkMeter;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::home::{Asker, Context, Kept, StoreView, refuse, status};
-use crate::jetstream::request_queue::{Class, Target, Verdict};
+use crate::jetstream::home::{Asker, Context, Kept, StoreView, refuse};
+use crate::jetstream::request_queue::{Target, Verdict, work_of};
 use crate::shard::service::Outbox;
 use crate::storage::shared::SharedLog;
 
@@ -23,25 +23,21 @@ impl JetStream {
         let TakenRequest { place, source, call, passed } = request;
         let Some(home) = self.homes.get(place) else { return };
         let of = || home.find(passed.account, call.at_home_of()?.as_bytes());
-        let consumer = |name: &str| home.find_consumer(of()?, name.as_bytes());
         let config = || match call {
-            Call::ConsumerInfo { name, .. } => logs[place].store.consumer_meta(consumer(name)?),
+            Call::ConsumerInfo { name, .. } => {
+                logs[place].store.consumer_meta(home.find_consumer(of()?, name.as_bytes())?)
+            }
             _ => logs[place].store.stream_meta(of()?),
         };
-        let class = match call {
-            // It must not overtake the creation of its consumer.
-            Call::Next { name, .. } if self.requests.has_changes(passed.account) && consumer(name).is_none() => {
-                Some(Class::Change)
-            }
-            _ => Class::of(&call, || passed.payload.len() + config().map_or(0, <[u8]>::len)),
+        let Some(work) = work_of(&call, || passed.payload.len() + config().map_or(0, <[u8]>::len)) else {
+            return self.serve(now, logs, request, out);
         };
-        let Some(class) = class else { return self.serve(now, logs, request, out) };
         let target = if call.at_home_of().is_some() { Target::Home(place, of()) } else { Target::Catalog };
-        match self.requests.admit(&self.server, source, passed, class, target, out) {
+        match self.requests.admit(&self.server, source, passed, work, target, out) {
             Verdict::Serve => {
                 let meter = WorkMeter::start();
                 self.serve(now, logs, request, out);
-                self.requests.charge(passed.account, class, meter.spent());
+                self.requests.charge(passed.account, work + meter.spent());
             }
             Verdict::Queued => {}
             Verdict::Refuse => self.refuse(now, logs, request, &errors::TOO_MANY_REQUESTS, out),
@@ -57,7 +53,6 @@ impl JetStream {
             let (place, of) = if let Target::Home(place, of) = queued.target { (place, of) } else { (0, None) };
             let request = TakenRequest { place, source, call, passed };
             let is_led = |stream| self.homes[place].leads(passed.account, stream);
-            // A change must not reach a later stream of the same name.
             if of.is_some_and(|of| logs[place].store.stream(of).is_none()) {
                 self.refuse(now, logs, request, &errors::STREAM_NOT_FOUND, out);
             } else if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
@@ -95,9 +90,6 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         let TakenRequest { place, call, passed, .. } = request;
-        if matches!(call, Call::Next { .. }) {
-            return status(out, passed.account, passed.reply, "503", "");
-        }
         self.server.accounts.count_request(passed.account);
         refuse(context!(self, now, logs[place], out), &Asker::of(passed.account, passed.reply, &call), error);
     }

@@ -1,7 +1,6 @@
 //! Making, changing and asking consumers of a store's streams.
 
 use super::*;
-use crate::base::work;
 use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Kind, Urgency};
 
@@ -222,7 +221,6 @@ impl Store {
             varint::put(&mut content, meta.len() as u64);
             content.extend_from_slice(meta);
             let mark = entry.consumer.first_record(&mut content);
-            work::count_undivided(content.len() / 16);
             self.log.expect_growth(growth);
             self.record_with_mark(now, key, &content, mark, Urgency::Now)
         };

@@ -344,7 +344,6 @@ impl Store {
                     }
                     concerned.extend((!entry.dirty).then_some(*number));
                 }
-                work::count_undivided(slot.consumers.len());
             }
         }
         removed.clear();
