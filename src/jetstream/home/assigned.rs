@@ -91,7 +91,8 @@ impl Home {
         context.store.release_aging(of);
         self.follow_relocation(context, of);
         self.check_members(context, of);
-        if !self.streams.contains_key(&of) {
+        // A plain stream that has yielded goes on when it leads as a replica.
+        if self.streams.get(&of).is_none_or(|entry| entry.has_yielded && !entry.is_replica) {
             return pending;
         }
         self.take_up(context, of);

@@ -140,16 +140,24 @@ impl Home {
 
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
-        let Leader { yielding, undecided, tasks, scans, held, .. } = &mut self.leader;
-        let has_tasks = |of| {
-            self.streams
-                .get(&of)
-                .is_some_and(|entry| tasks.iter().chain(scans.tasks()).any(|task| task.is_about(of, entry)))
-        };
-        let is_finished = |of: &mut Incarnation| {
-            !undecided.contains(of) && !held.has(*of) && !has_tasks(*of) && !self.forwarding.is_taking_over(*of)
-        };
-        yielding.extract_if(.., is_finished).for_each(|of| context.groups.continue_handover(of));
+        for of in std::mem::take(&mut self.leader.yielding) {
+            if self.has_unfinished_work(of) {
+                self.leader.yielding.push(of);
+            } else if context.is_replica(of) {
+                context.groups.continue_handover(of);
+            } else {
+                self.begin_conversion(context, of);
+            }
+        }
+    }
+
+    pub(super) fn has_unfinished_work(&self, of: Incarnation) -> bool {
+        let Leader { undecided, tasks, scans, held, .. } = &self.leader;
+        let has_tasks = self
+            .streams
+            .get(&of)
+            .is_some_and(|entry| tasks.iter().chain(scans.tasks()).any(|task| task.is_about(of, entry)));
+        has_tasks || undecided.contains(&of) || held.has(of) || self.forwarding.is_taking_over(of)
     }
 
     /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.

@@ -333,6 +333,8 @@ enum Timer {
     Throttle(Incarnation),
     /// An answer may have waited too long for the meta group.
     Definition,
+    /// A plain stream that is to become a replica has waited long enough for its requests.
+    Convert(Incarnation),
 }
 
 impl Task {
@@ -559,6 +561,7 @@ impl Home {
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
                 Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
+                Timer::Convert(of) => self.begin_conversion(context, of),
                 Timer::Members(of) => self.settle_members(context, of),
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),

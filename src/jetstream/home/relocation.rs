@@ -12,6 +12,9 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, History, Members};
 use crate::storage::shared::describe_superseded;
 
+/// The longest wait of a plain stream for its requests, before it becomes a replica.
+const DRAIN_TIMEOUT_NS: i64 = 1_000_000_000;
+
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
     GroupId { place: key.hash, number: assignment.number }
@@ -58,6 +61,21 @@ impl Home {
             return;
         }
         let (group, Some(entry)) = (group_of(context, assignment), self.streams.get(&of)) else { return };
+        let (is_served, has_yielded) = (entry.account.is_some(), entry.has_yielded);
+        // To its clients this is a handover.
+        self.begin_forwarding(context, of, group);
+        if !is_served || !self.has_unfinished_work(of) {
+            self.begin_conversion(context, of);
+        } else if !has_yielded {
+            self.leader.held.drain(of);
+            self.leader.yielding.push(of);
+            self.leader.timers.insert((context.now.tick() + DRAIN_TIMEOUT_NS, Timer::Convert(of)));
+        }
+    }
+
+    /// Closes a plain stream that has yielded, unless that is done.
+    pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.is_replica) else { return };
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
@@ -66,10 +84,8 @@ impl Home {
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
         let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
         self.assigned.get_mut(&of).expect("it has an assignment").conversion = conversion;
-        // To its clients this is a handover.
-        self.begin_forwarding(context, of, group);
         self.close(context, of);
-        cluster::leads(context.out, group.number, false);
+        cluster::leads(context.out, self.assigned[&of].number, false);
         self.go_on_converting(context, of);
     }
 
