@@ -112,32 +112,29 @@ fn lists_that_wait_for_their_turn_are_answered_in_a_step_down() {
 }
 
 #[test]
-fn new_consumers_are_answered_while_a_stream_gets_replicas() {
+fn scans_under_way_are_answered_when_a_stream_gets_replicas() {
+    const UNDER_WAY: usize = 4;
     skip_on_peer("it drops some");
     let cluster = Cluster::start(&[1, 1, 1]);
-    let [mut caller, mut creator] = [0, 1].map(|server| cluster.caller(server));
-    for stream in ["S", "T", "U"] {
-        let with = |replicas: u64| json!({"num_replicas": replicas, "subjects": [format!("{stream}.*")]});
-        create(&mut caller, stream, &with(1));
-        let mut create_consumer = |name: usize| {
-            let config = json!({"durable_name": name.to_string(), "filter_subject": format!("{stream}.a")});
-            let body = json!({"stream_name": stream, "config": config}).to_string();
-            creator.send(&format!("{stream}.a"), &[], "");
-            creator.send(&format!("$JS.API.CONSUMER.CREATE.{stream}.{name}"), &[], &body);
-            // Four are under way at any time.
-            creator.client.next_msgs(match name {
-                0..4 => 0,
-                59 => 10,
-                _ => 2,
-            })
-        };
-        let mut answers = Vec::from_iter((0..10).flat_map(&mut create_consumer));
-        caller.send(&format!("$JS.API.STREAM.UPDATE.{stream}"), &[], &config(stream, &with(3)).to_string());
-        answers.extend((10..60).flat_map(create_consumer).chain([caller.client.next_msg()]));
-        answers
-            .iter()
-            .for_each(|it| assert!(it.text().contains(stream) && !it.text().contains("error"), "{}", it.text()));
-    }
+    let [mut caller, mut asker] = [0, 1].map(|server| cluster.caller(server));
+    let with = |replicas: u64| json!({"num_replicas": replicas, "subjects": ["S.*"]});
+    create(&mut caller, "S", &with(1));
+    caller.client.send(String::from_iter((0..20_000).map(|key| format!("PUB S.{key} 0\r\n\r\n"))));
+    caller.store("S.last", "");
+    let ask = |asker: &mut Caller| _ = asker.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#);
+    let replicas = |asker: &mut Caller| {
+        let info: Value = serde_json::from_str(asker.client.next_msg().text()).expect("a document");
+        assert_eq!(info["state"]["subjects"], json!({"S.last": 1}), "{info}");
+        info["config"]["num_replicas"].clone()
+    };
+    (0..UNDER_WAY).for_each(|_| ask(&mut asker));
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &config("S", &with(3)).to_string());
+    let has_grown = (0..10_000).any(|_| {
+        ask(&mut asker);
+        replicas(&mut asker) == 3
+    });
+    assert!(has_grown);
+    (0..UNDER_WAY).for_each(|_| _ = replicas(&mut asker));
 }
 
 #[test]
