@@ -121,8 +121,7 @@ impl Cluster {
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
         // The only server of a stream keeps its requests while it makes it a replica.
         let is_converted = |stream: &Assignment| {
-            stream.relocation.is_some()
-                && matches!(stream.voters(), [only] if self.peers.is_online(*only) && self.peers.serves(*only, stream))
+            stream.relocation.is_some() && matches!(stream.voters(), [only] if self.peers.serves(*only, stream))
         };
         let is_forwarded =
             stream.is_some_and(|stream| self.handovers.is_planned(stream.number) || is_converted(stream));

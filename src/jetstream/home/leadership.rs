@@ -141,7 +141,9 @@ impl Home {
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
         for of in std::mem::take(&mut self.leader.yielding) {
-            if self.has_unfinished_work(of) {
+            // The clients of a plain stream are not paused, and their messages matter more than its requests.
+            let is_urgent = !context.is_replica(of) && (self.forwarding.is_filling(of) || context.groups.is_leaving());
+            if !is_urgent && self.has_unfinished_work(of) {
                 self.leader.yielding.push(of);
             } else if context.is_replica(of) {
                 context.groups.continue_handover(of);

@@ -75,7 +75,10 @@ impl Home {
 
     /// Closes a plain stream that has yielded, unless that is done.
     pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.is_replica) else { return };
+        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.is_replica && self.assignment(of).is_some())
+        else {
+            return;
+        };
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));

@@ -173,6 +173,10 @@ impl HeldDeliveries {
         self.draining.insert(of);
     }
 
+    pub(super) fn is_draining(&self, of: Incarnation) -> bool {
+        self.draining.contains(&of)
+    }
+
     /// A stream is led here no longer, so its group proves nothing more. Who has pulled what waits for that is told.
     pub(in crate::jetstream::home) fn abandon(&mut self, context: &mut Context<'_>, stream: Incarnation) {
         self.draining.remove(&stream);

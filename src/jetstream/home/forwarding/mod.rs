@@ -98,6 +98,11 @@ impl Forwarding {
         self.forwarders.contains_key(&of)
     }
 
+    /// Whether so much is kept for a stream that a longer wait could drop some.
+    pub(super) fn is_filling(&self, of: Incarnation) -> bool {
+        self.forwarders.get(&of).is_some_and(|it| it.queue.bytes() > queue::BYTES_MAX_WHEN_SHORT / 2)
+    }
+
     pub(super) fn is_taking_over(&self, of: Incarnation) -> bool {
         self.takeovers.contains_key(&of)
     }
@@ -127,8 +132,10 @@ impl Home {
     }
 
     /// Whether messages are on their way between two leaders. Until the next one is known, only the pause tells if one can come.
+    /// A stream that had no group goes on here.
     pub(in crate::jetstream) fn is_transferring(&self) -> bool {
-        !self.forwarding.takeovers.is_empty() || self.forwarding.forwarders.values().any(|it| it.successor().is_some())
+        !self.forwarding.takeovers.is_empty()
+            || self.forwarding.forwarders.values().any(|it| it.successor().is_some() || it.id.term == 0)
     }
 
     /// The stream of that name, also if this server has just ceased to lead it.

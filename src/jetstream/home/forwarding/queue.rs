@@ -19,7 +19,7 @@ use crate::shard::service::{Purpose, ReturnPath, ServiceMessage, ShownSubject, S
 
 /// The memory of one queue; and while publishes that wait take a quarter of `memory_limit`, so that a flood leaves room to others.
 const BYTES_MAX: usize = 64 << 20;
-const BYTES_MAX_WHEN_SHORT: usize = 1 << 20;
+pub(super) const BYTES_MAX_WHEN_SHORT: usize = 1 << 20;
 
 /// A message or a request, as it travels between servers.
 #[derive(prost::Message)]
