@@ -91,8 +91,7 @@ impl Home {
         context.store.release_aging(of);
         self.follow_relocation(context, of);
         self.check_members(context, of);
-        // A plain stream that has yielded goes on when it leads as a replica.
-        if self.streams.get(&of).is_none_or(|entry| entry.has_yielded && !entry.is_replica) {
+        if !self.streams.contains_key(&of) || self.awaits_conversion(of) {
             return pending;
         }
         self.take_up(context, of);

@@ -35,15 +35,11 @@ impl Home {
                 self.tell_lead(context, of);
                 self.leader.tenures.announce(context, of, true);
             }
-            Event::HandoverPlanned(_) => {
-                if self.streams.contains_key(&of) {
-                    self.leader.held.drain(of);
-                }
-                cluster::plan_handover(context.out, number);
-            }
+            Event::HandoverPlanned(_) => self.plan_handover(context, of),
             Event::Yields(_) => {
                 self.abandon_opening(context, of);
                 self.stop_taking(context, of);
+                self.forward_backlog(context, of);
             }
             Event::Drained(_) => self.hand_over_pulls(context, of),
             Event::Follows(_) => {
@@ -101,24 +97,16 @@ impl Home {
         self.note_growth(of);
     }
 
-    /// Drops the requests and publishes that wait on a replica, and resumes its publishers.
+    /// Drops the requests that wait on a stream and the publishes that cannot be forwarded, and resumes its publishers.
     pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.forward_backlog(context, of);
         let Some(entry) = self.streams.get_mut(&of) else { return };
         (entry.intake.backlog, entry.intake.batches) = Default::default();
         let scans = self.leader.scans.queue.extract(|task| task.is_about(of, entry));
         let queued = self.leader.scans.purges.abandon(of, context.out);
-        for task in self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued) {
-            match task {
-                Task::Purge(asker, ..) => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
-                Task::CreateConsumer(creation) => {
-                    self.leader.answers.refuse(context, &creation.asker, &errors::UNAVAILABLE)
-                }
-                Task::Pull(asked) => status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
-                Task::Batch(batch) => batch.refuse(context, LEADERSHIP_CHANGE),
-                Task::Describe { gather, index, .. } => catalog::described(context.out, gather, index, b""),
-                _ => {}
-            }
-        }
+        let tasks = self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued);
+        let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
+        tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
         self.leader.undecided.retain(|other| *other != of);
         self.leader.marked.retain(|(other, _)| *other != of);
         self.leader.pacing.cut_off(of);
@@ -126,12 +114,42 @@ impl Home {
         self.end_throttle(context, of);
     }
 
+    /// Refuses a request, unless it may have had its effect. Without a handover, a later leader may have got a read too.
+    fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
+        let asker = match task {
+            Task::Purge(asker, ..) => asker,
+            Task::CreateConsumer(creation) => creation.asker,
+            Task::Pull(asked) => return status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
+            Task::Batch(batch) => return batch.refuse(context, LEADERSHIP_CHANGE),
+            Task::Describe { gather, index, .. } => return catalog::described(context.out, gather, index, b""),
+            _ if !has_yielded => return,
+            Task::Get(get) => return self.refuse_get(context, &get, &errors::UNAVAILABLE, LEADERSHIP_CHANGE),
+            Task::ConsumerList(asker, ..) | Task::Snapshot(asker, ..) | Task::Erase(asker, ..) => asker,
+            Task::StreamInfo(asker, ..) | Task::ConsumerInfo(asker, ..) if asker.wants_info() => asker,
+            _ => return,
+        };
+        self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE);
+    }
+
+    /// Stops the deliveries of a stream, and has its clients paused.
+    pub(super) fn plan_handover(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if self.streams.contains_key(&of) {
+            self.leader.held.drain(of);
+        }
+        cluster::plan_handover(context.out, self.assigned[&of].number);
+    }
+
     /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.
     pub(super) fn clients_paused(&mut self, context: &mut Context<'_>, number: u64) {
-        if let Some(of) = self.numbers.get(&number).copied().filter(|of| context.groups.has_handover(*of)) {
+        let Some(of) = self.numbers.get(&number).copied() else { return };
+        if self.awaits_conversion(of) {
+            self.forward_to_replica(context, of);
+        } else if context.groups.has_handover(of) {
             self.stop_taking(context, of);
-            self.leader.yielding.push(of);
+        } else {
+            return;
         }
+        self.leader.yielding.push(of);
     }
 
     fn stop_taking(&mut self, context: &mut Context<'_>, of: Incarnation) {
@@ -141,9 +159,7 @@ impl Home {
     /// Lets the handovers go on that would drop no work.
     pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
         for of in std::mem::take(&mut self.leader.yielding) {
-            // The clients of a plain stream are not paused, and their messages matter more than its requests.
-            let is_urgent = !context.is_replica(of) && (self.forwarding.is_filling(of) || context.groups.is_leaving());
-            if !is_urgent && self.has_unfinished_work(of) {
+            if self.has_unfinished_work(of) {
                 self.leader.yielding.push(of);
             } else if context.is_replica(of) {
                 context.groups.continue_handover(of);
@@ -153,7 +169,7 @@ impl Home {
         }
     }
 
-    pub(super) fn has_unfinished_work(&self, of: Incarnation) -> bool {
+    fn has_unfinished_work(&self, of: Incarnation) -> bool {
         let Leader { undecided, tasks, scans, held, .. } = &self.leader;
         let has_tasks = self
             .streams

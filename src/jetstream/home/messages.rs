@@ -296,7 +296,7 @@ impl Home {
     }
 
     /// Answers with `error`, or a direct get with the status `line`.
-    fn refuse_get(&mut self, context: &mut Context<'_>, get: &Get, error: &ApiError, line: &str) {
+    pub(super) fn refuse_get(&mut self, context: &mut Context<'_>, get: &Get, error: &ApiError, line: &str) {
         match get.form {
             Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, error),
             Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, line, ""),

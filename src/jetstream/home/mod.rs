@@ -189,6 +189,11 @@ impl Asker {
     pub(super) fn of_type(account: AccountNo, reply: &[u8], answer_type: &'static str) -> Self {
         Self { account, reply: reply.into(), answer_type: Cow::Borrowed(answer_type), stream: Box::default() }
     }
+
+    /// Whether it has asked for an info, and not for a change that is answered with one.
+    fn wants_info(&self) -> bool {
+        self.answer_type.ends_with("_info_response")
+    }
 }
 
 /// A stream.

@@ -171,8 +171,8 @@ impl Home {
             }
         }
         if is_replica {
-            self.drop_work(context, of);
             self.leader.answers.close_replica(account, &config.name);
+            self.drop_work(context, of);
         }
         self.streams.get_mut(&of).expect("it was there a moment ago").account = None;
     }

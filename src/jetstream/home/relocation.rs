@@ -12,7 +12,7 @@ use crate::storage::log::{Incarnation, Pending};
 use crate::storage::replication::{GroupId, History, Members};
 use crate::storage::shared::describe_superseded;
 
-/// The longest wait of a plain stream for its requests, before it becomes a replica.
+/// The longest wait of a plain stream for its pause and its requests, before it becomes a replica.
 const DRAIN_TIMEOUT_NS: i64 = 1_000_000_000;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
@@ -60,25 +60,37 @@ impl Home {
             }
             return;
         }
-        let (group, Some(entry)) = (group_of(context, assignment), self.streams.get(&of)) else { return };
-        let (is_served, has_yielded) = (entry.account.is_some(), entry.has_yielded);
-        // To its clients this is a handover.
-        self.begin_forwarding(context, of, group);
-        if !is_served || !self.has_unfinished_work(of) {
+        if self.streams.get(&of).is_some_and(|entry| entry.account.is_none()) {
             self.begin_conversion(context, of);
-        } else if !has_yielded {
-            self.leader.held.drain(of);
-            self.leader.yielding.push(of);
+        } else if self.awaits_conversion(of) && !self.leader.held.is_draining(of) {
+            // To its clients this is a handover.
+            self.plan_handover(context, of);
             self.leader.timers.insert((context.now.tick() + DRAIN_TIMEOUT_NS, Timer::Convert(of)));
         }
     }
 
-    /// Closes a plain stream that has yielded, unless that is done.
+    /// Whether a plain stream is to become a replica, and is not closed for that yet.
+    pub(super) fn awaits_conversion(&self, of: Incarnation) -> bool {
+        self.streams.get(&of).is_some_and(|it| !it.is_replica) && self.assignment(of).is_some_and(Assignment::has_group)
+    }
+
+    /// From now on, what comes for such a stream is for the replica, which may have other subjects.
+    pub(super) fn forward_to_replica(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let assignment = self.assignment(of).expect("it awaits its conversion");
+        let (group, subjects) = (group_of(context, assignment), assignment.config.subjects.clone());
+        if !self.forwarding.is_forwarding(of) {
+            self.begin_forwarding(context, of, group);
+            self.update_forwarding(context, group.number, &subjects);
+        }
+    }
+
+    /// Closes such a stream, whatever it has not finished.
     pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let Some(entry) = self.streams.get(&of).filter(|entry| !entry.is_replica && self.assignment(of).is_some())
-        else {
+        if !self.awaits_conversion(of) {
             return;
-        };
+        }
+        self.forward_to_replica(context, of);
+        let entry = &self.streams[&of];
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));

@@ -108,19 +108,31 @@ fn lists_that_wait_for_their_turn_are_answered_in_a_step_down() {
     let mut caller = cluster.caller(0);
     (0..1000).for_each(|_| _ = caller.send("$JS.API.CONSUMER.NAMES.S", &[], ""));
     caller.send("$JS.API.STREAM.LEADER.STEPDOWN.S", &[], "");
-    caller.client.next_msgs(1001).iter().for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
+    for answer in caller.client.next_msgs(1001) {
+        assert!(answer.text().contains("_response") && !answer.text().contains("error"), "{}", answer.text());
+    }
+}
+
+/// So many make a scan take several steps.
+const KEYS: usize = 20_000;
+
+/// Has the stream `S` with one replica and that many subjects. Also returns the update that gives it three replicas.
+fn start_with_keys() -> (Cluster, String) {
+    let (cluster, with) = (Cluster::start(&[1, 1, 1]), |count| json!({"num_replicas": count, "subjects": ["S.*"]}));
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &with(1));
+    caller.client.send(String::from_iter((1..KEYS).map(|key| format!("PUB S.{key} 0\r\n\r\n"))));
+    caller.client.publish("S.last", "");
+    wait_until("all are stored", ELECTION, || info(&mut caller, "S")["state"]["messages"] == KEYS);
+    (cluster, config("S", &with(3)).to_string())
 }
 
 #[test]
 fn scans_under_way_are_answered_when_a_stream_gets_replicas() {
     const UNDER_WAY: usize = 4;
     skip_on_peer("it drops some");
-    let cluster = Cluster::start(&[1, 1, 1]);
+    let (cluster, update) = start_with_keys();
     let [mut caller, mut asker] = [0, 1].map(|server| cluster.caller(server));
-    let with = |replicas: u64| json!({"num_replicas": replicas, "subjects": ["S.*"]});
-    create(&mut caller, "S", &with(1));
-    caller.client.send(String::from_iter((0..20_000).map(|key| format!("PUB S.{key} 0\r\n\r\n"))));
-    caller.store("S.last", "");
     let ask = |asker: &mut Caller| _ = asker.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#);
     let replicas = |asker: &mut Caller| {
         let info: Value = serde_json::from_str(asker.client.next_msg().text()).expect("a document");
@@ -128,13 +140,40 @@ fn scans_under_way_are_answered_when_a_stream_gets_replicas() {
         info["config"]["num_replicas"].clone()
     };
     (0..UNDER_WAY).for_each(|_| ask(&mut asker));
-    caller.send("$JS.API.STREAM.UPDATE.S", &[], &config("S", &with(3)).to_string());
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &update);
     let has_grown = (0..10_000).any(|_| {
         ask(&mut asker);
         replicas(&mut asker) == 3
     });
     assert!(has_grown);
     (0..UNDER_WAY).for_each(|_| _ = replicas(&mut asker));
+}
+
+#[test]
+fn publishes_and_gets_that_wait_for_scans_are_answered_in_handovers() {
+    const SCANS: usize = 200;
+    skip_on_peer("it drops some");
+    let (cluster, update) = start_with_keys();
+    let [mut caller, mut publisher, mut getter] = [0, 0, 0].map(|server| cluster.caller(server));
+    let mut seqs = KEYS + 1..;
+    for (change, body) in [("UPDATE", update), ("LEADER.STEPDOWN", String::new())] {
+        let publish = |scan| {
+            getter.send("$JS.API.STREAM.MSG.GET.S", &[], r#"{"last_by_subj": "*.10000"}"#);
+            let subject = format!("Nats-Expected-Last-Subject-Sequence-Subject: *.none{scan}");
+            publisher.send("S.last", &["Nats-Expected-Last-Subject-Sequence: 0", &subject], "")
+        };
+        let inboxes = Vec::from_iter((0..SCANS).map(publish));
+        caller.send(&format!("$JS.API.STREAM.{change}.S"), &[], &body);
+        let acks = publisher.client.next_msgs(SCANS);
+        for (inbox, seq) in inboxes.iter().zip(&mut seqs) {
+            let ack = acks.iter().find(|ack| ack.subject == *inbox).expect("each has an answer");
+            assert_eq!(serde_json::from_str::<Value>(ack.text()).expect("a document")["seq"], seq, "{}", ack.text());
+        }
+        for answer in getter.client.next_msgs(SCANS) {
+            assert!(["S.10000", ":10008"].iter().any(|it| answer.text().contains(it)), "{}", answer.text());
+        }
+        wait_until("it has all replicas", ELECTION, || info(&mut caller, "S")["cluster"]["desired"].is_null());
+    }
 }
 
 #[test]

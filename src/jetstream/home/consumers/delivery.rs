@@ -52,7 +52,7 @@ impl Outlet<'_> {
 
     /// Whether a receiver can take a message.
     pub(crate) fn takes(&mut self, interest: &mut dyn Interest, consumer: ConsumerKey, to: Target) -> Takes {
-        // A plain stream that has yielded hears no acknowledgements, and in memory its deliveries are not held.
+        // A plain stream in a handover hears no acknowledgements, and in memory its deliveries are not held.
         if self.home.leader.held.is_draining(consumer.stream)
             && self.home.streams.get(&consumer.stream).is_some_and(|it| !it.is_replica)
         {

@@ -115,7 +115,7 @@ impl HeldDeliveries {
         if is_blocked {
             self.blocked.insert(key);
         }
-        !is_blocked && !self.is_closed && !self.draining.contains(&key.stream)
+        !is_blocked && !self.is_closed && !self.is_draining(key.stream)
     }
 
     /// The consumer at work has made a delivery. [`HeldDeliveries::open_batch`] follows its last one.
@@ -173,7 +173,7 @@ impl HeldDeliveries {
         self.draining.insert(of);
     }
 
-    pub(super) fn is_draining(&self, of: Incarnation) -> bool {
+    pub(in crate::jetstream::home) fn is_draining(&self, of: Incarnation) -> bool {
         self.draining.contains(&of)
     }
 

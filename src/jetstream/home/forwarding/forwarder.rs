@@ -114,6 +114,10 @@ impl Forwarder {
 
     /// Returns whether it is over.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &Surroundings<'_>, overdue: &mut Overdue) -> bool {
+        // A stream that had no group can only go on here.
+        if self.id.term == 0 && context.server.accounts.get(self.account).is_none_or(|it| it.limits.is_none()) {
+            return true;
+        }
         let now = context.now.tick();
         let Some(to) = self.successor.filter(|_| now < self.deadline) else { return self.deadline <= now };
         self.is_link_busy = around.link_backlog(to) > LINK_BACKLOG_BYTES_MAX;

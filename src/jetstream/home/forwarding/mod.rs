@@ -98,11 +98,6 @@ impl Forwarding {
         self.forwarders.contains_key(&of)
     }
 
-    /// Whether so much is kept for a stream that a longer wait could drop some.
-    pub(super) fn is_filling(&self, of: Incarnation) -> bool {
-        self.forwarders.get(&of).is_some_and(|it| it.queue.bytes() > queue::BYTES_MAX_WHEN_SHORT / 2)
-    }
-
     pub(super) fn is_taking_over(&self, of: Incarnation) -> bool {
         self.takeovers.contains_key(&of)
     }
@@ -190,6 +185,17 @@ impl Home {
         self.forwarding.forwarders.insert(of, forwarder);
     }
 
+    /// Leaves the publishes that a stream has not got to in a handover to its next leader.
+    pub(super) fn forward_backlog(&mut self, context: &Context<'_>, of: Incarnation) {
+        let Some((entry, forwarder)) = self.streams.get_mut(&of).zip(self.forwarding.forwarders.get_mut(&of)) else {
+            return;
+        };
+        for publish in std::mem::take(&mut entry.intake.backlog).into_publishes().rev() {
+            let mail = publish.mail();
+            forwarder.queue.push_front(context.server, mail.source, Kept::of_message(0, &mail));
+        }
+    }
+
     /// Listens to other subjects for a stream that is handed over: another stream may get the former ones.
     pub(in crate::jetstream) fn update_forwarding(
         &mut self,
@@ -197,7 +203,8 @@ impl Home {
         number: u64,
         subjects: &[String],
     ) {
-        let Some(&of) = self.forwarding.numbers.get(&number) else { return };
+        let is_changed = |of: &&Incarnation| self.forwarding.forwarders[of].config.subjects != subjects;
+        let Some(&of) = self.forwarding.numbers.get(&number).filter(is_changed) else { return };
         // While it is in its place, the subscriptions stay.
         let mut forwarder = self.forwarding.forwarders.remove(&of).expect("a number stands for a forwarder");
         let (account, old) = (forwarder.account, forwarder.config.clone());

@@ -19,7 +19,7 @@ use crate::shard::service::{Purpose, ReturnPath, ServiceMessage, ShownSubject, S
 
 /// The memory of one queue; and while publishes that wait take a quarter of `memory_limit`, so that a flood leaves room to others.
 const BYTES_MAX: usize = 64 << 20;
-pub(super) const BYTES_MAX_WHEN_SHORT: usize = 1 << 20;
+const BYTES_MAX_WHEN_SHORT: usize = 1 << 20;
 
 /// A message or a request, as it travels between servers.
 #[derive(prost::Message)]
@@ -142,9 +142,19 @@ impl Queue {
             self.dropped += 1;
             return;
         }
+        self.count(server, &kept);
+        self.messages.push_back((source, kept));
+    }
+
+    /// Always has room: the message has waited within another bound.
+    pub(super) fn push_front(&mut self, server: &Server, source: Source, kept: Kept) {
+        self.count(server, &kept);
+        self.messages.push_front((source, kept));
+    }
+
+    fn count(&mut self, server: &Server, kept: &Kept) {
         self.bytes += kept.bytes();
         self.charge.set(self.bytes, || server.accounts.load(self.account));
-        self.messages.push_back((source, kept));
     }
 
     pub(super) fn pop(&mut self) -> Option<(Source, Kept)> {

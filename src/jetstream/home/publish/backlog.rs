@@ -48,6 +48,11 @@ impl Backlog {
         self.waiting.front()
     }
 
+    /// Without the copies of other streams, which are asked for again.
+    pub(in crate::jetstream::home) fn into_publishes(self) -> impl DoubleEndedIterator<Item = WaitingPublish> {
+        self.waiting.into_iter().filter(|publish| !publish.is_copy)
+    }
+
     /// Undoes [`Backlog::pop`].
     pub(super) fn put_back(&mut self, publish: WaitingPublish) {
         self.bytes += publish.bytes();
