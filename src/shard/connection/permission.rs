@@ -37,9 +37,10 @@ impl Shard {
         rules: Option<PermissionsId>,
         last: Option<Rc<Destinations>>,
     ) -> Option<Rc<Destinations>> {
+        let routing = &mut self.accounts[account];
         // Rules are about the subject itself.
-        let known_as = if rules.is_none() { self.accounts[account].common(subject) } else { subject };
-        let known = match last.or_else(|| self.accounts[account].memoised_destinations(known_as)) {
+        let known_as = if rules.is_none() { routing.common(subject) } else { subject };
+        let known = match last.or_else(|| routing.memoised_destinations(known_as)) {
             Some(destinations) if destinations.is_open_to(rules) => return Some(destinations),
             known => known,
         };
