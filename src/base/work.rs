@@ -4,7 +4,7 @@
 //! after a [`STEP`]. Unlike a clock, the count is the same in each run, so the simulator can fail a turn that exceeds it.
 //!
 //! Requests and consumers each have a [`WorkQueue`] with half of a log's budget, so that neither starves the other. A shard has one
-//! more for infos and lists.
+//! more for infos and lists, and a log a step for publishes and changes.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +15,8 @@ pub(crate) const STEP: u64 = 4096;
 /// What a queue spends in a turn on work that has just come, and on work that has waited. The last step may exceed either.
 const DIRECT_MAX: u64 = STEP;
 const QUEUED_MAX: u64 = STEP;
+/// Work of this size takes no longer than a few publishes, which are not counted.
+pub(crate) const TRIFLE: u64 = 64;
 /// Taking up an item that has waited.
 const ITEM: u64 = 16;
 /// So many items of a lane advance side by side. Each holds a partial result.
@@ -36,6 +38,14 @@ pub(crate) fn count(looks: u64) {
 #[inline]
 pub(crate) fn count_subject(subject: &[u8]) {
     count(1 + subject.len() as u64 / 64);
+}
+
+/// Counts work that cannot be divided, unless it is a [`TRIFLE`]. It uses up a step at most: nothing follows it in any case.
+#[inline]
+pub(crate) fn count_undivided(looks: usize) {
+    if looks as u64 > TRIFLE {
+        count(STEP.min(looks as u64));
+    }
 }
 
 /// Measures the work of this thread from a moment on.

@@ -364,7 +364,7 @@ impl AccountStreams {
             .try_fold(false, |found, subject| Some(found || subjects.overlaps_within(subject.as_bytes(), &mut steps)?));
         own.iter().for_each(|subject| subjects.insert(subject.as_bytes()));
         // They are not divided, and a step is enough to let the next request wait.
-        work::count(work::STEP.min((COMPARISONS_MAX - steps) as u64));
+        work::count_undivided(COMPARISONS_MAX - steps);
         overlaps.ok_or(TOO_MANY_COMPARISONS)
     }
 }

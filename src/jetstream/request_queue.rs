@@ -2,18 +2,18 @@
 //! [budget of work](crate::base::work).
 //!
 //! A few bytes of them can take milliseconds, and one read brings a thousand. They wait only behind their own account, and only
-//! at the server that has taken them up. Changes of consumers and messages never wait here: a publish that overtook the
-//! creation of its consumer would be dropped by a stream with interest retention.
+//! at the server that has taken them up. Changes of consumers and messages keep their order with publishes, so they wait in
+//! the backlog of their stream instead.
 
 use std::collections::BTreeMap;
 
 use super::Server;
 use super::api::subjects::Call;
-use super::relay::{Passed, RelayMessage};
+use super::home::{Request, WaitingRequest};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::work::{self, STEP, WorkQueue};
-use crate::shard::service::{Backpressure, Outbox, Source};
+use crate::shard::service::{Backpressure, Outbox};
 use crate::storage::log::Incarnation;
 
 /// A client is not read while so many bytes of requests like its own wait.
@@ -25,14 +25,20 @@ pub(super) const REQUEST_BYTES: usize = 512;
 /// Reading or writing so many bytes of JSON takes as long as a look at a subject.
 const BYTES_PER_LOOK: usize = 16;
 
-/// An estimate, because some is done later or on another shard; `None` if the request cannot wait. It and its answer have so
-/// many bytes that vary.
-pub(super) fn work_of(call: &Call<'_>, json_bytes: impl FnOnce() -> usize) -> Option<u64> {
-    let by_size = || STEP.min(((REQUEST_BYTES + json_bytes()) / BYTES_PER_LOOK) as u64);
+/// Whether a request may wait here.
+pub(super) fn is_queued(call: &Call<'_>) -> bool {
+    matches!(call, Call::ConsumerNames(_) | Call::ConsumerList(_) | Call::StreamInfo(_) | Call::ConsumerInfo { .. })
+        || call.at_home_of().is_none()
+}
+
+/// An estimate, because some is done later or on another shard. The request and its answer have so many bytes that vary.
+pub(super) fn work_of(call: &Call<'_>, json_bytes: usize) -> u64 {
     match call {
-        Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => Some(STEP),
-        Call::StreamInfo(_) | Call::ConsumerInfo { .. } => Some(by_size()),
-        _ => call.at_home_of().is_none().then(by_size),
+        Call::StreamNames | Call::StreamList | Call::ConsumerNames(_) | Call::ConsumerList(_) => STEP,
+        // It may visit all consumers.
+        Call::UpdateStream(_) => STEP / 2,
+        Call::Next { .. } | Call::DirectGet { .. } => STEP.min((4 + json_bytes / BYTES_PER_LOOK) as u64),
+        _ => STEP.min(((REQUEST_BYTES + json_bytes) / BYTES_PER_LOOK) as u64),
     }
 }
 
@@ -46,24 +52,9 @@ pub(super) enum Target {
 
 #[derive(Debug)]
 pub(super) struct QueuedRequest {
-    pub(super) source: Source,
+    pub(super) waiting: WaitingRequest,
     pub(super) target: Target,
-    /// As it is relayed.
-    encoded: Vec<u8>,
     work: u64,
-}
-
-impl QueuedRequest {
-    pub(super) fn passed(&self) -> Passed<'_> {
-        match RelayMessage::decode(&self.encoded) {
-            Some(RelayMessage::Request(passed)) => passed,
-            other => unreachable!("{other:?} was queued"),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        REQUEST_BYTES + self.encoded.len()
-    }
 }
 
 /// What becomes of a new request.
@@ -110,13 +101,12 @@ impl RequestQueue {
     pub(super) fn admit(
         &mut self,
         server: &Server,
-        source: Source,
-        passed: Passed<'_>,
+        request: Request<'_>,
         work: u64,
         target: Target,
         out: &mut Outbox,
     ) -> Verdict {
-        let account = passed.account;
+        let account = request.passed.account;
         if self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.waiting.contains_key(&account) {
             return Verdict::Serve;
         }
@@ -125,11 +115,10 @@ impl RequestQueue {
             if waiting.bytes > WAITING_BYTES_MAX + ALLOWANCE_BYTES || !server.has_room_to_grow(account) {
                 return Verdict::Refuse;
             }
-            waiting.pressure.suspend(source, 0, out);
+            waiting.pressure.suspend(request.source, 0, out);
         }
-        let mut request = QueuedRequest { source, target, encoded: Vec::new(), work };
-        RelayMessage::Request(passed).encode(&mut request.encoded);
-        waiting.bytes += request.bytes();
+        let request = QueuedRequest { waiting: WaitingRequest::new(request), target, work };
+        waiting.bytes += request.waiting.bytes();
         waiting.charge.set(waiting.bytes, || server.accounts.load(account));
         self.for_catalog += usize::from(target == Target::Catalog);
         self.queue.push((account, target == Target::Catalog), request);
@@ -158,9 +147,9 @@ impl RequestQueue {
 
     fn uncount(&mut self, request: &QueuedRequest, out: &mut Outbox) {
         self.for_catalog -= usize::from(request.target == Target::Catalog);
-        let account = request.passed().account;
+        let account = request.waiting.request().passed.account;
         let waiting = self.waiting.get_mut(&account).expect("its bytes were counted");
-        waiting.bytes -= request.bytes();
+        waiting.bytes -= request.waiting.bytes();
         waiting.charge.set(waiting.bytes, || None);
         if waiting.bytes <= WAITING_BYTES_MAX / 2 {
             waiting.pressure.resume(out);

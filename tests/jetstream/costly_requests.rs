@@ -170,3 +170,24 @@ fn a_publish_behind_many_requests_does_not_overtake_its_consumer() {
     api.0.next_msgs(2 * 151 + 1);
     assert_eq!(api.messages("S"), 1);
 }
+
+#[test]
+fn pipelined_changes_keep_their_order_and_do_not_hold_up_another_stream() {
+    const ROUNDS: usize = 200;
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"retention": "interest", "storage": "memory"}));
+    api.create_stream("OTHER", &json!({"storage": "memory"}));
+    let body = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "explicit"}}).to_string();
+    let round = [
+        &format!("PUB $JS.API.CONSUMER.CREATE.S.c _JS {}\r\n{body}\r\n", body.len()),
+        "PUB S 0\r\n\r\n",
+        "PUB $JS.API.STREAM.PURGE.S _JS 0\r\n\r\n",
+        "PUB $JS.API.CONSUMER.DELETE.S.c _JS 0\r\n\r\n",
+    ];
+    api.0.send(round.concat().repeat(ROUNDS) + "PUB OTHER _JS 0\r\n\r\n");
+    let answers = api.0.next_msgs(3 * ROUNDS + 1);
+    answers.iter().for_each(|answer| assert!(!answer.text().contains("error"), "{}", answer.text()));
+    assert_eq!(answers.iter().filter(|answer| answer.text().contains(r#""purged":1}"#)).count(), ROUNDS);
+    assert!(answers[..2 * ROUNDS].iter().any(|answer| answer.text().contains("OTHER")));
+}

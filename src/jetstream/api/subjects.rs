@@ -189,6 +189,26 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// The consumer that it needs, or creates by name.
+    pub(crate) fn consumer(&self) -> Option<&'a str> {
+        match *self {
+            Self::ConsumerInfo { name, .. }
+            | Self::DeleteConsumer { name, .. }
+            | Self::ResetConsumer { name, .. }
+            | Self::PauseConsumer { name, .. }
+            | Self::UnpinConsumer { name, .. }
+            | Self::CreateDurable { name, .. }
+            | Self::Next { name, .. } => Some(name),
+            Self::CreateConsumer { name, .. } => name,
+            _ => None,
+        }
+    }
+
+    /// Whether it is answered with messages or a status, and not with a document.
+    pub(crate) fn is_for_messages(&self) -> bool {
+        matches!(self, Self::Next { .. } | Self::DirectGet { .. })
+    }
+
     /// Whether it reaches all servers of a cluster, and may change a stream, a consumer or a leader.
     pub(crate) fn is_change(&self) -> bool {
         match self {

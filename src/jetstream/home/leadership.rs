@@ -39,7 +39,9 @@ impl Home {
             Event::Yields(_) => {
                 self.abandon_opening(context, of);
                 self.stop_taking(context, of);
-                self.forward_backlog(context, of);
+                if self.forwarding.is_forwarding(of) {
+                    self.give_up_backlog(context, of);
+                }
             }
             Event::Drained(_) => self.hand_over_pulls(context, of),
             Event::Follows(_) => {
@@ -99,15 +101,14 @@ impl Home {
 
     /// Drops the requests that wait on a stream and the publishes that cannot be forwarded, and resumes its publishers.
     pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        self.forward_backlog(context, of);
+        self.give_up_backlog(context, of);
         let Some(entry) = self.streams.get_mut(&of) else { return };
-        (entry.intake.backlog, entry.intake.batches) = Default::default();
+        entry.intake.batches = Default::default();
         let scans = self.leader.scans.queue.extract(|task| task.is_about(of, entry));
         let queued = self.leader.scans.purges.abandon(of, context.out);
         let tasks = self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued);
         let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
         tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
-        self.leader.undecided.retain(|other| *other != of);
         self.leader.marked.retain(|(other, _)| *other != of);
         self.leader.pacing.cut_off(of);
         self.leader.backups.end_all(context, of, LEADERSHIP_CHANGE);

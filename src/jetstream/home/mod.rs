@@ -5,8 +5,8 @@
 //!
 //! **What waits.** A publish is acknowledged, and a request answered, when what it has brought about or has seen is
 //! committed ([`Answers`]). A request that needs a read, or a count, is tried again in each turn until it has what it
-//! needs ([`Task`]). A publish that the engine cannot decide yet keeps those behind it on the same stream waiting too
-//! ([`Backlog`]).
+//! needs ([`Task`]). A publish that the engine cannot decide yet, or a change beyond the turn's budget, keeps
+//! what is behind it on the same stream waiting too ([`Backlog`]).
 //!
 //! **What lasts.** [`Home`] and [`StreamEntry`] hold what follows from the store, so every replica would have it. Work
 //! under way is in their [`Leader`] and [`Intake`]. It begins empty, and clients repeat what is lost with it.
@@ -27,7 +27,7 @@
 //! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
 //! | [`Definitions`] | [`StreamEntry`] | what the meta group has of the consumers of a stream in memory |
 //! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
-//! | [`Backlog`] | [`Intake`] | publishes that cannot be decided yet |
+//! | [`Backlog`] | [`Intake`] | publishes and requests that wait in their order |
 //! | [`Throttle`] | [`Leader`] | publishers that wait for the group of one stream |
 //! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
 //! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
@@ -42,6 +42,7 @@
 
 mod answers;
 mod assigned;
+mod backlog;
 mod backup;
 mod batches;
 mod channels;
@@ -62,6 +63,7 @@ mod quota;
 mod recover;
 mod relocation;
 mod report;
+mod requests;
 mod restore;
 mod scans;
 pub(super) mod sourcing;
@@ -80,12 +82,14 @@ use serde::{Deserialize, Serialize};
 use self::answers::Answers;
 pub(super) use self::answers::{post, refuse};
 use self::assigned::Assigned;
+use self::backlog::{Backlog, BacklogBudget};
 use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
 use self::consumers::ConsumerEntry;
 pub(crate) use self::consumers::delivery::Outlet;
 use self::consumers::held::HeldDeliveries;
-pub(super) use self::consumers::pull::{Asked, status};
+use self::consumers::pull::Asked;
+pub(super) use self::consumers::pull::status;
 use self::consumers::pull_totals::PullTotals;
 use self::consumers::shared_pulls::SharedPulls;
 use self::definitions::{Definitions, HeldAnswer};
@@ -98,7 +102,6 @@ pub(super) use self::operations::StoreView;
 use self::pacing::Pacing;
 use self::positions::Positions;
 use self::publish::atomic::Batches;
-use self::publish::backlog::Backlog;
 use self::publish::circles::CircleGuard;
 use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
@@ -106,6 +109,7 @@ use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
 use self::publish::throttle::Throttle;
 use self::quota::Charge;
+pub(super) use self::requests::{Request, WaitingRequest};
 use self::restore::Restores;
 use self::scans::Scans;
 use self::sourcing::Sourcers;
@@ -424,6 +428,7 @@ struct Leader {
     updates_without_room: Allowance,
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
+    backlog_budget: BacklogBudget,
     /// Streams that are handed over when their backlog and their tasks are done.
     yielding: Vec<Incarnation>,
     /// Streams with [`Definitions`] that may have something to write.
@@ -629,6 +634,7 @@ impl Home {
             || !self.grown.is_empty()
             || self.leader.tenures.goes_on()
             || self.leader.scans.goes_on()
+            || self.leader.backlog_budget.goes_on()
             || !self.leader.marked.is_empty();
         let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
         has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use super::purge_queues::PurgeQueues;
+use super::requests::{Request, WaitingRequest};
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
-use crate::base::work::{STEP, WorkMeter, WorkQueue};
+use crate::base::work::{WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
-use crate::jetstream::api::subjects::Call;
-use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::jetstream::request_queue::{ALLOWANCE_BYTES, REQUEST_BYTES, WAITING_BYTES_MAX};
 use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::Incarnation;
@@ -36,19 +35,14 @@ pub(super) struct Scans {
     pressure: BTreeMap<Lane, Backpressure>,
     pub(super) purges: PurgeQueues,
     /// Consumers that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
-    creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<Behind>)>,
+    creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<WaitingRequest>)>,
     behind_bytes: usize,
-    /// What publishes have spent since their backlogs were last taken up.
-    pub(super) publish_work: u64,
 }
-
-/// A request as it is relayed, with the shard of its home.
-type Behind = (u16, Source, Vec<u8>);
 
 impl Scans {
     /// Whether a turn is due at once.
     pub(super) fn goes_on(&self) -> bool {
-        !self.queue.is_empty() || self.publish_work >= STEP || self.purges.goes_on()
+        !self.queue.is_empty() || self.purges.goes_on()
     }
 
     pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
@@ -61,22 +55,22 @@ impl Scans {
         token
     }
 
-    /// Lets the clients and requests go on that have no reason to wait any longer.
-    fn release(&mut self, context: &mut Context<'_>) {
+    /// Lets the clients go on that have no reason to wait any longer, and returns such requests.
+    fn release(&mut self, context: &mut Context<'_>) -> Vec<(Incarnation, Vec<WaitingRequest>)> {
         self.pressure.retain(|lane, suspended| {
             suspended.resume_if(context.out, |_| self.queue.len_of(*lane) <= FEW);
             !suspended.is_empty()
         });
-        self.creations.retain(|_, (token, behind)| {
+        let mut released = Vec::new();
+        self.creations.retain(|(of, _), (token, behind)| {
             if token.strong_count() > 0 {
                 return true;
             }
-            for (shard, source, request) in behind.drain(..) {
-                self.behind_bytes -= request.len();
-                context.out.relay(Some(shard), source, |bytes| bytes.extend_from_slice(&request));
-            }
+            self.behind_bytes -= behind.iter().map(WaitingRequest::bytes).sum::<usize>();
+            released.push((*of, std::mem::take(behind)));
             false
         });
+        released
     }
 }
 
@@ -95,37 +89,21 @@ impl Task {
 }
 
 impl Home {
-    /// Keeps a request about a consumer that is being created, to be relayed to `shard` afterwards. Returns whether it does.
-    pub(in crate::jetstream) fn keep_behind_creation(
-        &mut self,
-        shard: u16,
-        source: Source,
-        call: &Call<'_>,
-        passed: Passed<'_>,
-    ) -> bool {
-        let (Call::ConsumerInfo { stream, name }
-        | Call::DeleteConsumer { stream, name }
-        | Call::ResetConsumer { stream, name }
-        | Call::PauseConsumer { stream, name }
-        | Call::CreateDurable { stream, name }
-        | Call::CreateConsumer { stream, name: Some(name), .. }
-        | Call::Next { stream, name }) = *call
-        else {
-            return false;
-        };
+    /// Keeps a request about a consumer that is being created. Returns whether it does.
+    pub(super) fn keep_behind_creation(&mut self, request: Request<'_>) -> bool {
+        let Some(name) = request.call.consumer() else { return false };
         if self.leader.scans.creations.is_empty() || self.leader.scans.behind_bytes > BEHIND_BYTES_MAX {
             return false;
         }
-        let (of, scans) = (self.find(passed.account, stream.as_bytes()), &mut self.leader.scans);
+        let (of, scans) = (self.stream_of(&request), &mut self.leader.scans);
         let creation = of.and_then(|of| scans.creations.get_mut(&(of, name.to_owned())));
         let Some((_, behind)) = creation.filter(|(token, behind)| token.strong_count() > 0 || !behind.is_empty())
         else {
             return false;
         };
-        let mut request = Vec::new();
-        RelayMessage::Request(passed).encode(&mut request);
-        scans.behind_bytes += request.len();
-        behind.push((shard, source, request));
+        let request = WaitingRequest::new(request);
+        scans.behind_bytes += request.bytes();
+        behind.push(request);
         true
     }
 
@@ -184,6 +162,6 @@ impl Home {
         for task in self.leader.scans.purges.release(context.out) {
             self.attempt_within_budget(context, task);
         }
-        self.leader.scans.release(context);
+        self.leader.scans.release(context).into_iter().for_each(|(of, requests)| self.put_first(context, of, requests));
     }
 }

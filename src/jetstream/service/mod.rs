@@ -8,7 +8,7 @@ use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
 use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode};
-use super::home::{Asked, Asker, COPIES, Context, Home, Kept, Outlet, StoreView, refuse, status};
+use super::home::{Asker, COPIES, Context, Home, Kept, Outlet, Request, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
@@ -28,7 +28,7 @@ use crate::storage::consumer::Consumer;
 use crate::storage::log::{Incarnation, LogId, Pending};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
-use crate::storage::store::{Barrier, ConsumerKey};
+use crate::storage::store::ConsumerKey;
 
 const ACCOUNT_PURGES: u64 = REQUESTS + 1;
 /// Behind this: the place of the log among those of the shard, and the stream.
@@ -100,16 +100,6 @@ enum Hop {
     Last,
     /// It has waited in its home for the end of a handover.
     Released,
-}
-
-/// A request that this shard has to answer.
-#[derive(Clone, Copy, Debug)]
-struct TakenRequest<'a> {
-    /// Of its stream's home; any for the catalog.
-    place: usize,
-    source: Source,
-    call: Call<'a>,
-    passed: Passed<'a>,
 }
 
 /// Borrows what a home needs, and leaves `homes` free.
@@ -669,7 +659,7 @@ impl JetStream {
         }
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
         let shard = if hop != Hop::First { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };
-        let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
+        let is_for_messages = call.is_for_messages();
         // It comes here first, if it has come from a client of this shard or from the former leader.
         let is_first = hop != Hop::Last && source.shard == self.shard && !is_for_messages;
         let refusal_only = matches!(call, Call::GetMessage(_));
@@ -709,11 +699,8 @@ impl JetStream {
             }
             return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
-        if self.homes.get_mut(place).is_some_and(|home| home.keep_behind_creation(shard, source, &call, passed)) {
-            return;
-        }
         fingerprint.into_iter().for_each(|request| request.claim(out));
-        self.serve_in_turn(now, logs, TakenRequest { place, source, call, passed }, out);
+        self.serve_in_turn(now, logs, place, Request { source, call, passed }, out);
     }
 
     /// Takes a request of a cluster that no home of this server answers.
@@ -723,93 +710,35 @@ impl JetStream {
             return;
         }
         if call.at_home_of().is_none() {
-            return self.serve_in_turn(now, logs, TakenRequest { place: 0, source, call, passed }, out);
+            return self.serve_in_turn(now, logs, 0, Request { source, call, passed }, out);
         }
         self.server.accounts.count_request(passed.account);
         self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
     }
 
-    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], request: TakenRequest<'_>, out: &mut Outbox) {
-        let TakenRequest { place, source, call, passed } = request;
-        let Passed { account, subject, reply, headers, payload, .. } = passed;
-        let is_for_messages = matches!(call, Call::Next { .. } | Call::DirectGet { .. });
-        let asker = Asker::of(account, reply, &call);
+    /// Answers a request. `place` is that of its stream's home; any for the catalog.
+    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], place: usize, request: Request<'_>, out: &mut Outbox) {
+        let Request { call, passed: passed @ Passed { account, reply, headers, payload, .. }, .. } = request;
         let Some(log) = logs.get_mut(place) else { return };
-        if !is_for_messages {
-            self.server.accounts.count_request(account);
-        }
         let context = context!(self, now, log, out);
-        if is_for_messages {
+        if call.is_for_messages() {
             if is_too_new(headers) {
                 return status(context.out, account, reply, "412 Required Api Level", "");
             }
-        } else if let Some(error) = barred(&self.server, &asker, headers) {
-            return refuse(context, &asker, &error);
+            return self.homes[place].request(context, request);
         }
-        let home = &mut self.homes[place];
-        match call {
-            Call::StreamInfo(stream) => home.asked_for_info(context, source, asker, stream, passed.cluster, payload),
-            Call::PurgeStream(stream) => home.asked_to_purge(context, source, asker, stream, payload),
-            Call::SnapshotStream(stream) => home.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => home.asked_for_message(context, source, asker, stream, payload),
-            Call::DeleteMessage(stream) => home.asked_to_delete(context, &asker, stream, payload),
-            Call::DirectGet { stream, subject: of } => match home.direct_stream(account, stream, false) {
-                Some(stream) => home.asked_directly(context, source, asker, stream, of, payload),
-                None if home.find(account, stream.as_bytes()).is_some() => {
-                    context.out.refuse(account, source, subject, reply);
-                }
-                None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
-            },
-            Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
-                // It may be about to measure its acknowledgements.
-                self.last_ack = None;
-                home.asked_for_consumer(context, source, asker, &call, headers, payload);
-            }
-            Call::ConsumerNames(stream) => home.asked_for_consumers(context, asker, stream, payload, true),
-            Call::ConsumerList(stream) => home.asked_for_consumers(context, asker, stream, payload, false),
-            Call::ConsumerInfo { stream, name } => {
-                home.asked_for_consumer_info(context, asker, stream, name, payload);
-            }
-            Call::DeleteConsumer { stream, name } => {
-                home.asked_to_delete_consumer(context, &asker, stream, name, payload);
-            }
-            Call::ResetConsumer { stream, name } => home.asked_to_reset(context, asker, stream, name, headers, payload),
-            Call::PauseConsumer { stream, name } => home.asked_to_pause(context, &asker, stream, name, payload),
-            Call::UnpinConsumer { stream, name } => home.asked_to_unpin(context, &asker, stream, name, payload),
-            Call::StepDown { stream, consumer } => home.asked_to_step_down(context, &asker, stream, consumer, payload),
-            Call::Next { stream, name } => {
-                let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
-                let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
-                home.pull(
-                    context,
-                    Asked {
-                        account,
-                        source,
-                        subject,
-                        reply,
-                        path,
-                        stream,
-                        consumer,
-                        body,
-                        has_room: false,
-                        barrier: Barrier::default(),
-                    },
-                );
-            }
-            Call::AccountInfo
-            | Call::StreamNames
-            | Call::StreamList
-            | Call::CreateStream(_)
-            | Call::UpdateStream(_)
-            | Call::DeleteStream(_)
-            | Call::RestoreStream(_)
-            | Call::Peers { .. } => {
-                if self.server.membership.mode != Mode::Standalone {
-                    self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
-                } else if let Some(catalog) = &mut self.catalog {
-                    catalog.request(office!(self, now, logs, out), call, asker, payload);
-                }
-            }
+        self.server.accounts.count_request(account);
+        let asker = Asker::of(account, reply, &call);
+        if let Some(error) = barred(&self.server, &asker, headers) {
+            refuse(context, &asker, &error);
+        } else if call.at_home_of().is_some() {
+            // A consumer may be about to measure its acknowledgements.
+            self.last_ack.take_if(|_| call.is_change());
+            self.homes[place].request(context, request);
+        } else if self.server.membership.mode != Mode::Standalone {
+            self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
+        } else if let Some(catalog) = &mut self.catalog {
+            catalog.request(office!(self, now, logs, out), call, asker, payload);
         }
     }
 
@@ -857,6 +786,7 @@ impl JetStream {
         self.forward(now, logs, around, out);
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
+            self.last_ack.take_if(|_| home.has_served_backlog());
             deadline = [deadline, next].into_iter().flatten().min();
         }
         cluster::report_usage(&self.server, out);

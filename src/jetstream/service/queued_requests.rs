@@ -1,13 +1,12 @@
 //! The way of requests through the [queue](crate::jetstream::request_queue).
 
-use super::{JetStream, TakenRequest};
+use super::JetStream;
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::subjects::Call;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::home::{Asker, Context, Kept, StoreView, refuse};
-use crate::jetstream::request_queue::{Target, Verdict, work_of};
+use crate::jetstream::home::{Asker, Context, Kept, Request, StoreView, refuse};
+use crate::jetstream::request_queue::{Target, Verdict, is_queued};
 use crate::shard::service::Outbox;
 use crate::storage::shared::SharedLog;
 
@@ -17,30 +16,24 @@ impl JetStream {
         &mut self,
         now: &Clock,
         logs: &mut [SharedLog],
-        request: TakenRequest<'_>,
+        place: usize,
+        request: Request<'_>,
         out: &mut Outbox,
     ) {
-        let TakenRequest { place, source, call, passed } = request;
-        let Some(home) = self.homes.get(place) else { return };
-        let of = || home.find(passed.account, call.at_home_of()?.as_bytes());
-        let config = || match call {
-            Call::ConsumerInfo { name, .. } => {
-                logs[place].store.consumer_meta(home.find_consumer(of()?, name.as_bytes())?)
-            }
-            _ => logs[place].store.stream_meta(of()?),
+        let Request { call, passed, .. } = request;
+        let Some(home) = self.homes.get(place).filter(|_| is_queued(&call)) else {
+            return self.serve(now, logs, place, request, out);
         };
-        let Some(work) = work_of(&call, || passed.payload.len() + config().map_or(0, <[u8]>::len)) else {
-            return self.serve(now, logs, request, out);
-        };
-        let target = if call.at_home_of().is_some() { Target::Home(place, of()) } else { Target::Catalog };
-        match self.requests.admit(&self.server, source, passed, work, target, out) {
+        let work = home.work_of(&logs[place].store, &request);
+        let target = call.at_home_of().map_or(Target::Catalog, |_| Target::Home(place, home.stream_of(&request)));
+        match self.requests.admit(&self.server, request, work, target, out) {
             Verdict::Serve => {
                 let meter = WorkMeter::start();
-                self.serve(now, logs, request, out);
+                self.serve(now, logs, place, request, out);
                 self.requests.charge(passed.account, work + meter.spent());
             }
             Verdict::Queued => {}
-            Verdict::Refuse => self.refuse(now, logs, request, &errors::TOO_MANY_REQUESTS, out),
+            Verdict::Refuse => self.refuse(now, logs, place, request, &errors::TOO_MANY_REQUESTS, out),
         }
     }
 
@@ -48,17 +41,15 @@ impl JetStream {
         self.forward_queued(out);
         self.requests.begin_turn();
         while let Some(queued) = self.requests.pop(out) {
-            let (source, passed) = (queued.source, queued.passed());
-            let call = Call::parse(passed.subject).expect("it was parsed before it was queued");
+            let request @ Request { call, passed, .. } = queued.waiting.request();
             let (place, of) = if let Target::Home(place, of) = queued.target { (place, of) } else { (0, None) };
-            let request = TakenRequest { place, source, call, passed };
             let is_led = |stream| self.homes[place].leads(passed.account, stream);
             if of.is_some_and(|of| logs[place].store.stream(of).is_none()) {
-                self.refuse(now, logs, request, &errors::STREAM_NOT_FOUND, out);
+                self.refuse(now, logs, place, request, &errors::STREAM_NOT_FOUND, out);
             } else if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
-                self.serve(now, logs, request, out);
+                self.serve(now, logs, place, request, out);
             } else {
-                self.refuse(now, logs, request, &errors::UNAVAILABLE, out);
+                self.refuse(now, logs, place, request, &errors::UNAVAILABLE, out);
             }
         }
     }
@@ -76,7 +67,8 @@ impl JetStream {
             };
             for queued in self.requests.extract(|target| stream_of(target).is_some(), out) {
                 let of = stream_of(queued.target).expect("it was taken out for that");
-                home.keep(&self.server, of, queued.source, || Kept::of_request(queued.source, queued.passed()));
+                let Request { source, passed, .. } = queued.waiting.request();
+                home.keep(&self.server, of, source, || Kept::of_request(source, passed));
             }
         }
     }
@@ -85,11 +77,12 @@ impl JetStream {
         &mut self,
         now: &Clock,
         logs: &mut [SharedLog],
-        request: TakenRequest<'_>,
+        place: usize,
+        request: Request<'_>,
         error: &ApiError,
         out: &mut Outbox,
     ) {
-        let TakenRequest { place, call, passed, .. } = request;
+        let Request { call, passed, .. } = request;
         self.server.accounts.count_request(passed.account);
         refuse(context!(self, now, logs[place], out), &Asker::of(passed.account, passed.reply, &call), error);
     }

@@ -126,3 +126,23 @@ fn a_batch_with_more_searches_than_are_kept_gets_its_answer() {
     world.settle();
     assert_eq!(error_of(&serde_json::from_slice(&world.take("end")[0].payload).unwrap()), 10071);
 }
+
+#[test]
+fn pipelined_changes_beside_many_consumers_keep_to_the_budget() {
+    const CONSUMERS: u64 = 800;
+    let mut world = World::of_jetstream(Served::JetStream, 1);
+    let config = json!({"name": "S", "subjects": ["S.*"], "retention": "workqueue", "storage": "memory"});
+    world.done(0, "STREAM.CREATE.S", &config);
+    for name in (0..CONSUMERS).map(|name| name.to_string()) {
+        let config = json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": format!("S.{name}")});
+        let request = consumer_request("S", config).to_string();
+        world.publish(0, &format!("{API}CONSUMER.CREATE.S.{name}"), "done", request.as_bytes());
+    }
+    for _ in 0..CONSUMERS {
+        world.publish(0, &format!("{API}STREAM.PURGE.S"), "done", b"");
+        world.publish(0, "S.0", "", b"");
+    }
+    world.settle();
+    let state = &world.done(0, "STREAM.INFO.S", &Value::Null)["state"];
+    assert_eq!([&state["consumer_count"], &state["first_seq"], &state["last_seq"]], [CONSUMERS; 3]);
+}

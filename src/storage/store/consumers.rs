@@ -1,6 +1,7 @@
 //! Making, changing and asking consumers of a store's streams.
 
 use super::*;
+use crate::base::work;
 use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Kind, Urgency};
 
@@ -206,6 +207,7 @@ impl Store {
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return Ok(None) };
         let filters = entry.consumer.config().filters.clone();
         entry.consumer.update(now, config)?;
+        work::count_undivided(entry.consumer.held().take(work::STEP as usize).count());
         if filters_differ {
             slot.audience.leave(key.number, &filters, entry.holds.take());
             slot.audience.join(key.number, &entry.consumer.config().filters, entry.consumer.config().copies);

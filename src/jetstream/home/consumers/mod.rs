@@ -30,7 +30,7 @@ use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::{Tick, Time};
-use crate::base::version;
+use crate::base::{version, work};
 use crate::jetstream::accounts::tier_name;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
@@ -348,6 +348,7 @@ impl Home {
         let is_refused =
             !config.copies() && known.is_some_and(|key| policies(&self.consumers[&key].config) != policies(config));
         if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
+            work::count_undivided(4 * entry.consumers.len() * config.filter_subjects.len().max(1));
             config.check_work_queue(others())?;
         }
         Ok(known)

@@ -37,7 +37,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::cluster::{Fence, Overdue};
-use crate::shard::service::{Source, Surroundings};
+use crate::shard::service::{ServiceMessage, Source, Surroundings};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
 
@@ -104,6 +104,13 @@ impl Forwarding {
 
     pub(super) fn bytes(&self) -> usize {
         self.forwarders.values().map(|it| it.queue.bytes()).chain(self.takeovers.values().map(Takeover::bytes)).sum()
+    }
+
+    /// Keeps a publish from before the handover of its stream, if there is one, ahead of all others.
+    pub(super) fn keep_first(&mut self, server: &Server, of: Incarnation, mail: &ServiceMessage<'_>) {
+        if let Some(forwarder) = self.forwarders.get_mut(&of) {
+            forwarder.queue.push_front(server, mail.source, Kept::of_message(0, mail));
+        }
     }
 
     fn remove(&mut self, of: Incarnation) -> Option<Forwarder> {
@@ -183,17 +190,6 @@ impl Home {
         self.forwarding.numbers.insert(group.number, of);
         self.forwarding.names.insert((account, entry.config.name.clone()), of);
         self.forwarding.forwarders.insert(of, forwarder);
-    }
-
-    /// Leaves the publishes that a stream has not got to in a handover to its next leader.
-    pub(super) fn forward_backlog(&mut self, context: &Context<'_>, of: Incarnation) {
-        let Some((entry, forwarder)) = self.streams.get_mut(&of).zip(self.forwarding.forwarders.get_mut(&of)) else {
-            return;
-        };
-        for publish in std::mem::take(&mut entry.intake.backlog).into_publishes().rev() {
-            let mail = publish.mail();
-            forwarder.queue.push_front(context.server, mail.source, Kept::of_message(0, &mail));
-        }
     }
 
     /// Listens to other subjects for a stream that is handed over: another stream may get the former ones.

@@ -239,7 +239,7 @@ impl StreamEntry {
         if part.number > limits.max_messages as u64 {
             return Err((ApiError::batch_too_large(limits.max_messages), Some("large")));
         }
-        let message = WaitingPublish::new(publish, false);
+        let message = WaitingPublish::new(publish);
         // The last message frees what its batch holds.
         let has_room = part.commit == Commit::WithThis || context.server.budget.has_room_for_batches();
         if !has_room || self.intake.batches.bytes + batch.bytes + message.bytes() > BYTES_MAX {

@@ -2,7 +2,6 @@
 
 pub(super) mod append;
 pub(super) mod atomic;
-pub(super) mod backlog;
 pub(super) mod circles;
 mod complete;
 pub(super) mod counters;
@@ -15,10 +14,11 @@ pub(super) mod throttle;
 use self::append::{Origin, Rejection};
 use self::counters::{Counter, Counters};
 use self::decimal::Decimal;
+use super::backlog::Waiting;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::subject::has_wildcard;
-use crate::base::work::{STEP, WorkMeter};
+use crate::base::work::WorkMeter;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
@@ -39,8 +39,6 @@ pub(super) struct WaitingPublish {
     subject_bytes: usize,
     reply_bytes: usize,
     header_bytes: usize,
-    /// It comes from a stream that this one copies.
-    is_copy: bool,
 }
 
 /// A publish.
@@ -98,26 +96,26 @@ impl<'a> From<&ServiceMessage<'a>> for Publish<'a> {
 
 impl Publish<'_> {
     /// Whether it may have a wildcard to look for, or complete a batch that has.
-    fn may_scan(&self) -> bool {
+    pub(super) fn may_scan(&self) -> bool {
         let names = ["Nats-Expected-Last-Subject-Sequence-Subject", "Nats-Batch-Commit"];
         has_wildcard(self.subject) || names.iter().any(|name| header_value(self.headers, name).is_some())
     }
 }
 
 impl WaitingPublish {
-    fn new(publish: &Publish<'_>, is_copy: bool) -> Self {
+    pub(super) fn new(publish: &Publish<'_>) -> Self {
         let Publish { account, source, subject, reply, headers, payload } = *publish;
         let text = [subject, reply, headers, payload].concat().into();
         let (subject_bytes, reply_bytes, header_bytes) = (subject.len(), reply.len(), headers.len());
-        Self { account, source, text, subject_bytes, reply_bytes, header_bytes, is_copy }
+        Self { account, source, text, subject_bytes, reply_bytes, header_bytes }
     }
 
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.text.len()
     }
 
     fn with_headers(&self, headers: &[u8]) -> Self {
-        Self::new(&Publish { headers, ..self.publish() }, self.is_copy)
+        Self::new(&Publish { headers, ..self.publish() })
     }
 
     /// The same as it came to the service.
@@ -137,7 +135,7 @@ impl WaitingPublish {
         }
     }
 
-    fn publish(&self) -> Publish<'_> {
+    pub(super) fn publish(&self) -> Publish<'_> {
         let (subject, rest) = self.text.split_at(self.subject_bytes);
         let (reply, rest) = rest.split_at(self.reply_bytes);
         let (headers, payload) = rest.split_at(self.header_bytes);
@@ -156,19 +154,19 @@ impl Home {
     ) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(&of) else { return };
+        let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
         if !context.store.has_room() && !entry.charge.is_memory() {
-            let (budget, bytes) =
-                (&context.server.budget, mail.subject.len() + mail.headers.len() + mail.payload.len());
+            let budget = &context.server.budget;
             if !self.leader.log_pressure.admits(&context.store, budget, mail.source, bytes, context.out) {
                 return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
             }
         }
-        let is_in_line = !entry.intake.backlog.is_empty() || self.is_out_of_budget(&publish);
-        if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, &publish) {
+        let is_in_line = !entry.intake.backlog.is_empty() || self.leader.backlog_budget.defers(of, &publish);
+        if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, mail.source, bytes) {
             return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
         }
         if is_in_line || self.store_metered(context, of, &publish).is_err() {
-            self.keep_waiting(context, of, &publish, false);
+            self.keep_waiting(context, of, mail.source, Waiting::Publish(WaitingPublish::new(&publish)));
         }
     }
 
@@ -205,94 +203,9 @@ impl Home {
         self.leader.refusal.take().map(Into::into)
     }
 
-    /// Looks at a message again later, and at those behind it.
-    pub(super) fn keep_waiting(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        publish: &Publish<'_>,
-        is_copy: bool,
-    ) {
-        let entry = &self.streams[&of];
-        if entry.intake.backlog.is_long() && !is_copy {
-            if entry.is_replica {
-                self.throttle(context, of, publish);
-            } else {
-                self.leader.backlog_pressure.entry(of).or_default().suspend(publish.source, 0, context.out);
-            }
-        }
-        let backlog = &mut self.streams.get_mut(&of).expect("the message has found its stream").intake.backlog;
-        if backlog.is_empty() {
-            self.leader.undecided.push(of);
-        }
-        let has_room = backlog.is_empty() || !context.server.budget.is_exhausted();
-        let is_kept = has_room && backlog.push(WaitingPublish::new(publish, is_copy));
-        // The number of a copy will be missed, and the copy begin again there.
-        if !is_kept && !is_copy {
-            self.refuse_publish(context, of, publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
-        }
-    }
-
-    /// Goes on with the publishes that have waited. Streams that the budget does not reach come first in the next turn,
-    /// and those of the account that has used it up come last.
-    pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
-        let (mut unreached, mut spender) = (Vec::new(), None);
-        self.leader.scans.publish_work = 0;
-        for of in std::mem::take(&mut self.leader.undecided) {
-            let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.first());
-            if first.is_some_and(|first| self.is_out_of_budget(&first.publish())) {
-                unreached.push(of)
-            } else {
-                spender = if self.leader.scans.publish_work < STEP { Some(of) } else { spender };
-                self.decide(context, of)
-            }
-        }
-        if let Some(spender) = spender.filter(|_| !unreached.is_empty()) {
-            let account = |of: &Incarnation| self.streams.get(of).and_then(|entry| entry.account);
-            self.leader.undecided.splice(..0, unreached);
-            self.leader.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
-        }
-    }
-
-    #[inline]
-    fn is_out_of_budget(&self, publish: &Publish<'_>) -> bool {
-        self.leader.scans.publish_work >= STEP && publish.may_scan()
-    }
-
-    /// Goes on with those of one stream, unless that has been deleted.
-    fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let meter = WorkMeter::start();
-        let has_found = context.store.advance_searches(of);
-        self.leader.scans.publish_work += meter.spent();
-        if !has_found {
-            return self.leader.undecided.push(of);
-        }
-        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
-            let outcome = match waiting.is_copy {
-                _ if self.is_out_of_budget(&waiting.publish()) => Err(Undecided),
-                true => self.copy_again(context, of, &waiting.mail()),
-                false => self.store_metered(context, of, &waiting.publish()),
-            };
-            if outcome.is_err() {
-                self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.put_back(waiting);
-                return self.leader.undecided.push(of);
-            }
-            context.store.forget_old_searches(of);
-        }
-    }
-
-    /// Refuses the publishes that wait on a stream which is being deleted.
-    pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
-            if !waiting.is_copy {
-                self.refuse_publish(context, of, &waiting.publish(), Pending::NONE, &errors::STREAM_NOT_FOUND);
-            }
-        }
-    }
-
     /// [`Home::store_message`], at the expense of the turn's budget.
     #[inline]
-    fn store_metered(
+    pub(super) fn store_metered(
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,
@@ -300,7 +213,7 @@ impl Home {
     ) -> Result<(), Undecided> {
         let meter = WorkMeter::start();
         let outcome = self.store_message(context, of, publish);
-        self.leader.scans.publish_work += meter.spent();
+        self.leader.backlog_budget.charge(of, meter);
         outcome
     }
 
@@ -432,7 +345,7 @@ impl Home {
             .remember(subject, seq, counter, committed);
     }
 
-    fn refuse_publish(
+    pub(super) fn refuse_publish(
         &mut self,
         context: &mut Context<'_>,
         of: Incarnation,

@@ -4,10 +4,9 @@
 //! connection reaches no other stream either. So they are resumed when the group has stopped committing, and what it
 //! cannot take is refused from then on.
 
-use super::Publish;
 use crate::base::clock::Tick;
 use crate::jetstream::home::{Context, Home, Timer};
-use crate::shard::service::Backpressure;
+use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::{Durable, Incarnation};
 
 /// How long a group may commit nothing while publishers wait for it.
@@ -26,16 +25,21 @@ pub(in crate::jetstream::home) struct Throttle {
 impl Home {
     /// Suspends whoever publishes to a replica that cannot keep up. Returns whether the message is taken all the same.
     #[cold]
-    pub(super) fn throttle(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>) -> bool {
+    pub(in crate::jetstream::home) fn throttle(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        source: Source,
+        bytes: usize,
+    ) -> bool {
         let now = context.now.tick();
         let throttle = self.leader.throttles.entry(of).or_insert_with(|| Throttle {
             pressure: Backpressure::default(),
             proof: context.store.proof_of(of),
             deadline: now + STALL_NS,
         });
-        let bytes = publish.subject.len() + publish.headers.len() + publish.payload.len();
         now < throttle.deadline
-            && throttle.pressure.admits(&context.store, &context.server.budget, publish.source, bytes, context.out)
+            && throttle.pressure.admits(&context.store, &context.server.budget, source, bytes, context.out)
     }
 
     /// Resumes the publishers of a replica that is served no longer.

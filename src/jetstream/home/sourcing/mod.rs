@@ -27,9 +27,10 @@ use self::copier::{Mail, Owner};
 use self::copy::{Delivery, MessageCopy};
 use self::sourcer::Surroundings;
 pub(super) use self::sourcers::{Occasion, Sourcers, keys_of};
+use super::backlog::Waiting;
 use super::positions::ArchivedPositions;
 use super::publish::append::{Origin, Rejection};
-use super::publish::{Objection, Publish, Undecided, refusal_of};
+use super::publish::{Objection, Publish, Undecided, WaitingPublish, refusal_of};
 use super::{Context, Home, Leader};
 use crate::auth::AccountNo;
 use crate::shard::service::ServiceMessage;
@@ -116,7 +117,8 @@ impl Home {
         // Heartbeats and answers wait too: a copier concludes from their order what is lost.
         if !entry.intake.backlog.is_empty() || self.take_mail(context, of, mail, shown).is_err() {
             let subject = &[mail.subject, shown].join(&b' ');
-            self.keep_waiting(context, of, &Publish::from(&ServiceMessage { subject, ..*mail }), true);
+            let copy = WaitingPublish::new(&Publish::from(&ServiceMessage { subject, ..*mail }));
+            self.keep_waiting(context, of, mail.source, Waiting::Copy(copy));
         }
     }
 

@@ -56,6 +56,12 @@ enum NextMessage {
     Later(u64),
 }
 
+/// Counts the work of telling so many consumers of a change, which is a fraction of a look for each.
+#[inline]
+fn count_visits(consumers: usize) {
+    work::count_undivided(consumers / 8);
+}
+
 impl Store {
     /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
     /// learns at once what it needs, since a review may come before its next turn.
@@ -332,6 +338,7 @@ impl Store {
                 }
                 concerned.extend(numbers);
             }
+            count_visits(concerned.len() + removed.ranges.len() * slot.consumers.len());
             removed.ranges.iter().for_each(|range| slot.doubtful.removed(range.clone()));
             if let Some(last) = removed.ranges.iter().map(|range| *range.end()).max() {
                 for (number, entry) in &mut slot.consumers {
@@ -359,6 +366,7 @@ impl Store {
             return;
         }
         slot.passed_below = first;
+        count_visits(slot.consumers.len());
         let mut to_record = Numbers::new();
         for (number, entry) in &mut slot.consumers {
             entry.consumer.removed_below(first);
@@ -394,6 +402,7 @@ impl Store {
         for message in messages.iter().filter(|message| !message.unwanted) {
             slot.count_one(message.subject, slot.stream.last_seq(), &mut concerned);
         }
+        count_visits(concerned.len());
         self.wake_these(of, &concerned);
         self.wake_waiting(of);
     }

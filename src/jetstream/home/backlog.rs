@@ -1,0 +1,250 @@
+//! Publishes and requests that wait on their stream, for a read or for the [budget of work](crate::base::work).
+//!
+//! What comes behind them waits too, so that a client's order holds: a publish that overtook the creation of its consumer would be
+//! dropped by a stream with interest retention. Other streams go on.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::publish::{Publish, Undecided, WaitingPublish};
+use super::requests::WaitingRequest;
+use super::{Context, Home};
+use crate::base::work::{STEP, TRIFLE, WorkMeter};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::shard::service::Source;
+use crate::storage::log::{Incarnation, Pending};
+
+/// So many may wait on a stream, with so many bytes.
+const WAITING_MAX: usize = 100_000;
+const WAITING_BYTES_MAX: usize = 128 << 20;
+/// Requests may wait in a backlog of this size although `memory_limit` is reached: they may be about to free memory.
+const SHORT_BYTES: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) enum Waiting {
+    Publish(WaitingPublish),
+    /// From a stream that this one copies. If it is dropped, its number is missed, and the copy begins again there.
+    Copy(WaitingPublish),
+    Request(WaitingRequest),
+}
+
+impl Waiting {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Publish(publish) | Self::Copy(publish) => publish.bytes(),
+            Self::Request(request) => request.bytes(),
+        }
+    }
+
+    fn is_request(&self) -> bool {
+        matches!(self, Self::Request(_))
+    }
+}
+
+/// Of one stream, oldest first.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    waiting: VecDeque<Waiting>,
+    bytes: usize,
+    requests: usize,
+}
+
+impl Backlog {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        self.requests > 0
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether its senders are suspended. What they have on its way by then still finds room.
+    pub(super) fn is_long(&self) -> bool {
+        self.waiting.len() > WAITING_MAX / 16 || self.bytes > WAITING_BYTES_MAX / 16
+    }
+
+    fn has_room_for(&self, waiting: &Waiting, is_memory_short: bool) -> bool {
+        let is_affordable = !is_memory_short || self.is_empty() || waiting.is_request() && self.bytes < SHORT_BYTES;
+        is_affordable && self.waiting.len() < WAITING_MAX && self.bytes + waiting.bytes() <= WAITING_BYTES_MAX
+    }
+
+    fn insert(&mut self, index: usize, waiting: Waiting) {
+        self.bytes += waiting.bytes();
+        self.requests += usize::from(waiting.is_request());
+        self.waiting.insert(index, waiting);
+    }
+
+    fn pop(&mut self) -> Option<Waiting> {
+        let waiting = self.waiting.pop_front()?;
+        self.bytes -= waiting.bytes();
+        self.requests -= usize::from(waiting.is_request());
+        if self.is_empty() {
+            self.waiting = VecDeque::new();
+        }
+        Some(waiting)
+    }
+}
+
+/// What the publishes and changes of one home have spent since the backlogs were last taken up.
+#[derive(Debug, Default)]
+pub(super) struct BacklogBudget {
+    spent: u64,
+    /// The streams on which it was spent.
+    spenders: BTreeSet<Incarnation>,
+    /// A request was taken from a backlog, at the end of a turn. What follows from it needs another.
+    has_served: bool,
+}
+
+impl BacklogBudget {
+    #[inline]
+    pub(super) fn charge(&mut self, of: Incarnation, meter: WorkMeter) {
+        self.spent += meter.spent();
+        if meter.spent() > TRIFLE {
+            self.spenders.insert(of);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_spent(&self) -> bool {
+        self.spent >= STEP
+    }
+
+    /// Whether a publish has to wait for the next turn. Most cost nothing.
+    #[inline]
+    pub(super) fn defers(&self, of: Incarnation, publish: &Publish<'_>) -> bool {
+        self.is_spent() && (self.spenders.contains(&of) || publish.may_scan())
+    }
+
+    fn defers_again(&self, of: Incarnation, waiting: &Waiting) -> bool {
+        match waiting {
+            Waiting::Publish(waiting) | Waiting::Copy(waiting) => self.defers(of, &waiting.publish()),
+            Waiting::Request(_) => self.is_spent(),
+        }
+    }
+
+    /// Whether a turn is due at once.
+    pub(super) fn goes_on(&self) -> bool {
+        self.is_spent() || self.has_served
+    }
+}
+
+impl Home {
+    /// Whether its last turn has served a request that had waited.
+    pub(in crate::jetstream) fn has_served_backlog(&self) -> bool {
+        self.leader.backlog_budget.has_served
+    }
+
+    /// Adds to the backlog of a stream, or refuses for want of room.
+    pub(super) fn keep_waiting(&mut self, context: &mut Context<'_>, of: Incarnation, source: Source, new: Waiting) {
+        let entry = &self.streams[&of];
+        if entry.intake.backlog.is_long() && !matches!(new, Waiting::Copy(_)) {
+            if entry.is_replica {
+                self.throttle(context, of, source, new.bytes());
+            } else {
+                self.leader.backlog_pressure.entry(of).or_default().suspend(source, 0, context.out);
+            }
+        }
+        let backlog = &self.streams[&of].intake.backlog;
+        if backlog.has_room_for(&new, context.server.budget.is_exhausted()) {
+            self.insert_waiting(of, backlog.waiting.len(), new);
+        } else {
+            self.refuse_waiting(context, of, &new, &errors::TOO_MANY_REQUESTS);
+        }
+    }
+
+    /// For requests that have waited elsewhere, and so are older than the backlog.
+    pub(super) fn put_first(&mut self, context: &mut Context<'_>, of: Incarnation, requests: Vec<WaitingRequest>) {
+        if self.streams.contains_key(&of) {
+            return requests.into_iter().rev().for_each(|it| self.insert_waiting(of, 0, Waiting::Request(it)));
+        }
+        let error = if context.store.stream(of).is_some() { errors::UNAVAILABLE } else { errors::STREAM_NOT_FOUND };
+        requests.iter().for_each(|request| request.refuse(context, &error));
+    }
+
+    fn insert_waiting(&mut self, of: Incarnation, index: usize, waiting: Waiting) {
+        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
+        self.leader.undecided.extend(backlog.is_empty().then_some(of));
+        backlog.insert(index, waiting);
+    }
+
+    /// Goes on with what has waited. Streams that the budget does not reach come first in the next turn,
+    /// and those of the account that has used it up come last.
+    pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
+        let (mut unreached, mut spender) = (Vec::new(), None);
+        self.leader.backlog_budget = BacklogBudget::default();
+        for of in std::mem::take(&mut self.leader.undecided) {
+            let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.waiting.front());
+            if first.is_some_and(|first| self.leader.backlog_budget.defers_again(of, first)) {
+                unreached.push(of)
+            } else {
+                spender = if self.leader.backlog_budget.is_spent() { spender } else { Some(of) };
+                self.decide(context, of)
+            }
+        }
+        if let Some(spender) = spender.filter(|_| !unreached.is_empty()) {
+            let account = |of: &Incarnation| self.streams.get(of).and_then(|entry| entry.account);
+            self.leader.undecided.splice(..0, unreached);
+            self.leader.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
+        }
+    }
+
+    /// Goes on with the backlog of one stream, unless that has been deleted.
+    fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        let meter = WorkMeter::start();
+        let has_found = context.store.advance_searches(of);
+        self.leader.backlog_budget.charge(of, meter);
+        if !has_found {
+            return self.leader.undecided.push(of);
+        }
+        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
+            let outcome = match &waiting {
+                _ if self.leader.backlog_budget.defers_again(of, &waiting) => Err(Undecided),
+                Waiting::Copy(copy) => self.copy_again(context, of, &copy.mail()),
+                Waiting::Publish(publish) => self.store_metered(context, of, &publish.publish()),
+                Waiting::Request(request) => {
+                    self.leader.backlog_budget.has_served = true;
+                    self.serve_metered(context, of, request.request());
+                    Ok(())
+                }
+            };
+            if outcome.is_err() {
+                self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.insert(0, waiting);
+                return self.leader.undecided.push(of);
+            }
+            context.store.forget_old_searches(of);
+        }
+    }
+
+    fn take_backlog(&mut self, of: Incarnation) -> VecDeque<Waiting> {
+        self.leader.undecided.retain(|other| *other != of);
+        self.streams.get_mut(&of).map(|entry| std::mem::take(&mut entry.intake.backlog).waiting).unwrap_or_default()
+    }
+
+    /// Refuses what waits on a stream which is being deleted.
+    pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        self.take_backlog(of).iter().for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
+    }
+
+    /// Empties the backlog of a stream that gets another leader. In a handover that gets the publishes. It would take a request
+    /// for a copy of one that this server has claimed.
+    pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        for waiting in self.take_backlog(of).iter().rev() {
+            match waiting {
+                Waiting::Publish(publish) => self.forwarding.keep_first(context.server, of, &publish.mail()),
+                other => self.refuse_waiting(context, of, other, &errors::UNAVAILABLE),
+            }
+        }
+    }
+
+    fn refuse_waiting(&mut self, context: &mut Context<'_>, of: Incarnation, waiting: &Waiting, error: &ApiError) {
+        match waiting {
+            Waiting::Publish(publish) => self.refuse_publish(context, of, &publish.publish(), Pending::NONE, error),
+            Waiting::Copy(_) => {}
+            Waiting::Request(request) => request.refuse(context, error),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Gives a request about a stream to its handler: at once, or when its turn in the [backlog](super::backlog) has come.
+
+use super::backlog::Waiting;
+use super::consumers::pull::{Asked, status};
+use super::leadership::LEADERSHIP_CHANGE;
+use super::{Asker, Context, Home, refuse};
+use crate::base::work::{self, WorkMeter};
+use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::subjects::Call;
+use crate::jetstream::catalog::CATALOG;
+use crate::jetstream::relay::{Passed, RelayMessage};
+use crate::jetstream::request_queue::{REQUEST_BYTES, work_of};
+use crate::shard::service::Source;
+use crate::storage::log::Incarnation;
+use crate::storage::store::{Barrier, Store};
+
+/// A request of the API, with what its subject says.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::jetstream) struct Request<'a> {
+    pub(in crate::jetstream) source: Source,
+    pub(in crate::jetstream) call: Call<'a>,
+    pub(in crate::jetstream) passed: Passed<'a>,
+}
+
+#[derive(Debug)]
+pub(in crate::jetstream) struct WaitingRequest {
+    source: Source,
+    /// As it is relayed.
+    encoded: Vec<u8>,
+}
+
+impl WaitingRequest {
+    pub(in crate::jetstream) fn new(request: Request<'_>) -> Self {
+        let mut encoded = Vec::new();
+        RelayMessage::Request(request.passed).encode(&mut encoded);
+        Self { source: request.source, encoded }
+    }
+
+    pub(in crate::jetstream) fn request(&self) -> Request<'_> {
+        let Some(RelayMessage::Request(passed)) = RelayMessage::decode(&self.encoded) else {
+            unreachable!("a request was encoded")
+        };
+        Request { source: self.source, call: Call::parse(passed.subject).expect("it was parsed before"), passed }
+    }
+
+    pub(in crate::jetstream) fn bytes(&self) -> usize {
+        REQUEST_BYTES + self.encoded.len()
+    }
+
+    pub(super) fn refuse(&self, context: &mut Context<'_>, error: &ApiError) {
+        let Request { source, call, passed: Passed { account, subject, reply, .. } } = self.request();
+        if !call.is_for_messages() {
+            refuse(context, &Asker::of(account, reply, &call), error);
+        } else if *error == errors::STREAM_NOT_FOUND {
+            context.out.refuse(account, source, subject, reply);
+        } else {
+            let line = if *error == errors::UNAVAILABLE { LEADERSHIP_CHANGE } else { "429 Too Many Requests" };
+            status(context.out, account, reply, line, "");
+        }
+    }
+}
+
+impl Home {
+    /// The stream that a request is about.
+    pub(in crate::jetstream) fn stream_of(&self, request: &Request<'_>) -> Option<Incarnation> {
+        self.find(request.passed.account, request.call.at_home_of()?.as_bytes())
+    }
+
+    /// An estimate of what a request takes beyond the work that its handler counts.
+    pub(in crate::jetstream) fn work_of(&self, store: &Store, request: &Request<'_>) -> u64 {
+        let config = self.stream_of(request).and_then(|of| match request.call {
+            Call::StreamInfo(_) => store.stream_meta(of),
+            Call::Next { .. } => None,
+            call => store.consumer_meta(self.find_consumer(of, call.consumer()?.as_bytes())?),
+        });
+        work_of(&request.call, request.passed.payload.len() + config.map_or(0, <[u8]>::len))
+    }
+
+    /// Takes a request that [names a stream](Call::at_home_of).
+    pub(in crate::jetstream) fn request(&mut self, context: &mut Context<'_>, request: Request<'_>) {
+        let is_change = request.call.is_change();
+        let may_wait =
+            (is_change || !self.leader.undecided.is_empty()) && !matches!(request.call, Call::StepDown { .. });
+        let Some(of) = may_wait.then(|| self.stream_of(&request)).flatten() else {
+            return self.serve_request(context, request);
+        };
+        // A read need not show publishes that are not acknowledged.
+        let backlog = &self.streams[&of].intake.backlog;
+        if backlog.has_requests() || is_change && (!backlog.is_empty() || self.leader.backlog_budget.is_spent()) {
+            self.keep_waiting(context, of, request.source, Waiting::Request(WaitingRequest::new(request)));
+        } else if is_change {
+            self.serve_metered(context, of, request);
+        } else {
+            self.serve_request(context, request);
+        }
+    }
+
+    pub(super) fn serve_metered(&mut self, context: &mut Context<'_>, of: Incarnation, request: Request<'_>) {
+        let meter = WorkMeter::start();
+        work::count(self.work_of(&context.store, &request));
+        self.serve_request(context, request);
+        self.leader.backlog_budget.charge(of, meter);
+    }
+
+    fn serve_request(&mut self, context: &mut Context<'_>, request: Request<'_>) {
+        if self.keep_behind_creation(request) {
+            return;
+        }
+        let Request { source, call, passed } = request;
+        let Passed { account, subject, reply, headers, payload, .. } = passed;
+        let asker = Asker::of(account, reply, &call);
+        match call {
+            Call::StreamInfo(stream) => self.asked_for_info(context, source, asker, stream, passed.cluster, payload),
+            Call::PurgeStream(stream) => self.asked_to_purge(context, source, asker, stream, payload),
+            Call::SnapshotStream(stream) => self.asked_for_snapshot(context, asker, stream, payload),
+            Call::GetMessage(stream) => self.asked_for_message(context, source, asker, stream, payload),
+            Call::DeleteMessage(stream) => self.asked_to_delete(context, &asker, stream, payload),
+            Call::DirectGet { stream, subject: of } => match self.direct_stream(account, stream, false) {
+                Some(stream) => self.asked_directly(context, source, asker, stream, of, payload),
+                None if self.find(account, stream.as_bytes()).is_some() => {
+                    context.out.refuse(account, source, subject, reply);
+                }
+                None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
+            },
+            Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
+                self.asked_for_consumer(context, source, asker, &call, headers, payload);
+            }
+            Call::ConsumerNames(stream) => self.asked_for_consumers(context, asker, stream, payload, true),
+            Call::ConsumerList(stream) => self.asked_for_consumers(context, asker, stream, payload, false),
+            Call::ConsumerInfo { stream, name } => {
+                self.asked_for_consumer_info(context, asker, stream, name, payload);
+            }
+            Call::DeleteConsumer { stream, name } => {
+                self.asked_to_delete_consumer(context, &asker, stream, name, payload);
+            }
+            Call::ResetConsumer { stream, name } => self.asked_to_reset(context, asker, stream, name, headers, payload),
+            Call::PauseConsumer { stream, name } => self.asked_to_pause(context, &asker, stream, name, payload),
+            Call::UnpinConsumer { stream, name } => self.asked_to_unpin(context, &asker, stream, name, payload),
+            Call::StepDown { stream, consumer } => self.asked_to_step_down(context, &asker, stream, consumer, payload),
+            Call::Next { stream, name } => {
+                let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
+                let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
+                self.pull(
+                    context,
+                    Asked {
+                        account,
+                        source,
+                        subject,
+                        reply,
+                        path,
+                        stream,
+                        consumer,
+                        body,
+                        has_room: false,
+                        barrier: Barrier::default(),
+                    },
+                );
+            }
+            other => unreachable!("{other:?} is for the catalog"),
+        }
+    }
+}
