@@ -387,6 +387,11 @@ impl AccessTable {
         &self.resolved.wanted
     }
 
+    /// See [`WantedAccounts::is_loading`].
+    pub(crate) fn is_loading(&self) -> bool {
+        self.trust.as_ref().is_some_and(|trust| trust.is_loading())
+    }
+
     /// Where an account can be asked for; `None` if this table has it, or there is no resolver that could find it.
     pub(crate) fn resolver_for(&self, name: &str) -> Option<&Arc<WantedAccounts>> {
         self.trust.as_ref()?.resolver_for(name)

@@ -1,6 +1,6 @@
 //! The accounts, as far as they have streams: what they may store, and what they have.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::auth::accounts::load::AccountLoad;
 use crate::auth::{AccessTable, AccountHold, AccountMap, AccountNo};
+use crate::base::clock::Tick;
 use crate::config::jetstream::{REPLICAS_MAX, StorageLimits, TIER, Tiers};
 use crate::shard::service::interest::imports_service;
 
@@ -233,6 +234,8 @@ pub(crate) struct Account {
     /// The same by the number of replicas, where it depends on that.
     pub(crate) tiers: Arc<Tiers>,
     pub(crate) usage: Arc<Usage>,
+    /// When its JWT has given it JetStream on this shard.
+    pub(super) loaded_at: Option<Tick>,
 }
 
 impl Account {
@@ -253,8 +256,9 @@ pub(crate) struct AccountChanges {
     /// In ascending order.
     pub(crate) accounts: Vec<AccountNo>,
     pub(crate) retired: Vec<AccountNo>,
-    /// The options may be others, or the accounts that may have streams.
-    pub(crate) concerns_cluster: bool,
+    pub(crate) has_other_options: bool,
+    /// Those that have got JetStream (`true`) or lost it.
+    pub(crate) switched: BTreeMap<String, bool>,
 }
 
 /// All accounts, by number.
@@ -271,29 +275,35 @@ impl Accounts {
     }
 
     /// Takes over what the configuration says. `is_reported`: other servers are told what accounts use.
-    pub(crate) fn learn(&mut self, access: &Arc<AccessTable>, is_reported: bool) -> AccountChanges {
+    pub(crate) fn learn(&mut self, now: Tick, access: &Arc<AccessTable>, is_reported: bool) -> AccountChanges {
         let before = self.access.replace(access.clone());
         let (list, accounts) = (Arc::make_mut(&mut self.list), access.changed_since(before.as_deref()));
         let retired = before.as_ref().map(|before| access.retired_since(before)).unwrap_or_default();
+        let served = retired.iter().map(|number| &list[*number]).filter(|it| it.limits.is_some());
+        let mut switched = BTreeMap::from_iter(served.map(|it| (it.name.to_string(), false)));
         if !retired.is_empty() {
             retired.iter().for_each(|number| list[*number].usage.retire());
             list.retain(|number, _| !access.is_retired(number));
             self.ledger.sweep(is_reported);
         }
-        let mut concerns_cluster = before.is_none_or(|before| !access.has_options_of(&before));
+        let has_other_options = before.is_none_or(|before| !access.has_options_of(&before));
         for number in &accounts {
             let facts = access.account(*number);
+            let loaded_at = list.get(*number).and_then(|known| known.loaded_at).unwrap_or(now);
             let account = Account {
                 name: facts.name.clone(),
                 name_tag: facts.name_tag.clone(),
                 limits: facts.storage,
                 tiers: facts.tiers.clone(),
                 usage: self.ledger.of(&facts.name),
+                loaded_at: facts.storage.and(access.token(&facts.name)).map(|_| loaded_at),
             };
-            concerns_cluster |= list.get(*number).is_some_and(|it| it.limits.is_some()) != account.limits.is_some();
+            if list.get(*number).is_some_and(|it| it.limits.is_some()) != account.limits.is_some() {
+                switched.insert(account.name.to_string(), account.limits.is_some());
+            }
             list.insert(*number, account);
         }
-        AccountChanges { accounts, retired, concerns_cluster }
+        AccountChanges { accounts, retired, has_other_options, switched }
     }
 
     /// Counts another atomic batch; `None` if there are as many as may be.
@@ -347,6 +357,11 @@ impl Accounts {
     /// Whether an account comes with an access table that this shard is yet to get.
     pub(crate) fn is_to_come(&self, number: AccountNo) -> bool {
         self.get(number).is_none() && self.access.as_ref().is_none_or(|access| !access.is_retired(number))
+    }
+
+    /// See [`AccessTable::is_loading`].
+    pub(crate) fn is_loading(&self) -> bool {
+        self.access.as_ref().is_some_and(|access| access.is_loading())
     }
 
     pub(crate) fn hold(&self, number: AccountNo) -> AccountHold {

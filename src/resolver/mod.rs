@@ -13,6 +13,7 @@
 //! questions ([`crate::monitor::system`]). What is in use takes effect as a new access table, as after a reload; so the
 //! streams of an account that is missing rest, and are served again when it is found.
 
+mod load_queue;
 mod lookups;
 mod store;
 mod url;
@@ -25,6 +26,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crossbeam_channel::Select;
 use nkeys::KeyPairType;
 
+use self::load_queue::LoadQueue;
 use self::lookups::{Due, Login, Lookups, Reason};
 use self::store::{Origin, Store};
 use self::url::Fetcher;
@@ -45,6 +47,8 @@ const PACK_SILENCE: Duration = Duration::from_secs(5);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. Each access
 /// table copies a pointer for every account, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
+/// So many accounts of the [`LoadQueue`] go into one access table.
+const LOAD_SLICE: usize = 32;
 /// The time until a web server is asked again for an account that is not in force, and at most for one that will expire.
 const EXPIRED_PAUSE: Duration = Duration::from_secs(10);
 const UNEXPIRED_PAUSE_MAX: Duration = Duration::from_secs(86_400);
@@ -72,6 +76,9 @@ pub(crate) struct Resolver {
     /// Stands in for the JWT of the system account in a new directory, so that its users can push the first ones.
     bootstrap: Option<AccountToken>,
     wanted: Arc<WantedAccounts>,
+    /// Of what was last taken from there.
+    wanted_mark: u64,
+    to_load: LoadQueue,
     lookups: Lookups,
     /// Logins whose accounts are here, and not yet in force.
     found: Vec<Login>,
@@ -114,6 +121,8 @@ impl Resolver {
             is_unreachable: false,
             bootstrap: None,
             wanted,
+            wanted_mark: 0,
+            to_load: LoadQueue::default(),
             lookups: Lookups::default(),
             found: Vec::new(),
             next_sync: None,
@@ -122,7 +131,10 @@ impl Resolver {
             rejected: HashSet::new(),
             quarantined: HashMap::new(),
         };
-        resolver.store.serves_jetstream_to_others = options.jetstream.is_some() && options.has_links();
+        // Another cluster sees that some server here listens in an account, and cannot wait until the leader does.
+        if options.jetstream.is_some() && options.gateway.is_some() {
+            resolver.store.want_all_with_jetstream();
+        }
         resolver.reload(options)?;
         // A cache that has other servers to ask must not let in a user whom those know to be revoked.
         let needs_push = resolver.is_full() || resolver.kind().is_some() && !options.has_links();
@@ -139,6 +151,8 @@ impl Resolver {
             resolver.bootstrap =
                 Some(Arc::new(Token::provisional(operator, key, Account { limits, ..Account::default() })));
         }
+        // These have streams here, and no client is served yet.
+        resolver.load(usize::MAX, Instant::now());
         Ok(Some(resolver))
     }
 
@@ -417,7 +431,11 @@ impl Resolver {
 
     /// When [`Resolver::turn`] or [`Resolver::apply_changes`] has something to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let changes = self.store.is_changed().then_some(self.rests_until);
+        let changes = if self.to_load.is_empty() {
+            self.store.is_changed().then_some(self.rests_until)
+        } else {
+            Some(Instant::now())
+        };
         [self.lookups.deadline(), self.next_sync.map(|(at, _)| at.max(self.next_pack)), changes]
             .into_iter()
             .flatten()
@@ -428,6 +446,8 @@ impl Resolver {
     pub(crate) fn turn(&mut self, has_servers: bool) -> Vec<Question> {
         let now = Instant::now();
         self.take_wants(now);
+        // Other servers have as many first logins as this one.
+        self.load(LOAD_SLICE + 2 * self.found.len(), now);
         self.take_fetched(now);
         let mut questions = Vec::new();
         while let Some(due) = self.lookups.next_due(now, self.timeout) {
@@ -454,7 +474,16 @@ impl Resolver {
     }
 
     fn take_wants(&mut self, now: Instant) {
-        for (key, want) in self.wanted.take() {
+        let wants;
+        (wants, self.wanted_mark) = self.wanted.take();
+        if self.wanted.has_all_with_jetstream() {
+            self.store.want_all_with_jetstream().into_iter().for_each(|key| self.to_load.push(key));
+        }
+        for (key, want) in wants {
+            if want.waiters.is_empty() && self.store.is_idle(&key) {
+                self.to_load.push(key);
+                continue;
+            }
             if want.is_needed {
                 self.store.want(&key);
             }
@@ -470,6 +499,17 @@ impl Resolver {
             logins
                 .filter_map(|login| self.lookups.join(&key, login, now).err())
                 .for_each(|login| (login.waiter)(false));
+        }
+    }
+
+    /// Loads so many queued accounts, to be in force at once: a client of another server may wait for them.
+    fn load(&mut self, count: usize, now: Instant) {
+        for key in self.to_load.take(count) {
+            self.store.want(&key);
+            self.rests_until = now;
+            if self.store.get(&key).is_none() && self.lookups.has_room() {
+                self.lookups.need(&key, Reason::Needed, now);
+            }
         }
     }
 
@@ -502,6 +542,9 @@ impl Resolver {
             }
             is_in_force = install(Arc::new(tokens));
             self.rests_until = Instant::now() + begin.elapsed() * REST_FACTOR;
+        }
+        if self.to_load.is_empty() {
+            self.wanted.confirm(self.wanted_mark);
         }
         for Login { account, waiter, .. } in std::mem::take(&mut self.found) {
             waiter(is_in_force && self.store.has(&account));

@@ -102,6 +102,7 @@ struct Entry {
     /// When it has last come from elsewhere.
     confirmed_at: Instant,
     is_saved: bool,
+    has_jetstream: bool,
 }
 
 impl Entry {
@@ -149,8 +150,7 @@ pub(super) struct Store {
     /// The accounts in use as they were last taken, and those that have changed since.
     tokens: AccountTokens,
     changed: HashSet<String>,
-    /// Accounts with JetStream are always in use: a client of another server may send its first request here.
-    pub(super) serves_jetstream_to_others: bool,
+    wants_all_with_jetstream: bool,
 }
 
 impl Store {
@@ -170,7 +170,7 @@ impl Store {
             wanted,
             missing_exporters,
             tokens,
-            serves_jetstream_to_others: false,
+            wants_all_with_jetstream: false,
         }
     }
 
@@ -252,6 +252,19 @@ impl Store {
         if let Some(what) = outcome.err().filter(|_| is_news) {
             tracing::warn!("The resolver leaves out {file:?}: {what}");
         }
+    }
+
+    /// All accounts with JetStream are in use from now on, also later ones. Gives those that have to be [wanted](Store::want) for that.
+    pub(super) fn want_all_with_jetstream(&mut self) -> Vec<String> {
+        if std::mem::replace(&mut self.wants_all_with_jetstream, true) {
+            return Vec::new();
+        }
+        self.entries.iter().filter(|(_, entry)| entry.has_jetstream).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Whether an account is here, and not loaded.
+    pub(super) fn is_idle(&self, key: &str) -> bool {
+        self.entries.get(key).is_some_and(|entry| !matches!(entry.jwt, Jwt::Loaded(_)))
     }
 
     /// An account is in use from now on.
@@ -386,12 +399,13 @@ impl Store {
         let is_new = self.entries.get(&key).is_none_or(|entry| entry.hash != hash);
         if is_new {
             self.admit(&token, &hash, origin)?;
+            let has_jetstream = claims::storage(&token.claims.limits).is_some();
             let is_in_use = !matches!(self.kind(), Some(Kind::Full { .. }))
                 || self.wanted.contains(&key)
                 || self.missing_exporters.contains(&key)
                 // Whoever needed it before it was deleted may not ask again.
                 || self.deleted.contains_key(&key)
-                || self.serves_jetstream_to_others && claims::storage(&token.claims.limits).is_some();
+                || self.wants_all_with_jetstream && has_jetstream;
             // That checks the signature of each activation, which a start leaves until the account is wanted.
             if is_in_use || origin != Origin::File || self.has(&key) {
                 claims::account(&token).map_err(Rejection::Invalid)?;
@@ -417,6 +431,7 @@ impl Store {
                 disputed_since: None,
                 confirmed_at: Instant::now(),
                 is_saved: false,
+                has_jetstream,
             };
             self.entries.insert(key.clone(), entry);
         }

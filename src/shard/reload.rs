@@ -22,7 +22,6 @@ impl Shard {
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
         let changed = config.access.changed_since(Some(&before));
-        self.new_accounts.follow(self.now, &before, &config.access, &changed);
         self.awaited.forget_revoked(&before, &config.access);
         self.local.traces = logging::trace_enabled();
         self.local.drops_at_gate = config.no_fast_producer_stall;
@@ -30,6 +29,7 @@ impl Shard {
         self.dissolve_audiences(&retired);
         self.accounts.configure(&config.access, &[&retired[..], &changed].concat());
         self.reload_neighbours(&changed);
+        self.pause_new_accounts(&before, &changed);
         self.end_retired_listeners();
         self.accounts.free_retired(&config.access);
         self.ledger.free_retired(&config.access);

@@ -118,7 +118,7 @@ impl Shard {
         let (admission, latencies) = (self.admission.deadline(), self.local.latencies.due_at(self.now));
         [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at(), self.peers.deadline()]
             .into_iter()
-            .chain([latencies])
+            .chain([latencies, self.new_accounts.deadline()])
             .flatten()
             .min()
     }
@@ -395,6 +395,9 @@ impl Shard {
         }
         if self.admission.deadline().is_some_and(|at| at <= self.now) {
             self.tend_admission(io);
+        }
+        if self.new_accounts.deadline().is_some_and(|at| at <= self.now) {
+            self.check_new_accounts();
         }
         self.forget_old_replies();
         if self.local.latencies.due_at(self.now).is_some_and(|at| at <= self.now) {

@@ -45,6 +45,8 @@ pub(super) struct Info {
     pub(super) clustered_domains: Vec<String>,
     /// It understands `PURPOSE`. Only Leat says so, on routes and gateways.
     pub(super) has_purposes: bool,
+    /// Its clients wait until the servers with JetStream have loaded their accounts. Only Leat says so, on routes.
+    pub(super) awaits_accounts: bool,
     /// The connection is no route or gateway, but part of a replication link.
     pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.

@@ -247,6 +247,11 @@ impl Trust {
         self.wanted.as_ref().filter(|_| self.is_pinned(key) && !self.accounts.contains_key(key))
     }
 
+    /// See [`WantedAccounts::is_loading`]. Never without a resolver that runs.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.wanted.as_ref().is_some_and(|wanted| wanted.is_loading())
+    }
+
     /// The account of this key, whether or not its users may log in.
     pub(crate) fn known(&self, key: &str) -> Option<&TrustedAccount> {
         self.accounts.get(key).map(AsRef::as_ref)

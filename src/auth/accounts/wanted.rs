@@ -3,6 +3,7 @@
 //! Shards and the threads for logins leave keys here; the thread of the system account takes them.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
@@ -25,13 +26,18 @@ pub(crate) struct Want {
 /// By public key.
 pub(crate) struct WantedAccounts {
     wants: Mutex<HashMap<String, Want>>,
+    has_all_with_jetstream: AtomicBool,
+    /// How often accounts were needed, and how many of those times the resolver has dealt with.
+    needs: AtomicU64,
+    needs_met: AtomicU64,
     /// Holds one signal, with which later ones merge.
     news: (Sender<()>, Receiver<()>),
 }
 
 impl Default for WantedAccounts {
     fn default() -> Self {
-        Self { wants: Mutex::default(), news: bounded(1) }
+        let (wants, has_all_with_jetstream, needs, needs_met) = Default::default();
+        Self { wants, has_all_with_jetstream, needs, needs_met, news: bounded(1) }
     }
 }
 
@@ -53,8 +59,30 @@ impl WantedAccounts {
         }
         let want = wants.entry(key.to_owned()).or_default();
         want.is_needed |= waiter.is_none();
+        self.needs.fetch_add(u64::from(waiter.is_none()), Ordering::SeqCst);
         want.waiters.extend(waiter);
         let _ = self.news.0.try_send(());
+    }
+
+    /// Asks for all accounts with JetStream, for good: requests may come from a server that does not wait for them to be loaded.
+    pub(crate) fn add_all_with_jetstream(&self) {
+        self.has_all_with_jetstream.store(true, Ordering::SeqCst);
+        self.needs.fetch_add(1, Ordering::SeqCst);
+        let _ = self.news.0.try_send(());
+    }
+
+    pub(crate) fn has_all_with_jetstream(&self) -> bool {
+        self.has_all_with_jetstream.load(Ordering::SeqCst)
+    }
+
+    /// Whether accounts are needed that the resolver may have at hand, and has not put in force yet.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.needs_met.load(Ordering::SeqCst) < self.needs.load(Ordering::SeqCst)
+    }
+
+    /// What was taken with this mark is in force, or is being looked up elsewhere.
+    pub(crate) fn confirm(&self, mark: u64) {
+        self.needs_met.store(mark, Ordering::SeqCst);
     }
 
     /// Ready while there is something to take.
@@ -62,9 +90,10 @@ impl WantedAccounts {
         &self.news.1
     }
 
-    /// All that was asked for since the last call.
-    pub(crate) fn take(&self) -> HashMap<String, Want> {
+    /// All that was asked for since the last call, and the mark for [`WantedAccounts::confirm`].
+    pub(crate) fn take(&self) -> (HashMap<String, Want>, u64) {
         let _ = self.news.1.try_recv();
-        std::mem::take(&mut self.wants.lock().unwrap_or_else(PoisonError::into_inner))
+        let mut wants = self.wants.lock().unwrap_or_else(PoisonError::into_inner);
+        (std::mem::take(&mut wants), self.needs.load(Ordering::SeqCst))
     }
 }

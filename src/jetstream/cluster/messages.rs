@@ -1,6 +1,6 @@
 //! What the catalog's shards of two servers tell each other: JSON, in as many frames as it takes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,8 @@ pub(super) enum Message {
     Linked,
     /// To all, when it has changed.
     Hello(Box<Hello>),
+    /// To all, in its place if only these accounts have got JetStream (`true`) or lost it.
+    Accounts(BTreeMap<String, bool>),
     /// To all: streams for which the sender has begun and ceased to answer.
     Leads { is_complete: bool, gained: Vec<u64>, lost: Vec<u64> },
     /// To all: the bytes that the sender holds on disk and in memory, and accounts whose figures have changed.

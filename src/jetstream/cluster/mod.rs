@@ -63,7 +63,8 @@ mod system;
 mod unserved;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,12 @@ pub(super) enum HomeReport {
 /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
 pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
     report(out, HomeReport::Leads { number, is_leading });
+}
+
+fn switch_accounts(accounts: &mut BTreeSet<String>, switched: &BTreeMap<String, bool>) {
+    for (name, has_jetstream) in switched {
+        _ = if *has_jetstream { accounts.insert(name.clone()) } else { accounts.remove(name) };
+    }
 }
 
 /// Has all servers pause the clients of a stream. [`Command::Yield`] follows.
@@ -311,7 +318,12 @@ pub(super) struct Cluster {
     replicas: Replicas,
     definitions: definitions::Requests,
     succession: Succession,
+    /// Those with JetStream here, and the changes of which the others have yet to hear. `hello` leaves them out.
+    accounts: BTreeSet<String>,
+    untold_accounts: BTreeMap<String, bool>,
     unserved: Unserved,
+    /// Monitoring has been told so. Accounts that are loaded after that are no reason to fail a probe.
+    was_current: Cell<bool>,
     balance: Balance,
     handovers: Handovers,
     pulls: WaitingPulls,
@@ -372,7 +384,10 @@ impl Cluster {
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             definitions: definitions::Requests::default(),
             succession,
+            accounts: BTreeSet::new(),
+            untold_accounts: BTreeMap::new(),
             unserved: Unserved::default(),
+            was_current: Cell::new(false),
             balance: Balance::default(),
             handovers: Handovers::default(),
             pulls: WaitingPulls::default(),
@@ -389,7 +404,7 @@ impl Cluster {
     }
 
     /// At the start, and after each reload.
-    pub(super) fn configured(&mut self, server: &Server, tags: &[String]) {
+    pub(super) fn configured(&mut self, server: &Server, tags: &[String], switched: BTreeMap<String, bool>) {
         if self.membership.names.is_empty() {
             self.peers = Peers::new(ServerId::of(&server.name), self.peers.cluster);
             self.membership.names.push((self.peers.me, server.name.clone()));
@@ -403,6 +418,8 @@ impl Cluster {
             }
         }
         self.tags = tags.to_vec();
+        switch_accounts(&mut self.accounts, &switched);
+        self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
         self.is_stirred = true;
     }
 
@@ -521,6 +538,10 @@ impl Cluster {
                 self.is_stirred = true;
             }
             Message::Hello(hello) => self.greeted(desk, from, *hello),
+            Message::Accounts(switched) => {
+                self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
+                self.is_stirred = true;
+            }
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
                 lost.retain(|number| leads.remove(number));
@@ -991,7 +1012,7 @@ impl Cluster {
             // Without a successor, the next news of a server brings another try.
             _ = desk.log.groups.step_down(desk.now, of, None);
         }
-        self.unserved.review(desk.now, &desk.server.accounts, &self.directory);
+        self.unserved.review(desk.now, &self.accounts, &self.directory);
         let standing = self.founding.standing(&desk.log.store).cloned();
         self.is_stirred = standing.is_none();
         // Without a greeting the others do not take it for a member.
@@ -1058,8 +1079,6 @@ impl Cluster {
             tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
         }
         let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
-        let served = desk.server.accounts.all().values().filter(|account| account.limits.is_some());
-        let (has_offers, accounts) = (self.replicas.has_offers(), served.map(|it| it.name.to_string()).collect());
         let hello = Hello {
             boot: self.boot,
             version: ClusterVersion::own(),
@@ -1072,17 +1091,20 @@ impl Cluster {
             memory_limit: Some(desk.server.budget.limit() as u64),
             is_leaving,
             has_left,
-            has_offers,
+            has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
-            accounts,
+            accounts: BTreeSet::new(),
         };
         let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
-        let hello = Message::Hello(Box::new(hello));
-        if is_new {
-            self.peers.broadcast(&hello, desk.out);
+        let hello = || Message::Hello(Box::new(Hello { accounts: self.accounts.clone(), ..hello.clone() }));
+        let switched = std::mem::take(&mut self.untold_accounts);
+        if is_new || !switched.is_empty() && self.membership.version < ClusterVersion::PAUSES {
+            self.peers.broadcast(&hello(), desk.out);
+        } else if !switched.is_empty() {
+            self.peers.broadcast(&Message::Accounts(switched), desk.out);
         }
         for to in std::mem::take(&mut self.owed) {
-            self.peers.send(to, &hello, desk.out);
+            self.peers.send(to, &hello(), desk.out);
             if self.replica.is_some() {
                 self.peers.send(to, &Message::Claims(self.claims.all(desk.now.tick())), desk.out);
                 self.peers.send(to, &self.replicas.all_leads(), desk.out);

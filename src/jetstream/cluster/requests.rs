@@ -33,6 +33,8 @@ use crate::shard::service::Source;
 const DELAY_NS: i64 = 250_000_000;
 /// The same while a server has a route and no link yet: it gets requests, and may be the meta leader.
 const UNSURE_DELAY_NS: i64 = 1_000_000_000;
+/// For so long after an account was loaded here, its streams are not placed while other servers are yet to say that they have it.
+const LOADING_NS: i64 = 2_000_000_000;
 /// Bytes of requests whose refusals wait. Further ones are refused at once.
 const DELAYED_BYTES_MAX: usize = 16 << 20;
 
@@ -136,14 +138,18 @@ impl Cluster {
         let is_absent =
             |leader: &Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number) && !call.is_change());
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
+        let awaits_account = matches!(call, Call::CreateStream(_) | Call::RestoreStream(_))
+            && self.leader.is_some()
+            && account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
+            && self.peers.hellos().any(|(id, it)| self.peers.is_online(id) && !it.accounts.contains(&*account.name));
+        let is_early = awaits_offers || awaits_account;
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
-        let is_ready =
-            |leader: &Leader| !awaits_offers && !self.succession.is_open(&leader.draft.directory, &self.peers);
+        let is_ready = |leader: &Leader| !is_early && !self.succession.is_open(&leader.draft.directory, &self.peers);
         let is_taken = self.leader.as_ref().is_some_and(|leader| is_absent(leader) && is_ready(leader) && !is_late);
         if !is_taken {
             let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
             // The server that will lead a stream has dropped the requests about it.
-            let is_put_off = awaits_offers && call.at_home_of().is_none() && !is_late;
+            let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
             RelayMessage::Unled(passed).encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();

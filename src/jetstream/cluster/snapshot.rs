@@ -4,6 +4,7 @@ use super::directory::StreamName;
 use super::{Cluster, Desk, Membership};
 use crate::base::clock::Clock;
 use crate::base::cluster_version::ClusterVersion;
+use crate::jetstream::Server;
 use crate::storage::replication::Status;
 use crate::storage::shared::SharedLog;
 
@@ -13,7 +14,8 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) membership: Membership,
     /// This server's replica of the meta group, with the leader and the members; `None` before the cluster is founded.
     pub(crate) meta: Option<Status>,
-    /// It is a member, has a leader, and has applied all that it knows to be committed.
+    /// It is a member, has a leader, and has applied all that it knows to be committed. After its start it has also loaded
+    /// the accounts that are in use elsewhere: a rolling restart may make it the leader next.
     pub(crate) is_current: bool,
     /// Streams that are assigned to this server, and whose replicas are not there yet: account and name.
     pub(crate) missing: Vec<StreamName>,
@@ -65,12 +67,14 @@ impl Cluster {
         is_known && is_applied && self.replica.is_some_and(|of| log.groups.is_current(of))
     }
 
-    pub(in crate::jetstream) fn snapshot(&self, now: &Clock, log: &SharedLog) -> ClusterSnapshot {
+    pub(in crate::jetstream) fn snapshot(&self, now: &Clock, server: &Server, log: &SharedLog) -> ClusterSnapshot {
+        let is_current = self.is_current(now, log) && (self.was_current.get() || !server.accounts.is_loading());
+        self.was_current.set(is_current || self.was_current.get());
         let missing = self.replicas.missing.iter().filter_map(|number| Some(self.directory.record(*number)?.name()));
         ClusterSnapshot {
             membership: self.membership.clone(),
             meta: self.status(now, log),
-            is_current: self.is_current(now, log),
+            is_current,
             missing: missing.collect(),
             replicated: self.directory.load(self.peers.me).replicated,
         }

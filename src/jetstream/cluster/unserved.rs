@@ -3,14 +3,13 @@
 //! Their replicas here go on following and voting, and may be elected. Such a leader serves nothing, so it hands over to
 //! a server that has the account. If there is none it stays, and the group sleeps.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use super::Desk;
 use super::directory::Directory;
 use super::peers::Peers;
 use super::replicas::Replicas;
 use crate::base::clock::{Clock, Tick};
-use crate::jetstream::accounts::Accounts;
 
 /// The time between a change and a handover, and between two tries: a new leader has no successor at once.
 const DELAY_NS: i64 = 250_000_000;
@@ -24,10 +23,8 @@ pub(super) struct Unserved {
 
 impl Unserved {
     /// The configuration, the directory or what other servers say may have changed.
-    pub(super) fn review(&mut self, now: &Clock, accounts: &Accounts, directory: &Directory) {
-        let served = accounts.all().values().filter(|account| account.limits.is_some());
-        let served: HashSet<&str> = served.map(|account| &*account.name).collect();
-        self.accounts = directory.replicating().filter(|name| !served.contains(name)).map(str::to_owned).collect();
+    pub(super) fn review(&mut self, now: &Clock, served: &BTreeSet<String>, directory: &Directory) {
+        self.accounts = directory.replicating().filter(|name| !served.contains(*name)).map(str::to_owned).collect();
         self.plan(now);
     }
 

@@ -192,9 +192,12 @@ impl JetStream {
         self.server.budget = config.budget.clone();
         self.raise_limits(logs, config);
         logs.iter_mut().for_each(|log| log.groups.announce_handovers());
-        let changes = self.server.accounts.learn(&config.access, self.server.membership.mode == Mode::Clustered);
-        if let Some(cluster) = self.cluster.as_mut().filter(|_| changes.concerns_cluster) {
-            cluster.configured(&self.server, &config.server_tags);
+        let changes =
+            self.server.accounts.learn(now.tick(), &config.access, self.server.membership.mode == Mode::Clustered);
+        if let Some(cluster) =
+            self.cluster.as_mut().filter(|_| changes.has_other_options || !changes.switched.is_empty())
+        {
+            cluster.configured(&self.server, &config.server_tags, changes.switched);
         }
         for &account in &changes.retired {
             out.unwatch(account, audit::SUBJECT);
@@ -826,7 +829,7 @@ impl JetStream {
         let mut snapshot = JetStreamSnapshot {
             accounts: self.server.accounts.all().clone(),
             reserved: cluster.map(Cluster::reserved).or_else(|| self.catalog.as_ref().map(Catalog::reserved)),
-            cluster: cluster.map(|cluster| cluster.snapshot(now, &logs[0])),
+            cluster: cluster.map(|cluster| cluster.snapshot(now, &self.server, &logs[0])),
             ..JetStreamSnapshot::default()
         };
         // Nothing is answered here.

@@ -30,7 +30,7 @@ struct Pause {
     clients: Vec<(ConnSlot, u64)>,
 }
 
-/// Those of a shard, by the numbers that the service has given them.
+/// Those of a shard, by their numbers.
 #[derive(Debug, Default)]
 pub(crate) struct ClientPauses {
     pauses: BTreeMap<u64, Pause>,

@@ -31,7 +31,7 @@ use super::outbound::Outbound;
 use super::pacing::Lag;
 use super::rates::RateLimit;
 use super::read_ahead::ReadAhead;
-use crate::auth::{AccountNo, Basis, Grant, PermissionsId, Permits, Presence, UserInfo};
+use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
@@ -111,8 +111,6 @@ pub(crate) struct Undecided {
     pub(crate) version: u64,
     /// For those who judge it.
     pub(crate) presence: Presence,
-    /// What it has been granted, while it waits for other servers.
-    pub(crate) held: Option<Box<Grant>>,
 }
 
 /// Fields of CONNECT that only monitoring and logs need.

@@ -165,7 +165,6 @@ impl Shard {
             Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(io, slot),
             Timer::Ping => self.ping(io, slot),
             Timer::Expiry => self.check_expiry(io, slot),
-            Timer::HeldLogin => self.resume_login(io, slot),
             Timer::Auth => {
                 // Whoever has logged in once may take longer the next time, and what has begun is finished.
                 let begun = conn.undecided.as_ref().is_some_and(|undecided| undecided.presence.has_begun());

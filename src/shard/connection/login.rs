@@ -9,7 +9,6 @@ use std::time::SystemTime;
 
 use super::conn::{ClientIdentity, ClientOptions, Input, Stage, Undecided};
 use super::input::RULED_READ_BYTES;
-use super::new_accounts;
 use super::timers::Timer;
 use crate::auth::AccountNo;
 use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
@@ -101,7 +100,7 @@ impl Shard {
                 if io.has_ended(slot) {
                     presence.set_leaving();
                 }
-                conn.undecided = Some(Undecided { connect, version, presence, held: None });
+                conn.undecided = Some(Undecided { connect, version, presence });
                 io.decide(slot, conn.cid, check);
             }
         }
@@ -116,7 +115,7 @@ impl Shard {
     pub(crate) fn finish_logins<I: Io>(&mut self, io: &mut I) {
         for (slot, cid, decision) in std::mem::take(&mut self.decided) {
             let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { continue };
-            let (Stage::Undecided, None, Some(Undecided { connect, version, presence, .. })) =
+            let (Stage::Undecided, None, Some(Undecided { connect, version, .. })) =
                 (conn.stage, conn.closing, conn.undecided.take())
             else {
                 continue;
@@ -124,11 +123,6 @@ impl Shard {
             let version = if broken(Rule::OldVerdicts) { self.config.access.version() } else { version };
             match self.config.access.confirm(decision, version, conn.kind()) {
                 None => self.judge(io, slot, *connect),
-                Some(Ok(grant)) if self.awaits_other_servers(&grant) => {
-                    let (version, held) = (self.config.access.version(), Some(Box::new(grant)));
-                    self.local.conns[slot].undecided = Some(Undecided { connect, version, presence, held });
-                    self.timers.set(self.now + new_accounts::LOOK_GAP, (slot, cid, Timer::HeldLogin));
-                }
                 Some(Ok(grant)) => self.log_in(io, slot, *connect, Some(grant)),
                 Some(Err(refusal)) => self.deny(io, slot, *connect, refusal),
             }
@@ -146,15 +140,6 @@ impl Shard {
                 self.keep(slot, &kept, used);
             }
             self.make_ready(slot);
-        }
-    }
-
-    /// Looks again whether a login that is granted has to wait.
-    pub(crate) fn resume_login<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
-        if let Some(grant) = conn.undecided.as_mut().and_then(|undecided| undecided.held.take()) {
-            self.decided.push((slot, conn.cid, Ok(*grant)));
-            self.finish_logins(io);
         }
     }
 

@@ -1,49 +1,120 @@
-//! Logins to an account that has just got JetStream here wait until the other servers with JetStream have it too.
+//! JetStream requests of an account that is new here are [paused](super::client_pauses) until the other servers have it too.
 //!
-//! A resolver brings an account to each server by itself, often because of this very login. The client's first request
-//! may be for a leader elsewhere, and would be lost if that did not listen in the account yet.
+//! A resolver brings an account to each server by itself, often because of a login. The client's first request may be for a
+//! leader elsewhere, and would be lost if that did not listen in the account yet.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::auth::{AccessTable, AccountNo, Grant};
+use super::client_pauses::PausedSubjects;
+use crate::auth::{AccessTable, AccountNo};
 use crate::shard::Shard;
+use crate::shard::neighbours::card::{Card, Side};
+use crate::shard::neighbours::handover::Role;
+use crate::shard::service::interest::imports_service;
 
-/// An account is new for so long, nanoseconds: less than clients wait for their login.
-const NEW_FOR: u64 = 1_000_000_000;
-/// A login that waits looks again after so long, nanoseconds.
-pub(super) const LOOK_GAP: u64 = 5_000_000;
+/// The longest wait while no new account reaches all servers: one may hang. Most clients wait five seconds for an answer.
+const STALL_TIMEOUT_NS: u64 = 2_000_000_000;
+/// The longest wait while others do.
+const TIMEOUT_NS: u64 = 10_000_000_000;
+/// The time between two checks, and what each waiting account adds to it.
+const CHECK_INTERVAL_NS: u64 = 2_000_000;
+const CHECK_NS: u64 = 20_000;
 /// Each server with JetStream listens to the first in the system account, and to the second in each account that it has.
 const OF_SYSTEM_ACCOUNT: &[u8] = b"$JS.API.ACCOUNT.PURGE._";
 pub(crate) const OF_ACCOUNT: &[u8] = b"$JS.API.INFO";
 
-/// Until when each is new.
 #[derive(Debug, Default)]
-pub(crate) struct NewAccounts(HashMap<AccountNo, u64>);
+pub(crate) struct NewAccounts {
+    paused_since: BTreeMap<AccountNo, u64>,
+    /// When one has last reached all servers.
+    progress_at: u64,
+    checked_at: u64,
+}
 
 impl NewAccounts {
-    /// The table `after` replaces `before`.
-    pub(crate) fn follow(&mut self, now: u64, before: &AccessTable, after: &AccessTable, changed: &[AccountNo]) {
-        self.0.retain(|_, until| *until > now);
-        let stores =
-            |table: &AccessTable, account| table.accounts().get(account).is_some_and(|it| it.storage.is_some());
-        let new = changed.iter().filter(|account| stores(after, **account) && !stores(before, **account));
-        self.0.extend(new.map(|account| (*account, now + NEW_FOR)));
+    /// Of the next check.
+    pub(crate) fn deadline(&self) -> Option<u64> {
+        let count = self.paused_since.len() as u64;
+        (count > 0).then(|| self.checked_at + CHECK_INTERVAL_NS + count * CHECK_NS)
     }
 }
 
+/// The service numbers its pauses from the other end.
+fn pause_of(account: AccountNo) -> u64 {
+    u64::MAX - u64::from(account.0)
+}
+
 impl Shard {
-    /// Whether a login has to wait for other servers.
-    pub(super) fn awaits_other_servers(&mut self, grant: &Grant) -> bool {
-        let is_new = self.new_accounts.0.get(&grant.account).is_some_and(|until| *until > self.now);
-        let system = self.config.access.system_account().filter(|_| is_new && grant.basis.token_user().is_some());
-        system
-            .is_some_and(|system| self.listeners(grant.account, OF_ACCOUNT) < self.listeners(system, OF_SYSTEM_ACCOUNT))
+    /// Pauses those of the `changed` accounts that were not there `before`, or had no JetStream.
+    pub(crate) fn pause_new_accounts(&mut self, before: &AccessTable, changed: &[AccountNo]) {
+        let servers = self.servers_with_jetstream();
+        for &account in changed {
+            let stores = |table: &AccessTable| {
+                table
+                    .accounts()
+                    .get(account)
+                    .filter(|it| table.token(&it.name).is_some())
+                    .map(|it| it.storage.is_some())
+            };
+            if stores(&self.config.access) > stores(before)
+                && self.is_missing_on_any(account, &servers)
+                && self.new_accounts.paused_since.insert(account, self.now).is_none()
+            {
+                let subjects = PausedSubjects { account: Some(account), patterns: ["$JS.>".to_owned()].into() };
+                self.client_pauses.begin(pause_of(account), subjects);
+            }
+        }
     }
 
-    /// The routes and gateways that want a subject.
-    fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> usize {
+    /// Resumes the accounts that have no reason to wait any longer.
+    pub(crate) fn check_new_accounts(&mut self) {
+        let (servers, mut paused) =
+            (self.servers_with_jetstream(), std::mem::take(&mut self.new_accounts.paused_since));
+        paused.retain(|&account, &mut since| {
+            let is_missing = self.is_missing_on_any(account, &servers);
+            if !is_missing {
+                self.new_accounts.progress_at = self.now;
+            }
+            let deadline = (since.max(self.new_accounts.progress_at) + STALL_TIMEOUT_NS).min(since + TIMEOUT_NS);
+            let waits = is_missing && self.now < deadline;
+            if !waits {
+                self.resume_clients(pause_of(account));
+            }
+            waits
+        });
+        (self.new_accounts.paused_since, self.new_accounts.checked_at) = (paused, self.now);
+    }
+
+    fn servers_with_jetstream(&mut self) -> Vec<Arc<Card>> {
+        let system = self.config.access.system_account();
+        system.map(|system| self.listeners(system, OF_SYSTEM_ACCOUNT)).unwrap_or_default()
+    }
+
+    /// Whether one of these does not take the requests of an account yet.
+    fn is_missing_on_any(&mut self, account: AccountNo, servers: &[Arc<Card>]) -> bool {
+        let access = &self.config.access;
+        let facts = access.accounts().get(account).filter(|it| it.is_configured() && !it.is_system);
+        let Some(stores) = facts.filter(|_| !servers.is_empty()).map(|it| it.storage.is_some()) else { return false };
+        // That an account has no JetStream is an answer of the meta leader too.
+        if !stores && imports_service(access, account, OF_ACCOUNT) {
+            return false;
+        }
+        let ready = self.listeners(account, OF_ACCOUNT);
+        // Behind a gateway, what looks like JetStream may be any subscriber in the system account.
+        let mut awaited = servers.iter().filter(|card| stores || card.side == Side::Route);
+        awaited.any(|card| ready.iter().all(|it| it.settings.server_id != card.settings.server_id))
+    }
+
+    /// The routes and gateways that want a subject, and may lead to Leat's JetStream.
+    fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> Vec<Arc<Card>> {
         let destinations = self.accounts[account].destinations(subject);
-        let holders = destinations.abroad.iter().flat_map(|abroad| &abroad.plain);
-        holders.filter(|holder| !holder.card.side.is_leaf()).count()
+        let cards = destinations.abroad.iter().flat_map(|abroad| &abroad.plain).map(|holder| &holder.card);
+        let may_have_streams = |card: &&Arc<Card>| match &card.settings.role {
+            Role::Route(route) => route.has_streams,
+            Role::OutboundGateway { has_purposes, .. } => *has_purposes,
+            Role::InboundGateway { .. } | Role::Leafnode(_) => false,
+        };
+        cards.filter(may_have_streams).cloned().collect()
     }
 }

@@ -14,8 +14,6 @@ pub(crate) enum Timer {
     Ping,
     /// CONNECT should have come.
     Auth,
-    /// A login that waits for other servers may go on.
-    HeldLogin,
     /// Queued output should have been written.
     WriteDeadline,
     /// A publisher slowed down by a stall gate may go on.

@@ -88,6 +88,8 @@ pub(crate) struct RouteSettings {
     pub(crate) has_origins_in_unsub: bool,
     /// The other server is a Leat, and is told [why](crate::shard::service::purpose) a message is sent.
     pub(crate) has_purposes: bool,
+    /// It is a Leat with JetStream.
+    pub(crate) has_streams: bool,
     /// For monitoring. What is enforced is in [`LinkSettings`].
     pub(crate) announced: RoutePermissions,
 }

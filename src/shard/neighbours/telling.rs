@@ -16,6 +16,7 @@ use crate::auth::accounts::crossings::StreamImport;
 use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
 use crate::shard::Shard;
+use crate::shard::connection::new_accounts;
 use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
@@ -282,6 +283,10 @@ impl Shard {
     ) {
         self.tell_neighbours();
         let card = self.local.neighbour(slot).card.clone();
+        // A server loads the accounts that it hears of. Without JetStream there is no interest to tell before the first
+        // client is in, so this one takes back some that it never had.
+        let has_to_mention =
+            !self.config.info.jetstream && matches!(&card.settings.role, Role::Route(it) if it.has_streams);
         let mut text = Vec::new();
         for &account in accounts {
             let name = self.accounts[account].name.clone();
@@ -303,6 +308,10 @@ impl Shard {
                 let (before, after) =
                     (told(old, imports_before.unwrap_or(&neighbour.imports)), told(new, &neighbour.imports));
                 write_switch(&mut text, false);
+                if has_to_mention && old.is_none() && new.is_some() && self.config.access.token(&name).is_some() {
+                    let key = join_key(b"", Some(new_accounts::OF_ACCOUNT));
+                    line_of(&name, &key, 0).write(&mut text, neighbour.dialect);
+                }
                 for (key, weight) in difference(before, after) {
                     write_if_it_fits(&line_of(&name, key, weight), &mut text, neighbour.dialect);
                 }

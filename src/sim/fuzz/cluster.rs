@@ -130,6 +130,7 @@ impl Server {
                 accounts,
                 has_origins: true,
                 has_origins_in_unsub: true,
+                has_streams: false,
                 has_purposes: true,
                 announced: Default::default(),
             })

@@ -80,6 +80,7 @@ impl Layout {
                         accounts,
                         has_origins: true,
                         has_origins_in_unsub: true,
+                        has_streams: false,
                         has_purposes: false,
                         announced: Default::default(),
                     });

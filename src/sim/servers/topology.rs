@@ -180,6 +180,7 @@ impl Node {
             accounts: RouteAccounts::All,
             has_origins: true,
             has_origins_in_unsub: true,
+            has_streams: true,
             has_purposes: true,
             announced: Default::default(),
         };

@@ -178,6 +178,7 @@ impl Bridge {
                 accounts,
                 has_origins: false,
                 has_origins_in_unsub: false,
+                has_streams: false,
                 has_purposes: false,
                 announced: Default::default(),
             }),

@@ -102,13 +102,13 @@ impl Routes {
     }
 
     fn hear_of_account(&self, id: &str, connection: Adopted, mut info: Info) {
-        let name = std::mem::take(&mut info.route_account);
+        let (name, access) = (std::mem::take(&mut info.route_account), self.node.settings().access.clone());
         if name.is_empty() {
             if let Some(member) = self.members.borrow_mut().get_mut(id) {
                 member.asked.remove(&info.route_acc_add_reqid);
             }
             self.reconcile();
-        } else if self.node.settings().access.account_named(name.as_bytes()).is_some() {
+        } else if access.account_named(name.as_bytes()).is_some() || access.resolver_for(&name).is_some() {
             self.dedicated.borrow_mut().insert(name);
             self.reconcile();
             self.node.instruct(connection, Instruction::Say(info.line()));

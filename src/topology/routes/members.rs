@@ -118,6 +118,10 @@ impl Routes {
             services::announce_member(&own, &theirs, members.values().map(|member| &member.info));
             if own.has_streams {
                 self.hurry_unanswered();
+                // A server of another domain does not see who listens here, so it cannot wait for that.
+                if !theirs.awaits_accounts || theirs.has_streams && theirs.domain != own.domain {
+                    made_by.settings.access.wanted().add_all_with_jetstream();
+                }
             }
         }
         let member = members.entry(id.clone()).or_insert_with(|| Member {
@@ -292,6 +296,7 @@ impl Routes {
                 accounts,
                 has_origins: theirs.lnoc,
                 has_origins_in_unsub: theirs.lnocu,
+                has_streams: theirs.has_streams,
                 has_purposes: theirs.has_purposes,
                 announced: RoutePermissions {
                     import: theirs.import.as_ref().map(Rules::parsed).unwrap_or_default(),

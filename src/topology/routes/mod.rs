@@ -157,6 +157,7 @@ impl Routes {
             streaming: StreamingRole::of(settings),
             clustered_domains: overview.clustered_domains.into_iter().filter(|_| !settings.info.jetstream).collect(),
             has_purposes: true,
+            awaits_accounts: true,
             lnoc: true,
             lnocu: true,
             route_pool_size: cluster.pool_size.map_or(0, i64::from),

@@ -2,6 +2,7 @@
 
 mod deletions;
 mod fields;
+mod first_requests;
 mod lookups;
 mod pushes;
 
