@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
-use super::{Cluster, Desk, Fingerprint, Mode};
+use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -121,7 +121,12 @@ impl Cluster {
         // The home has passed it on before it began to lead, or is restoring the stream.
         let is_led_here = stream.is_some_and(|stream| self.replicas.leads(stream.number));
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
-        let is_forwarded = stream.is_some_and(|stream| self.handovers.is_planned(stream.number));
+        // The only server of a stream keeps its requests while it makes it a replica, also in a cluster too old for pauses.
+        let is_converted = |stream: &Assignment| {
+            stream.relocation.is_some() && matches!(stream.voters(), [only] if self.peers.serves(*only, stream))
+        };
+        let is_forwarded =
+            stream.is_some_and(|stream| self.handovers.is_planned(stream.number) || is_converted(stream));
         if !is_led_here && (is_led_elsewhere || is_forwarded || !self.answers_for_all(desk)) {
             return false;
         }

@@ -91,10 +91,14 @@ impl Home {
         context.store.release_aging(of);
         self.follow_relocation(context, of);
         self.check_members(context, of);
-        if !self.streams.contains_key(&of) || self.awaits_conversion(of) {
+        if !self.streams.contains_key(&of) {
             return pending;
         }
         self.take_up(context, of);
+        // It is asked again when it leads as a replica.
+        if self.awaits_conversion(of) {
+            return pending;
+        }
         if is_revised {
             self.report_lag(context, of);
         }

@@ -344,6 +344,8 @@ enum Timer {
     Definition,
     /// A plain stream that is to become a replica has waited long enough for its requests.
     Convert(Incarnation),
+    /// Its group is [new](Home::has_new_groups) no longer.
+    Converted(Incarnation),
 }
 
 impl Task {
@@ -431,6 +433,8 @@ struct Leader {
     backlog_budget: BacklogBudget,
     /// Streams that are handed over when their backlog and their tasks are done.
     yielding: Vec<Incarnation>,
+    /// See [`Home::has_new_groups`].
+    converted: BTreeSet<Incarnation>,
     /// Streams with [`Definitions`] that may have something to write.
     redefined: BTreeSet<Incarnation>,
     /// Streams that may have atomic batches which are not complete.
@@ -572,6 +576,7 @@ impl Home {
                 // Looked at in every turn.
                 Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
                 Timer::Convert(of) => self.begin_conversion(context, of),
+                Timer::Converted(of) => _ = self.leader.converted.remove(&of),
                 Timer::Members(of) => self.settle_members(context, of),
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
                 Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),

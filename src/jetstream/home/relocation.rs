@@ -14,6 +14,8 @@ use crate::storage::shared::describe_superseded;
 
 /// The longest wait of a plain stream for its pause and its requests, before it becomes a replica.
 const DRAIN_TIMEOUT_NS: i64 = 1_000_000_000;
+/// For so long from the beginning of that, a stop waits for a second voter.
+const NEW_GROUP_NS: i64 = 5_000_000_000;
 
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
@@ -66,6 +68,8 @@ impl Home {
             // To its clients this is a handover.
             self.plan_handover(context, of);
             self.leader.timers.insert((context.now.tick() + DRAIN_TIMEOUT_NS, Timer::Convert(of)));
+            self.leader.converted.insert(of);
+            self.leader.timers.insert((context.now.tick() + NEW_GROUP_NS, Timer::Converted(of)));
         }
     }
 
@@ -74,14 +78,16 @@ impl Home {
         self.streams.get(&of).is_some_and(|it| !it.is_replica) && self.assignment(of).is_some_and(Assignment::has_group)
     }
 
-    /// From now on, what comes for such a stream is for the replica, which may have other subjects.
+    /// From now on, what comes for such a stream is for the replica.
     pub(super) fn forward_to_replica(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let assignment = self.assignment(of).expect("it awaits its conversion");
-        let (group, subjects) = (group_of(context, assignment), assignment.config.subjects.clone());
-        if !self.forwarding.is_forwarding(of) {
-            self.begin_forwarding(context, of, group);
-            self.update_forwarding(context, group.number, &subjects);
-        }
+        let group = group_of(context, self.assignment(of).expect("it awaits its conversion"));
+        self.begin_forwarding(context, of, group);
+    }
+
+    /// Whether a stream is served here whose clients were just paused for its conversion. They would go on at a server that
+    /// has stopped, and in a moment it can hand over.
+    pub(in crate::jetstream) fn has_new_groups(&self) -> bool {
+        self.leader.converted.iter().any(|of| self.streams.get(of).is_some_and(|entry| entry.account.is_some()))
     }
 
     /// Closes such a stream, whatever it has not finished.

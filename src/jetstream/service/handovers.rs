@@ -9,9 +9,12 @@ use crate::shard::service::{Outbox, Source, Surroundings};
 use crate::storage::shared::{PlaceKey, SharedLog};
 
 impl JetStream {
-    /// Whether a stop has to wait: for queued requests, or a home that [is transferring](Home::is_transferring).
+    /// Whether a stop has to wait: for queued requests, or a home that [is transferring](Home::is_transferring) or
+    /// [has new groups](Home::has_new_groups).
     pub(crate) fn holds_up_stop(&self) -> bool {
-        !self.requests.is_empty() || self.homes.iter().any(Home::is_transferring)
+        !self.requests.is_empty()
+            || self.homes.iter().any(Home::is_transferring)
+            || self.homes.iter().any(Home::has_new_groups)
     }
 
     pub(super) fn handover_news(

@@ -177,6 +177,24 @@ fn publishes_and_gets_that_wait_for_scans_are_answered_in_handovers() {
 }
 
 #[test]
+fn a_server_that_is_stopped_while_its_stream_gets_replicas_answers_paused_clients() {
+    skip_on_peer("it stops at once");
+    let (mut cluster, update) = start_with_keys();
+    let shown = info(&mut cluster.caller(0), "S");
+    let leader = (0..3).find(|it| shown["cluster"]["leader"] == format!("n{it}")).expect("one has the stream");
+    let [mut caller, mut asker] = [1, 2].map(|step| cluster.caller((leader + step) % 3));
+    let mut watcher = cluster[leader].requester();
+    watcher.subscribe("$JS.EVENT.ADVISORY.STREAM.UPDATED.S", "updates");
+    watcher.expect_nothing();
+    (0..200).for_each(|_| _ = asker.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#));
+    asker.send("$JS.API.STREAM.UPDATE.S", &[], &update);
+    watcher.next_msg();
+    (0..1000).for_each(|_| _ = caller.send("S.last", &[], ""));
+    cluster.stop(leader, libc::SIGTERM);
+    caller.client.next_msgs(1000).iter().for_each(|ack| assert!(ack.text().starts_with(r#"{"stream""#), "{ack:?}"));
+}
+
+#[test]
 fn a_client_of_a_leafnode_notices_neither() -> Result<(), async_nats::Error> {
     let port = free_port();
     let mut cluster =

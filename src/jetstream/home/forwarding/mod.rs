@@ -199,8 +199,7 @@ impl Home {
         number: u64,
         subjects: &[String],
     ) {
-        let is_changed = |of: &&Incarnation| self.forwarding.forwarders[of].config.subjects != subjects;
-        let Some(&of) = self.forwarding.numbers.get(&number).filter(is_changed) else { return };
+        let Some(&of) = self.forwarding.numbers.get(&number) else { return };
         // While it is in its place, the subscriptions stay.
         let mut forwarder = self.forwarding.forwarders.remove(&of).expect("a number stands for a forwarder");
         let (account, old) = (forwarder.account, forwarder.config.clone());
