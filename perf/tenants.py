@@ -53,6 +53,20 @@ def longest_ping(busy: Client, quiet: list[Client], call: str, body: Json, count
     return longest
 
 
+def hold_unacknowledged(admin: Client, worker: Client, count: int) -> None:
+    """Makes the stream P, whose consumer `held` waits for so many acknowledgements."""
+    admin.insist([("$JS.API.STREAM.CREATE.P", json.dumps({"name": "P"}))])
+    for _ in range(count // 1000):
+        admin.socket.sendall(b"PUB P 1\r\nx\r\n" * 999)
+        admin.insist([("P", "x")])
+    config = {"durable_name": "held", "ack_policy": "explicit", "max_ack_pending": -1, "ack_wait": 3600 * 10**9}
+    admin.insist([("$JS.API.CONSUMER.CREATE.P.held", json.dumps({"stream_name": "P", "config": config}))])
+    worker.send("$JS.API.CONSUMER.MSG.NEXT.P.held", str(count))
+    # Only the subject of an acknowledgement has that sign.
+    while count > 0 and (data := worker.socket.recv(1 << 22)):
+        count -= data.count(b"$")
+
+
 def scans(command: list[str], keys: int, rounds: int) -> Rows:
     def consumer(policy: str, subjects: str) -> Json:
         config = {"deliver_policy": policy, "filter_subject": subjects, "ack_policy": "none", "mem_storage": True}
@@ -66,6 +80,7 @@ def scans(command: list[str], keys: int, rounds: int) -> Rows:
         ("5 `multi_last`", "DIRECT.GET.K", {"multi_last": ["*.7.*"]}, 5),
         ("5 gets with a wildcard", "STREAM.MSG.GET.K", {"last_by_subj": "*.7.*"}, 5),
         ("300 lists of the names of 1,000 consumers", "CONSUMER.NAMES.C", {}, 300),
+        ("300 pauses of a consumer with 100,000 unacknowledged", "CONSUMER.PAUSE.P.held", {}, 300),
         ("a purge of a thousandth", "STREAM.PURGE.K", {"filter": ALARMS}, 1),
         ("a purge of the rest, by a filter", "STREAM.PURGE.K", {"filter": "k.*.state"}, 1),
     ]
@@ -80,6 +95,7 @@ def scans(command: list[str], keys: int, rounds: int) -> Rows:
         for number in range(1000):
             durable = {"stream_name": "C", "config": {"durable_name": str(number), "mem_storage": True}}
             busy.insist([(f"$JS.API.CONSUMER.CREATE.C.{number}", json.dumps(durable))])
+        hold_unacknowledged(busy, Client(server, {"user": "a"}), 100_000)
         for name, call, body, count in requests:
             start = time.monotonic()
             pings = [longest_ping(busy, quiet, call, body, count) for _ in range(1 if "PURGE" in call else rounds)]
