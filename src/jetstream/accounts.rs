@@ -91,6 +91,8 @@ pub(crate) struct Usage {
     is_changed: AtomicBool,
     /// Bytes of consumers' definitions that this server has taken, and the meta group does not have yet.
     pub(super) unwritten_definitions: AtomicUsize,
+    /// Of the publishes and requests that wait on its streams.
+    pub(super) backlog_bytes: AtomicUsize,
 }
 
 impl Usage {

@@ -4,19 +4,26 @@
 //! dropped by a stream with interest retention. Other streams go on.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
 use super::{Context, Home};
 use crate::base::work::{STEP, TRIFLE, WorkMeter};
+use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::shard::memory::Budget;
 use crate::shard::service::Source;
 use crate::storage::log::{Incarnation, Pending};
 
 /// So many may wait on a stream, with so many bytes.
 const WAITING_MAX: usize = 100_000;
 const WAITING_BYTES_MAX: usize = 128 << 20;
-/// Requests may wait in a backlog of this size although `memory_limit` is reached: they may be about to free memory.
+/// Clients are suspended while so much waits on the streams of their account.
+const LONG_BYTES: usize = WAITING_BYTES_MAX / 16;
+/// A backlog of this size does not suffer for the others of its account. It takes requests although `memory_limit` is reached: they
+/// may be about to free memory.
 const SHORT_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -46,6 +53,14 @@ pub(super) struct Backlog {
     waiting: VecDeque<Waiting>,
     bytes: usize,
     requests: usize,
+    /// Of its account, which counts the bytes too.
+    usage: Option<Arc<Usage>>,
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.set_bytes(0);
+    }
 }
 
 impl Backlog {
@@ -64,23 +79,36 @@ impl Backlog {
 
     /// Whether its senders are suspended. What they have on its way by then still finds room.
     pub(super) fn is_long(&self) -> bool {
-        self.waiting.len() > WAITING_MAX / 16 || self.bytes > WAITING_BYTES_MAX / 16
+        self.waiting.len() > WAITING_MAX / 16 || self.has_part_in_more_than(LONG_BYTES)
     }
 
-    fn has_room_for(&self, waiting: &Waiting, is_memory_short: bool) -> bool {
-        let is_affordable = !is_memory_short || self.is_empty() || waiting.is_request() && self.bytes < SHORT_BYTES;
+    fn has_part_in_more_than(&self, bytes: usize) -> bool {
+        self.bytes > SHORT_BYTES && self.usage.as_ref().is_some_and(|it| it.backlog_bytes.load(Relaxed) > bytes)
+    }
+
+    fn set_bytes(&mut self, bytes: usize) {
+        self.usage.iter().for_each(|it| _ = it.backlog_bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed));
+        self.bytes = bytes;
+    }
+
+    fn has_room_for(&self, waiting: &Waiting, budget: &Budget) -> bool {
+        let is_affordable = if budget.is_exhausted() {
+            self.is_empty() || waiting.is_request() && self.bytes <= SHORT_BYTES
+        } else {
+            !self.has_part_in_more_than((budget.limit() / 4).max(2 * LONG_BYTES))
+        };
         is_affordable && self.waiting.len() < WAITING_MAX && self.bytes + waiting.bytes() <= WAITING_BYTES_MAX
     }
 
     fn insert(&mut self, index: usize, waiting: Waiting) {
-        self.bytes += waiting.bytes();
+        self.set_bytes(self.bytes + waiting.bytes());
         self.requests += usize::from(waiting.is_request());
         self.waiting.insert(index, waiting);
     }
 
     fn pop(&mut self) -> Option<Waiting> {
         let waiting = self.waiting.pop_front()?;
-        self.bytes -= waiting.bytes();
+        self.set_bytes(self.bytes - waiting.bytes());
         self.requests -= usize::from(waiting.is_request());
         if self.is_empty() {
             self.waiting = VecDeque::new();
@@ -149,8 +177,8 @@ impl Home {
             }
         }
         let backlog = &self.streams[&of].intake.backlog;
-        if backlog.has_room_for(&new, context.server.budget.is_exhausted()) {
-            self.insert_waiting(of, backlog.waiting.len(), new);
+        if backlog.has_room_for(&new, &context.server.budget) {
+            self.insert_waiting(context, of, backlog.waiting.len(), new);
         } else {
             self.refuse_waiting(context, of, &new, &errors::TOO_MANY_REQUESTS);
         }
@@ -159,14 +187,16 @@ impl Home {
     /// For requests that have waited elsewhere, and so are older than the backlog.
     pub(super) fn put_first(&mut self, context: &mut Context<'_>, of: Incarnation, requests: Vec<WaitingRequest>) {
         if self.streams.contains_key(&of) {
-            return requests.into_iter().rev().for_each(|it| self.insert_waiting(of, 0, Waiting::Request(it)));
+            return requests.into_iter().rev().for_each(|it| self.insert_waiting(context, of, 0, Waiting::Request(it)));
         }
         let error = if context.store.stream(of).is_some() { errors::UNAVAILABLE } else { errors::STREAM_NOT_FOUND };
         requests.iter().for_each(|request| request.refuse(context, &error));
     }
 
-    fn insert_waiting(&mut self, of: Incarnation, index: usize, waiting: Waiting) {
-        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
+    fn insert_waiting(&mut self, context: &Context<'_>, of: Incarnation, index: usize, waiting: Waiting) {
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        entry.intake.backlog.usage = entry.intake.backlog.usage.take().or_else(|| Some(entry.usage(context)));
+        let backlog = &mut entry.intake.backlog;
         self.leader.undecided.extend(backlog.is_empty().then_some(of));
         backlog.insert(index, waiting);
     }
@@ -219,9 +249,9 @@ impl Home {
         }
     }
 
-    fn take_backlog(&mut self, of: Incarnation) -> VecDeque<Waiting> {
+    fn take_backlog(&mut self, of: Incarnation) -> Vec<Waiting> {
         self.leader.undecided.retain(|other| *other != of);
-        self.streams.get_mut(&of).map(|entry| std::mem::take(&mut entry.intake.backlog).waiting).unwrap_or_default()
+        std::iter::from_fn(|| self.streams.get_mut(&of)?.intake.backlog.pop()).collect()
     }
 
     /// Refuses what waits on a stream which is being deleted.
@@ -246,5 +276,33 @@ impl Home {
             Waiting::Copy(_) => {}
             Waiting::Request(request) => request.refuse(context, error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::AccountNo;
+    use crate::jetstream::accounts::Accounts;
+    use crate::jetstream::api::subjects::Call;
+    use crate::jetstream::home::Request;
+    use crate::jetstream::relay::Passed;
+
+    #[test]
+    fn the_backlogs_of_an_account_are_long_together() {
+        let accounts = Accounts::default();
+        let backlog = |account: &str, bytes: usize| {
+            let usage = Some(accounts.usage_of(&account.into()));
+            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: 0, usage };
+            let (account, subject, payload) = (AccountNo::DEFAULT, b"$JS.API.STREAM.PURGE.S", &vec![b' '; bytes]);
+            let passed = Passed { account, subject, reply: b"", path: b"", cluster: b"", headers: b"", payload };
+            let request = Request { source: Source::of_service(0), call: Call::PurgeStream("S"), passed };
+            backlog.insert(0, Waiting::Request(WaitingRequest::new(request)));
+            backlog
+        };
+        let [first, second, foreign] = ["A", "A", "B"].map(|account| backlog(account, LONG_BYTES / 2));
+        assert_eq!([&first, &second, &foreign, &backlog("A", 1)].map(Backlog::is_long), [true, true, false, false]);
+        drop(second);
+        assert!(!first.is_long());
     }
 }

@@ -154,7 +154,7 @@ impl StreamEntry {
         !has_definitions || bytes == 0 || (backlog_bytes() + bytes) as u64 <= room()
     }
 
-    fn usage(&self, context: &Context<'_>) -> Arc<Usage> {
+    pub(super) fn usage(&self, context: &Context<'_>) -> Arc<Usage> {
         context.server.accounts.usage_of(&self.account_name)
     }
 
