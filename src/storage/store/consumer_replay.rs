@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::delivery::candidates::{CANDIDATES, Candidates};
 use super::{CREATE, ConsumerSlot, DELTA, END};
+use crate::base::clock::Tick;
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint::Reader;
 use crate::storage::stream::Stream;
@@ -29,21 +30,23 @@ pub(super) fn growth_by(consumers: &BTreeMap<u32, Box<ConsumerSlot>>, record: &[
 }
 
 impl ConsumerReplay<'_> {
-    /// `None` for a record that makes no sense.
-    pub(super) fn replay(&mut self, record: &[u8]) -> Option<()> {
+    /// `None` for a record that makes no sense. Records have no times, so a replica that runs goes by `now` for the last
+    /// delivery and acknowledgement.
+    pub(super) fn replay(&mut self, record: &[u8], now: Option<Tick>) -> Option<()> {
         let mut reader = Reader::new(record);
         let (number, [form]) = (reader.small().ok()?, reader.array().ok()?);
         *self.next_consumer = (*self.next_consumer).max(number.checked_add(1)?);
         match form {
             CREATE => {
                 let meta = reader.bytes().ok()?;
-                let consumer = Consumer::restore(reader.rest()).ok()?;
+                let mut consumer = Consumer::restore(reader.rest()).ok()?;
+                self.consumers.get(&number).into_iter().for_each(|former| consumer.take_times_of(&former.consumer));
                 self.consumers.insert(number, ConsumerSlot::new(consumer, meta));
             }
             DELTA if number == CANDIDATES => self.doubtful.replay(reader.rest())?,
             DELTA => {
                 let Some(entry) = self.consumers.get_mut(&number) else { return Some(()) };
-                let acknowledged = entry.consumer.replay(reader.rest()).ok()?;
+                let acknowledged = entry.consumer.replay_at(reader.rest(), now).ok()?;
                 entry.consumer.drain_events().for_each(drop);
                 self.replay_acks(number, &acknowledged);
             }

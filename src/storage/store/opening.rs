@@ -377,7 +377,7 @@ impl Opening {
             Kind::Consumer => {
                 let Some(slot) = self.streams.get_mut(&of) else { return Some(()) };
                 let StreamSlot { stream, consumers, next_consumer, doubtful, .. } = slot.as_mut();
-                ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(record)?;
+                ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(record, None)?;
             }
             Kind::Face => self.key_values.replay(of, record)?,
             _ => {}

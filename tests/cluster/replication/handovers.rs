@@ -103,6 +103,26 @@ fn a_client_notices_neither_step_downs_nor_stops() -> Result<(), async_nats::Err
 }
 
 #[test]
+fn the_next_leader_knows_when_a_consumer_was_last_active() {
+    let cluster = start("");
+    let mut caller = cluster.caller(0);
+    caller.store("S", "job");
+    for name in ["busy", "idle"] {
+        let request = json!({"stream_name": "S", "config": {"durable_name": name, "ack_policy": "explicit"}});
+        caller.request(&format!("CONSUMER.CREATE.S.{name}"), &request);
+    }
+    caller.send("$JS.API.CONSUMER.MSG.NEXT.S.busy", &[], "1");
+    let job = caller.client.next_msg();
+    caller.send(job.reply.as_deref().expect("it wants an acknowledgement"), &[], "+ACK");
+    caller.client.next_msg();
+    step_down(&cluster, &json!({}));
+    for (name, was_active) in [("busy", true), ("idle", false)] {
+        let info = caller.request(&format!("CONSUMER.INFO.S.{name}"), &json!({}));
+        assert_eq!(["delivered", "ack_floor"].map(|it| info[it]["last_active"].is_string()), [was_active; 2], "{info}");
+    }
+}
+
+#[test]
 fn lists_that_wait_for_their_turn_are_answered_in_a_step_down() {
     let cluster = start("");
     let mut caller = cluster.caller(0);

@@ -209,7 +209,22 @@ impl Consumer {
         self.put_state(0, scratch);
         let mut copy = Self::blank(Arc::clone(&self.config));
         copy.replay(scratch).expect("it was encoded here");
+        copy.take_times_of(self);
         copy
+    }
+
+    /// Those of the last delivery and acknowledgement, which no snapshot has.
+    pub(crate) fn take_times_of(&mut self, other: &Self) {
+        (self.delivered_at, self.acknowledged_at) = (other.delivered_at, other.acknowledged_at);
+    }
+
+    /// [`Consumer::replay`] of a delta whose deliveries and acknowledgements count as made `now`.
+    pub(crate) fn replay_at(&mut self, bytes: &[u8], now: Option<Tick>) -> Result<Vec<(u64, u64)>, Flaw> {
+        let before = self.delivered.consumer_seq;
+        let acknowledged = self.replay(bytes)?;
+        self.delivered_at = now.filter(|_| self.delivered.consumer_seq > before).or(self.delivered_at);
+        self.acknowledged_at = now.filter(|_| !acknowledged.is_empty()).or(self.acknowledged_at);
+        Ok(acknowledged)
     }
 
     fn put_state(&mut self, head: u64, out: &mut Vec<u8>) {

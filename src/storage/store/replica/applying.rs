@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use super::entry::{Body, Control, Summary};
 use super::{Committed, Replica, Role, Unapplied, records};
-use crate::base::clock::Clock;
+use crate::base::clock::{Clock, Tick};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
@@ -38,13 +38,13 @@ impl Replica {
 impl StreamSlot {
     /// Applies what an entry has beside the changes of the stream, which has gone through it. `is_sound` says whether
     /// those made sense. A follower that cannot apply an entry has lost step with its group, and needs a transfer.
-    /// Returns whether it has diverged.
-    pub(super) fn finish_entry(&mut self, body: &Body<'_>, mut is_sound: bool) -> bool {
+    /// Returns whether it has diverged. `now` is `None` at a start.
+    pub(super) fn finish_entry(&mut self, body: &Body<'_>, mut is_sound: bool, now: Option<Tick>) -> bool {
         let replica = self.replica.as_mut().expect("only replicas have entries");
         let Replica { committed, role, awaits_transfer, applied, .. } = replica.as_mut();
         let (own, mut leaders) = (Summary::of(&self.stream), None);
         for control in body.controls() {
-            is_sound &= Committed::replay(committed, &self.stream, control).is_some();
+            is_sound &= Committed::replay(committed, &self.stream, control, now).is_some();
             match control.kind {
                 Kind::Mark => committed.last_erasure = applied.index,
                 Kind::Seal => leaders = Summary::decode(control.content),
@@ -194,7 +194,7 @@ impl Store {
             self.replicas.unpin(run);
             self.place(run);
         }
-        if self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound) {
+        if self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound, Some(now.tick())) {
             self.report_divergence(of, entry.id.index);
         }
         if let Some(proof) = &proof {

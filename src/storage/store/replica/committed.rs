@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::entry::Control;
+use crate::base::clock::Tick;
 use crate::storage::consumer::Consumer;
 use crate::storage::log::Kind;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
@@ -52,11 +53,16 @@ impl Committed {
     }
 
     /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
-    pub(super) fn replay(&mut self, stream: &Stream, Control { kind, content, .. }: Control<'_>) -> Option<()> {
+    pub(super) fn replay(
+        &mut self,
+        stream: &Stream,
+        Control { kind, content, .. }: Control<'_>,
+        now: Option<Tick>,
+    ) -> Option<()> {
         let Self { meta, consumers, next_consumer, doubtful, values, changed, may_owe_less, owes_more, .. } = self;
         match kind {
             Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
-            Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content)?,
+            Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content, now)?,
             Kind::Face => key_values::apply(values, content, &mut |key| {
                 changed.as_mut().map(|changed| changed.insert(key.to_vec()));
             })?,

@@ -389,7 +389,7 @@ impl StreamSlot {
             let body = Body::of(&entry.data);
             let is_sound = replay_changes(&mut self.stream, &body, &mut Unobserved);
             runs.iter().flatten().for_each(|run| self.stream.placed(run, &mut Unobserved));
-            self.finish_entry(&body, is_sound);
+            self.finish_entry(&body, is_sound, None);
         }
     }
 
