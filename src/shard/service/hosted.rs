@@ -21,6 +21,7 @@ use super::{
 };
 use crate::auth::{AccountHold, AccountNo};
 use crate::base::clock::{Clock, Tick};
+use crate::base::work::WorkMeter;
 use crate::shard::Shard;
 use crate::shard::connection::blocks::BlockPool;
 use crate::shard::connection::conn::Sub;
@@ -276,9 +277,10 @@ impl Shard {
         let has_room = hosted.wants_room && !self.siblings.is_spilled();
         hosted.is_due |= has_room || hosted.deadline.is_some_and(|deadline| deadline <= hosted.clock.tick());
         let mut rounds = 0;
-        let mut had_turn = false;
+        let (mut had_turn, mut is_spent) = (false, false);
         // It gets its turn when it knows everything, and another one if that has brought something more to know.
-        while rounds < ROUNDS_MAX && (!self.local.intake.is_empty() || hosted.is_due && !had_turn) {
+        // Each turn has a new budget of work, so sockets come first once that was needed.
+        while rounds < ROUNDS_MAX && (!self.local.intake.is_empty() || hosted.is_due && !had_turn && !is_spent) {
             rounds += 1;
             had_turn = self.local.intake.is_empty();
             if had_turn {
@@ -287,7 +289,9 @@ impl Shard {
                     access: &self.config.access,
                     awaited: &self.awaited,
                 };
+                let meter = WorkMeter::start();
                 hosted.turn(!self.siblings.is_spilled(), self.local.pace_bytes, interest, &mut self.peers);
+                is_spent = meter.is_step_done();
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);
