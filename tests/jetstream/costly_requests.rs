@@ -191,3 +191,40 @@ fn pipelined_changes_keep_their_order_and_do_not_hold_up_another_stream() {
     assert_eq!(answers.iter().filter(|answer| answer.text().contains(r#""purged":1}"#)).count(), ROUNDS);
     assert!(answers[..2 * ROUNDS].iter().any(|answer| answer.text().contains("OTHER")));
 }
+
+/// Requests for the consumers of `S` with these numbers, each with a subject of its own.
+fn declarations(names: impl Iterator<Item = usize>) -> String {
+    String::from_iter(names.map(|name| {
+        let config =
+            json!({"durable_name": name.to_string(), "ack_policy": "explicit", "filter_subject": format!("s.{name}")});
+        let body = json!({"stream_name": "S", "config": config}).to_string();
+        format!("PUB $JS.API.CONSUMER.CREATE.S.{name} _JS {}\r\n{body}\r\n", body.len())
+    }))
+}
+
+#[test]
+fn interest_retention_does_not_overtake_the_consumers_before_it() {
+    const COUNT: usize = 300;
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["s.*"]}));
+    api.0.send(String::from_iter((0..COUNT).map(|name| format!("PUB s.{name} _JS 0\r\n\r\n"))));
+    api.0.next_msgs(COUNT);
+    let body = json!({"name": "S", "subjects": ["s.*"], "retention": "interest"}).to_string();
+    api.0.send(declarations(0..COUNT) + &format!("PUB $JS.API.STREAM.UPDATE.S _JS {}\r\n{body}\r\n", body.len()));
+    api.0.next_msgs(COUNT + 1).iter().for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
+    assert_eq!(api.messages("S"), COUNT as u64);
+}
+
+#[test]
+fn a_stop_stores_the_publishes_behind_requests_that_wait() {
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["s.*"], "retention": "workqueue"}));
+    let mut publisher = server.requester();
+    publisher.subscribe("ack", "ack");
+    api.0.send(declarations((0..900).cycle().take(2700)) + "PUB s.0 ack 0\r\n\r\n");
+    api.0.fence();
+    server.signal(libc::SIGTERM);
+    assert_eq!(publisher.next_msg().text(), r#"{"stream":"S","seq":1}"#);
+}

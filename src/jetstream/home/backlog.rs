@@ -1,9 +1,9 @@
 //! Publishes and requests that wait on their stream, for a read or for the [budget of work](crate::base::work).
 //!
-//! What comes behind them waits too, so that a client's order holds: a publish that overtook the creation of its consumer would be
-//! dropped by a stream with interest retention. Other streams go on.
+//! What comes behind them waits too, so that the order of arrival holds: a publish that overtook the creation of its consumer would
+//! be dropped by a stream with interest retention. Other streams go on.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -25,6 +25,8 @@ const LONG_BYTES: usize = WAITING_BYTES_MAX / 16;
 /// A backlog of this size does not suffer for the others of its account. It takes requests although `memory_limit` is reached: they
 /// may be about to free memory.
 const SHORT_BYTES: usize = 64 << 10;
+/// What may be worked off at once ahead of an update: some thousand plain requests.
+const CATCH_UP_STEPS: usize = 64;
 
 #[derive(Debug)]
 pub(super) enum Waiting {
@@ -52,7 +54,8 @@ impl Waiting {
 pub(super) struct Backlog {
     waiting: VecDeque<Waiting>,
     bytes: usize,
-    requests: usize,
+    /// How many of them each sender has; never none.
+    requests: HashMap<Source, usize>,
     /// Of its account, which counts the bytes too.
     usage: Option<Arc<Usage>>,
 }
@@ -69,8 +72,8 @@ impl Backlog {
         self.waiting.is_empty()
     }
 
-    pub(super) fn has_requests(&self) -> bool {
-        self.requests > 0
+    pub(super) fn has_request_of(&self, source: Source) -> bool {
+        self.requests.contains_key(&source)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -95,23 +98,37 @@ impl Backlog {
         let is_affordable = if budget.is_exhausted() {
             self.is_empty() || waiting.is_request() && self.bytes <= SHORT_BYTES
         } else {
-            !self.has_part_in_more_than((budget.limit() / 4).max(2 * LONG_BYTES))
+            !self.has_part_in_more_than((budget.limit() / 4).max(4 * LONG_BYTES))
         };
         is_affordable && self.waiting.len() < WAITING_MAX && self.bytes + waiting.bytes() <= WAITING_BYTES_MAX
     }
 
     fn insert(&mut self, index: usize, waiting: Waiting) {
         self.set_bytes(self.bytes + waiting.bytes());
-        self.requests += usize::from(waiting.is_request());
+        if let Waiting::Request(request) = &waiting {
+            *self.requests.entry(request.source).or_default() += 1;
+        }
         self.waiting.insert(index, waiting);
+    }
+
+    /// Lets the publishes overtake the requests before room runs out. Another server cannot be slowed down, and its clients
+    /// may not look for refusals.
+    fn relieve(&mut self) {
+        let is_filling = self.waiting.len() > WAITING_MAX / 2 || self.has_part_in_more_than(2 * LONG_BYTES);
+        if is_filling && !self.requests.is_empty() {
+            self.waiting.make_contiguous().sort_by_key(Waiting::is_request);
+        }
     }
 
     fn pop(&mut self) -> Option<Waiting> {
         let waiting = self.waiting.pop_front()?;
         self.set_bytes(self.bytes - waiting.bytes());
-        self.requests -= usize::from(waiting.is_request());
+        if let Waiting::Request(request) = &waiting {
+            let left = self.requests.remove(&request.source).expect("it was counted") - 1;
+            self.requests.extend((left > 0).then_some((request.source, left)));
+        }
         if self.is_empty() {
-            self.waiting = VecDeque::new();
+            (self.waiting, self.requests) = Default::default();
         }
         Some(waiting)
     }
@@ -125,6 +142,8 @@ pub(super) struct BacklogBudget {
     spenders: BTreeSet<Incarnation>,
     /// A request was taken from a backlog, at the end of a turn. What follows from it needs another.
     has_served: bool,
+    /// The server is closing its clients: publishes wait for no budget, and requests that wait are refused.
+    is_stopping: bool,
 }
 
 impl BacklogBudget {
@@ -138,7 +157,11 @@ impl BacklogBudget {
 
     #[inline]
     pub(super) fn is_spent(&self) -> bool {
-        self.spent >= STEP
+        self.spent >= STEP && !self.is_stopping
+    }
+
+    fn renew(&mut self) {
+        *self = Self { is_stopping: self.is_stopping, ..Self::default() };
     }
 
     /// Whether a publish has to wait for the next turn. Most cost nothing.
@@ -164,6 +187,26 @@ impl Home {
     /// Whether its last turn has served a request that had waited.
     pub(in crate::jetstream) fn has_served_backlog(&self) -> bool {
         self.leader.backlog_budget.has_served
+    }
+
+    /// Whether anything waits for nothing but the budget.
+    pub(in crate::jetstream) fn has_deferred_work(&self) -> bool {
+        !self.leader.undecided.is_empty() && self.leader.backlog_budget.is_spent()
+    }
+
+    /// The clients are about to be closed.
+    pub(in crate::jetstream) fn defer_no_more(&mut self) {
+        self.leader.backlog_budget.is_stopping = true;
+    }
+
+    /// Works off the backlog of a stream beyond the budget, ahead of an update that cannot be undone.
+    pub(super) fn catch_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        for _ in 0..CATCH_UP_STEPS {
+            let Some(place) = self.leader.undecided.iter().position(|other| *other == of) else { return };
+            self.leader.undecided.remove(place);
+            self.leader.backlog_budget.spent = 0;
+            self.decide(context, of);
+        }
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.
@@ -205,8 +248,9 @@ impl Home {
     /// and those of the account that has used it up come last.
     pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
         let (mut unreached, mut spender) = (Vec::new(), None);
-        self.leader.backlog_budget = BacklogBudget::default();
+        self.leader.backlog_budget.renew();
         for of in std::mem::take(&mut self.leader.undecided) {
+            self.streams.get_mut(&of).into_iter().for_each(|entry| entry.intake.backlog.relieve());
             let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.waiting.front());
             if first.is_some_and(|first| self.leader.backlog_budget.defers_again(of, first)) {
                 unreached.push(of)
@@ -235,6 +279,10 @@ impl Home {
                 _ if self.leader.backlog_budget.defers_again(of, &waiting) => Err(Undecided),
                 Waiting::Copy(copy) => self.copy_again(context, of, &copy.mail()),
                 Waiting::Publish(publish) => self.store_metered(context, of, &publish.publish()),
+                Waiting::Request(request) if self.leader.backlog_budget.is_stopping => {
+                    request.refuse(context, &errors::UNAVAILABLE);
+                    Ok(())
+                }
                 Waiting::Request(request) => {
                     self.leader.backlog_budget.has_served = true;
                     self.serve_metered(context, of, request.request());
@@ -285,19 +333,39 @@ mod tests {
     use crate::auth::AccountNo;
     use crate::jetstream::accounts::Accounts;
     use crate::jetstream::api::subjects::Call;
-    use crate::jetstream::home::Request;
+    use crate::jetstream::home::{Kept, Request};
     use crate::jetstream::relay::Passed;
+
+    fn request(bytes: usize) -> Waiting {
+        let (account, subject, payload) = (AccountNo::DEFAULT, b"$JS.API.STREAM.PURGE.S", &vec![b' '; bytes]);
+        let passed = Passed { account, subject, reply: b"", path: b"", cluster: b"", headers: b"", payload };
+        Waiting::Request(WaitingRequest::new(Request {
+            source: Source::of_service(0),
+            call: Call::PurgeStream("S"),
+            passed,
+        }))
+    }
+
+    #[test]
+    fn publishes_overtake_requests_only_when_room_runs_out() {
+        let (mut backlog, kept) = (Backlog::default(), Kept::default());
+        let publish = Publish::from(&kept.as_message(AccountNo::DEFAULT, 0, Source::of_service(0)));
+        backlog.insert(0, request(0));
+        for index in 1..=WAITING_MAX / 2 {
+            assert!(backlog.waiting[0].is_request());
+            backlog.insert(index, Waiting::Publish(WaitingPublish::new(&publish)));
+            backlog.relieve();
+        }
+        assert!(backlog.waiting[WAITING_MAX / 2].is_request());
+    }
 
     #[test]
     fn the_backlogs_of_an_account_are_long_together() {
         let accounts = Accounts::default();
         let backlog = |account: &str, bytes: usize| {
             let usage = Some(accounts.usage_of(&account.into()));
-            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: 0, usage };
-            let (account, subject, payload) = (AccountNo::DEFAULT, b"$JS.API.STREAM.PURGE.S", &vec![b' '; bytes]);
-            let passed = Passed { account, subject, reply: b"", path: b"", cluster: b"", headers: b"", payload };
-            let request = Request { source: Source::of_service(0), call: Call::PurgeStream("S"), passed };
-            backlog.insert(0, Waiting::Request(WaitingRequest::new(request)));
+            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: HashMap::new(), usage };
+            backlog.insert(0, request(bytes));
             backlog
         };
         let [first, second, foreign] = ["A", "A", "B"].map(|account| backlog(account, LONG_BYTES / 2));

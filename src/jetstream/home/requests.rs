@@ -24,7 +24,7 @@ pub(in crate::jetstream) struct Request<'a> {
 
 #[derive(Debug)]
 pub(in crate::jetstream) struct WaitingRequest {
-    source: Source,
+    pub(super) source: Source,
     /// As it is relayed.
     encoded: Vec<u8>,
 }
@@ -84,9 +84,11 @@ impl Home {
         let Some(of) = may_wait.then(|| self.stream_of(&request)).flatten() else {
             return self.serve_request(context, request);
         };
-        // A read need not show publishes that are not acknowledged.
+        // A read need not show publishes that are not acknowledged, nor the changes of others.
         let backlog = &self.streams[&of].intake.backlog;
-        if backlog.has_requests() || is_change && (!backlog.is_empty() || self.leader.backlog_budget.is_spent()) {
+        if backlog.has_request_of(request.source)
+            || is_change && (!backlog.is_empty() || self.leader.backlog_budget.is_spent())
+        {
             self.keep_waiting(context, of, request.source, Waiting::Request(WaitingRequest::new(request)));
         } else if is_change {
             self.serve_metered(context, of, request);

@@ -389,6 +389,9 @@ impl Home {
         revision: Option<u64>,
     ) -> Pending {
         let gets_interest = config.gets_interest_after(&self.streams[&of].config);
+        if gets_interest || config.sealed && !self.streams[&of].config.sealed {
+            self.catch_up(context, of);
+        }
         // Before the update, so that no crash leaves that without them.
         if gets_interest {
             self.make_copiers_durable(context, of);

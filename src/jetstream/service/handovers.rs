@@ -9,12 +9,10 @@ use crate::shard::service::{Outbox, Source, Surroundings};
 use crate::storage::shared::{PlaceKey, SharedLog};
 
 impl JetStream {
-    /// Whether a stop has to wait: for queued requests, or a home that [is transferring](Home::is_transferring) or
-    /// [has new groups](Home::has_new_groups).
+    /// Whether a stop has to wait before it closes the clients.
     pub(crate) fn holds_up_stop(&self) -> bool {
-        !self.requests.is_empty()
-            || self.homes.iter().any(Home::is_transferring)
-            || self.homes.iter().any(Home::has_new_groups)
+        let is_busy = |home: &Home| home.is_transferring() || home.has_new_groups() || home.has_deferred_work();
+        !self.requests.is_empty() || self.homes.iter().any(is_busy)
     }
 
     pub(super) fn handover_news(

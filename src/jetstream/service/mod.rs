@@ -574,6 +574,8 @@ impl JetStream {
         let (_, log) = self.places.of_key(command.place_key(&self.server));
         let place = self.home(log).expect("the catalog sends commands to the shard of the log");
         let is_new = command.is_for_new_stream();
+        // An update may serve requests that have waited.
+        self.last_ack = None;
         let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
         if is_new {
             self.places.arrived(now.tick(), &logs[place]);
@@ -854,6 +856,7 @@ impl JetStream {
     /// The clients are about to be closed.
     pub(crate) fn announce_shutdown(&mut self) {
         self.homes.iter_mut().for_each(Home::hold_no_more);
+        self.homes.iter_mut().for_each(Home::defer_no_more);
     }
 
     pub(crate) fn rest(&mut self) {
