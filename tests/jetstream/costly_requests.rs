@@ -228,3 +228,32 @@ fn a_stop_stores_the_publishes_behind_requests_that_wait() {
     server.signal(libc::SIGTERM);
     assert_eq!(publisher.next_msg().text(), r#"{"stream":"S","seq":1}"#);
 }
+
+/// Many with one filter are told of a commit's messages together, and the few that also want other subjects of those one by one.
+#[test]
+fn a_crowd_of_consumers_counts_what_comes_and_goes() {
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["s.>"], "max_msgs_per_subject": 1}));
+    let mut ask = |subject: &str, body: String| {
+        api.0.send(format!("PUB {subject} _JS {}\r\n{body}\r\n", body.len()));
+        serde_json::from_str::<Value>(api.0.next_msg().text()).expect("a document")
+    };
+    ask("s.0", "0".to_owned());
+    for name in 0..12 {
+        let filter = if name == 0 { "s.>" } else { "s.*" };
+        let config = json!({"durable_name": name.to_string(), "ack_policy": "explicit", "filter_subject": filter});
+        ask(&format!("$JS.API.CONSUMER.CREATE.S.{name}"), json!({"stream_name": "S", "config": config}).to_string());
+        assert_eq!(ask(&format!("$JS.API.CONSUMER.MSG.NEXT.S.{name}"), "1".to_owned()), 0);
+    }
+    let mut publisher = server.requester();
+    publisher.subscribe("ack", "ack");
+    for keys in [[0, 1, 2, 1], [2, 3, 0, 4]] {
+        publisher.send(keys.map(|key| format!("PUB s.{key} 0\r\n\r\nPUB s.{key}.x ack 0\r\n\r\n")).concat());
+        publisher.next_msgs(keys.len());
+    }
+    for name in 0..12 {
+        let info = ask(&format!("$JS.API.CONSUMER.INFO.S.{name}"), String::new());
+        assert_eq!([&info["num_pending"], &info["num_ack_pending"]], [if name == 0 { 10 } else { 5 }, 0], "{name}");
+    }
+}

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use indexmap::IndexMap;
 use smallvec::SmallVec;
 
 use crate::base::subject::Index;
@@ -100,6 +101,34 @@ impl Audience {
     /// Takes those that wait for the next message.
     pub(in crate::storage::store) fn take_waiting(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.waiting)
+    }
+}
+
+/// A message by its number and its subject.
+pub(in crate::storage::store) type Named<'a> = (u64, &'a [u8]);
+
+/// Messages that concern the same consumers, so that each of these is visited once for all of them.
+#[derive(Debug, Default)]
+pub(in crate::storage::store) struct Crowds<'a>(IndexMap<Numbers, Vec<Named<'a>>, foldhash::fast::RandomState>);
+
+impl<'a> Crowds<'a> {
+    /// Keeps a message, or gives its consumers back: if they are few, or too many crowds differ.
+    #[inline]
+    pub(in crate::storage::store) fn add(&mut self, numbers: Numbers, message: Named<'a>) -> Option<Numbers> {
+        const CROWDS_MAX: usize = 64;
+        if !numbers.spilled() || self.0.len() >= CROWDS_MAX && !self.0.contains_key(&numbers) {
+            return Some(numbers);
+        }
+        self.0.entry(numbers).or_default().push(message);
+        None
+    }
+
+    /// The messages of each are in the order of their numbers.
+    pub(in crate::storage::store) fn finish(self) -> impl Iterator<Item = (Numbers, Vec<Named<'a>>)> {
+        self.0.into_iter().map(|(numbers, mut messages)| {
+            messages.sort_unstable();
+            (numbers, messages)
+        })
     }
 }
 

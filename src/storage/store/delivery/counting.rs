@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::audience::Numbers;
+use super::audience::{Crowds, Named, Numbers};
 use crate::base::subject::literal_prefix;
 use crate::base::work::WorkMeter;
 use crate::storage::log::PlacedRun;
@@ -189,12 +189,14 @@ impl Store {
             let Some(slot) = self.streams.get_mut(&of) else { return };
             let mut concerned = Numbers::new();
             if let Fetched::Run(decoded) = fetched {
+                let mut crowds = Crowds::default();
                 for index in decoded.index_of(run.first_seq).. {
                     let Some((message, _)) = decoded.get(index) else { break };
                     if slot.stream.is_live(message.seq) {
-                        slot.count_one(message.subject, message.seq, &mut concerned);
+                        slot.count_one((message.seq, message.subject), &mut crowds, &mut concerned);
                     }
                 }
+                slot.count_crowds(crowds, &mut concerned);
             } else {
                 // It was in memory a moment ago; everything is counted again.
                 for (number, entry) in &mut slot.consumers {
@@ -211,33 +213,64 @@ impl Store {
 }
 
 impl StreamSlot {
-    /// A message can be read from now on: consumers with filters that want it count it.
-    pub(super) fn count_one(&mut self, subject: &[u8], seq: u64, concerned: &mut Numbers) {
-        for number in self.audience.selecting(subject) {
-            let Some(entry) = self.consumers.get_mut(&number) else { continue };
-            if seq < entry.consumer.next_seq() {
-                // It begins behind that.
-                continue;
-            }
+    /// A message can be read from now on: consumers with filters that want it count it, a crowd of them
+    /// [later](StreamSlot::count_crowds).
+    pub(super) fn count_one<'a>(&mut self, message: Named<'a>, crowds: &mut Crowds<'a>, concerned: &mut Numbers) {
+        if let Some(numbers) = crowds.add(self.audience.selecting(message.1), message) {
+            self.count_for(&numbers, &[message], concerned);
+        }
+    }
+
+    pub(super) fn count_crowds(&mut self, crowds: Crowds<'_>, concerned: &mut Numbers) {
+        crowds.finish().for_each(|(numbers, messages)| self.count_for(&numbers, &messages, concerned));
+    }
+
+    fn count_for(&mut self, numbers: &[u32], messages: &[Named<'_>], concerned: &mut Numbers) {
+        for number in numbers {
+            let Some(entry) = self.consumers.get_mut(number) else { continue };
+            // It may begin behind some.
+            let ahead = starting_at(messages, entry.consumer.next_seq());
             match &mut entry.count {
                 Some(Count { tally: Some(tally), matching, .. }) => {
-                    *matching += u64::from(tally.has_counted(&entry.consumer.config().filters, subject, seq));
+                    let filters = &entry.consumer.config().filters;
+                    *matching +=
+                        ahead.iter().filter(|(seq, subject)| tally.has_counted(filters, subject, *seq)).count() as u64;
                 }
                 // Behind what is being counted.
-                Some(counting) if counting.next > 0 && seq > counting.upto => counting.matching += 1,
+                Some(count) if count.next > 0 => count.matching += starting_at(ahead, count.upto + 1).len() as u64,
                 Some(_) => {}
-                None => entry.consumer.stored(1),
+                None => entry.consumer.stored(ahead.len() as u64),
             }
-            if concerned.last() != Some(&number) {
-                concerned.push(number);
+            if !ahead.is_empty() && concerned.last() != Some(number) {
+                concerned.push(*number);
+            }
+        }
+    }
+
+    /// Messages have gone that the filters of these consumers match.
+    pub(super) fn uncount_for(&mut self, numbers: &[u32], messages: &[Named<'_>], counted_upto: u64) {
+        for number in numbers {
+            let Some(entry) = self.consumers.get_mut(number) else { continue };
+            let held = entry.consumer.lowest_held().map_or(&[][..], |lowest| starting_at(messages, lowest));
+            held.iter().for_each(|(seq, _)| entry.consumer.removed(*seq, *seq));
+            if entry.count.is_none() {
+                let ahead = starting_at(messages, entry.consumer.next_seq());
+                entry.consumer.unstored(ahead.partition_point(|(seq, _)| *seq <= counted_upto) as u64);
+            } else {
+                messages.iter().for_each(|(seq, subject)| entry.uncount(subject, *seq, counted_upto));
             }
         }
     }
 }
 
+/// Of messages in the order of their numbers.
+fn starting_at<'a, 'b>(messages: &'a [Named<'b>], first: u64) -> &'a [Named<'b>] {
+    &messages[messages.partition_point(|(seq, _)| *seq < first)..]
+}
+
 impl ConsumerSlot {
-    /// A message that matches has gone: it was counted if it is new and had been committed.
-    pub(super) fn uncount(&mut self, subject: &[u8], seq: u64, counted_upto: u64) {
+    /// A message that matches has gone during a count: it was counted if it is new and had been committed.
+    fn uncount(&mut self, subject: &[u8], seq: u64, counted_upto: u64) {
         let is_ahead = seq >= self.consumer.next_seq();
         match &mut self.count {
             Some(Count { tally: Some(tally), matching, .. }) => {
@@ -250,9 +283,7 @@ impl ConsumerSlot {
             }
             _ if !is_ahead => {}
             Some(count) if seq < count.next || seq > count.upto && seq <= counted_upto => count.matching -= 1,
-            Some(_) => {}
-            None if seq <= counted_upto => self.consumer.unstored(1),
-            None => {}
+            _ => {}
         }
     }
 

@@ -5,7 +5,7 @@ pub(super) mod candidates;
 mod counting;
 pub(super) mod interest;
 
-use self::audience::{Audience, Numbers};
+use self::audience::{Audience, Crowds, Numbers};
 pub(super) use self::counting::Count;
 use super::reads::indexed::{Indexed, Selected};
 use super::reads::{Fetched, Pattern, UPCOMING};
@@ -325,17 +325,20 @@ impl Store {
         let mut removed = std::mem::take(&mut self.removed);
         let mut concerned = Numbers::new();
         if let Some(slot) = self.streams.get_mut(&of) {
-            for (seq, subject) in removed.singles() {
+            let mut crowds = Crowds::default();
+            for message @ (seq, subject) in removed.singles() {
                 slot.doubtful.removed(seq..=seq);
-                let selecting = slot.audience.selecting(subject);
-                let numbers = selecting.iter().chain(&slot.audience.holders(seq)).copied().collect::<Numbers>();
-                for (place, number) in numbers.iter().enumerate() {
-                    let Some(entry) = slot.consumers.get_mut(number) else { continue };
-                    entry.consumer.removed(seq, seq);
-                    if place < selecting.len() {
-                        entry.uncount(subject, seq, counted_upto);
-                    }
+                for number in slot.audience.holders(seq) {
+                    slot.consumers.get_mut(&number).into_iter().for_each(|entry| entry.consumer.removed(seq, seq));
+                    concerned.push(number);
                 }
+                if let Some(numbers) = crowds.add(slot.audience.selecting(subject), message) {
+                    slot.uncount_for(&numbers, &[message], counted_upto);
+                    concerned.extend(numbers);
+                }
+            }
+            for (numbers, messages) in crowds.finish() {
+                slot.uncount_for(&numbers, &messages, counted_upto);
                 concerned.extend(numbers);
             }
             count_visits(concerned.len() + removed.ranges.len() * slot.consumers.len());
@@ -398,10 +401,11 @@ impl Store {
         if slot.consumers.is_empty() {
             return;
         }
-        let mut concerned = Numbers::new();
+        let (mut crowds, mut concerned) = (Crowds::default(), Numbers::new());
         for message in messages.iter().filter(|message| !message.unwanted) {
-            slot.count_one(message.subject, slot.stream.last_seq(), &mut concerned);
+            slot.count_one((slot.stream.last_seq(), message.subject), &mut crowds, &mut concerned);
         }
+        slot.count_crowds(crowds, &mut concerned);
         count_visits(concerned.len());
         self.wake_these(of, &concerned);
         self.wake_waiting(of);
