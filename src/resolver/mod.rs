@@ -13,12 +13,11 @@
 //! questions ([`crate::monitor::system`]). What is in use takes effect as a new access table, as after a reload; so the
 //! streams of an account that is missing rest, and are served again when it is found.
 
-mod load_queue;
 mod lookups;
 mod store;
 mod url;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -26,7 +25,6 @@ use std::time::{Duration, Instant, SystemTime};
 use crossbeam_channel::Select;
 use nkeys::KeyPairType;
 
-use self::load_queue::LoadQueue;
 use self::lookups::{Due, Login, Lookups, Reason};
 use self::store::{Origin, Store};
 use self::url::Fetcher;
@@ -47,8 +45,10 @@ const PACK_SILENCE: Duration = Duration::from_secs(5);
 /// Changes for which nobody waits take effect no sooner than so many times the time that the last ones took. Each access
 /// table copies a pointer for every account, so thousands of new ones must not get one each.
 const REST_FACTOR: u32 = 9;
-/// So many accounts of the [`LoadQueue`] go into one access table.
-const LOAD_SLICE: usize = 32;
+/// Idle accounts are loaded in slices, since thousands at once would hold every core for a second. Each slice costs a look at all
+/// that are loaded, so there are few.
+const SLICE_MIN: usize = 32;
+const SLICES_MAX: usize = 32;
 /// The time until a web server is asked again for an account that is not in force, and at most for one that will expire.
 const EXPIRED_PAUSE: Duration = Duration::from_secs(10);
 const UNEXPIRED_PAUSE_MAX: Duration = Duration::from_secs(86_400);
@@ -78,7 +78,8 @@ pub(crate) struct Resolver {
     wanted: Arc<WantedAccounts>,
     /// Of what was last taken from there.
     wanted_mark: u64,
-    to_load: LoadQueue,
+    /// Idle accounts that other servers need, oldest first.
+    to_load: VecDeque<String>,
     lookups: Lookups,
     /// Logins whose accounts are here, and not yet in force.
     found: Vec<Login>,
@@ -122,7 +123,7 @@ impl Resolver {
             bootstrap: None,
             wanted,
             wanted_mark: 0,
-            to_load: LoadQueue::default(),
+            to_load: VecDeque::new(),
             lookups: Lookups::default(),
             found: Vec::new(),
             next_sync: None,
@@ -447,7 +448,7 @@ impl Resolver {
         let now = Instant::now();
         self.take_wants(now);
         // Other servers have as many first logins as this one.
-        self.load(LOAD_SLICE + 2 * self.found.len(), now);
+        self.load(SLICE_MIN.max(self.store.len() / SLICES_MAX) + 2 * self.found.len(), now);
         self.take_fetched(now);
         let mut questions = Vec::new();
         while let Some(due) = self.lookups.next_due(now, self.timeout) {
@@ -477,11 +478,11 @@ impl Resolver {
         let wants;
         (wants, self.wanted_mark) = self.wanted.take();
         if self.wanted.has_all_with_jetstream() {
-            self.store.want_all_with_jetstream().into_iter().for_each(|key| self.to_load.push(key));
+            self.to_load.extend(self.store.want_all_with_jetstream());
         }
         for (key, want) in wants {
             if want.waiters.is_empty() && self.store.is_idle(&key) {
-                self.to_load.push(key);
+                self.to_load.push_back(key);
                 continue;
             }
             if want.is_needed {
@@ -502,9 +503,13 @@ impl Resolver {
         }
     }
 
-    /// Loads so many queued accounts, to be in force at once: a client of another server may wait for them.
-    fn load(&mut self, count: usize, now: Instant) {
-        for key in self.to_load.take(count) {
+    /// Loads so many queued accounts, to be in force at once. They are from both ends: a client of another server may wait for the
+    /// newest, behind all that this one has found in use after its start.
+    fn load(&mut self, mut count: usize, now: Instant) {
+        while count > 0
+            && let Some(key) = if count.is_multiple_of(2) { self.to_load.pop_front() } else { self.to_load.pop_back() }
+        {
+            count -= usize::from(self.store.is_idle(&key));
             self.store.want(&key);
             self.rests_until = now;
             if self.store.get(&key).is_none() && self.lookups.has_room() {

@@ -262,6 +262,10 @@ impl Store {
         self.entries.iter().filter(|(_, entry)| entry.has_jetstream).map(|(key, _)| key.clone()).collect()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     /// Whether an account is here, and not loaded.
     pub(super) fn is_idle(&self, key: &str) -> bool {
         self.entries.get(key).is_some_and(|entry| !matches!(entry.jwt, Jwt::Loaded(_)))

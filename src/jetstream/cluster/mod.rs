@@ -465,6 +465,12 @@ impl Cluster {
                 if let Some((account, status)) = desk.server.accounts.system().zip(status) {
                     system::announce(desk, account, self.peers.me, &status);
                 }
+                if let Some(ahead) =
+                    self.peers.far_ahead_of(self.accounts.len()).filter(|_| desk.server.accounts.is_loading())
+                {
+                    // Requests in the accounts that it lacks do not reach it. Without a successor they wait for the loading.
+                    _ = desk.log.groups.step_down(desk.now, of, Some(ahead));
+                }
             }
             Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP, Round::Pause),
             Event::Follows(_) => self.cease_to_lead(desk),
@@ -540,7 +546,7 @@ impl Cluster {
             Message::Hello(hello) => self.greeted(desk, from, *hello),
             Message::Accounts(switched) => {
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
-                self.is_stirred = true;
+                (self.is_stirred, self.delayed.may_go_on) = (true, true);
             }
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;

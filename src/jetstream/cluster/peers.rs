@@ -115,6 +115,14 @@ impl Peers {
         message.send(self.me, self.all.iter().filter(|(_, peer)| peer.is_linked).map(|(id, _)| *id), out);
     }
 
+    /// The server that has most accounts, if it stays and has more beyond `accounts` than are loaded in a moment.
+    pub(super) fn far_ahead_of(&self, accounts: usize) -> Option<ServerId> {
+        const MARGIN: usize = 64;
+        let staying = self.hellos().filter(|(id, hello)| self.is_online(*id) && !hello.is_leaving);
+        let (most, id) = staying.map(|(id, hello)| (hello.accounts.len(), id)).max()?;
+        (most > accounts + MARGIN).then_some(id)
+    }
+
     pub(super) fn tell_meta_leader(&self, message: &Message, out: &mut Outbox) {
         message.send(self.me, self.meta_leaders(), out);
     }

@@ -19,6 +19,7 @@ use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
 use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
+use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -43,6 +44,10 @@ const DELAYED_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Delayed {
     /// By when they are due, and their order.
     refusals: BTreeMap<(Tick, u64), Refusal>,
+    /// When the requests of an account that are put off are due: together, so that they keep their order.
+    put_off: BTreeMap<AccountNo, Tick>,
+    /// What those wait for may have come.
+    pub(super) may_go_on: bool,
     count: u64,
     bytes: usize,
 }
@@ -77,6 +82,7 @@ impl Delayed {
             return refusal.send(desk);
         }
         let due = desk.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
+        let due = if refusal.is_put_off { *self.put_off.entry(refusal.asker.account).or_insert(due) } else { due };
         self.count += 1;
         self.bytes += refusal.bytes();
         self.refusals.insert((due, self.count), refusal);
@@ -92,8 +98,12 @@ impl Delayed {
     /// carries the requests out instead.
     pub(super) fn release(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
         let is_alone = desk.server.membership.mode == Mode::Standalone;
-        while let Some(first) = self.refusals.first_entry().filter(|it| is_alone || it.key().0 <= desk.now.tick()) {
-            let refusal = first.remove();
+        let (now, may_go_on) = (desk.now.tick(), std::mem::take(&mut self.may_go_on));
+        self.put_off.retain(|_, due| now < *due && !may_go_on);
+        let reached = self.refusals.iter().take_while(|((due, _), _)| is_alone || may_go_on || *due <= now);
+        let due = reached.filter(|((due, _), it)| is_alone || it.is_put_off || *due <= now);
+        for key in Vec::from_iter(due.map(|(key, _)| *key)) {
+            let refusal = self.refusals.remove(&key).expect("it was just found");
             self.bytes -= refusal.bytes();
             if is_alone || refusal.is_put_off {
                 desk.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
@@ -147,7 +157,9 @@ impl Cluster {
             && self.leader.is_some()
             && account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
             && self.peers.hellos().any(|(id, it)| self.peers.is_online(id) && !it.accounts.contains(&*account.name));
-        let is_early = awaits_offers || awaits_account;
+        let is_behind =
+            self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);
+        let is_early = awaits_offers || awaits_account || is_behind;
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
         let is_ready = |leader: &Leader| !is_early && !self.succession.is_open(&leader.draft.directory, &self.peers);
         let is_taken = self.leader.as_ref().is_some_and(|leader| is_absent(leader) && is_ready(leader) && !is_late);

@@ -13,16 +13,18 @@ use crate::shard::neighbours::card::{Card, Side};
 use crate::shard::neighbours::handover::Role;
 use crate::shard::service::interest::imports_service;
 
-/// The longest wait while no new account reaches all servers: one may hang. Most clients wait five seconds for an answer.
+/// The longest wait while no new account reaches all servers: one may hang.
 const STALL_TIMEOUT_NS: u64 = 2_000_000_000;
-/// The longest wait while others do.
-const TIMEOUT_NS: u64 = 10_000_000_000;
+/// The longest wait while others do. Most clients wait five seconds for an answer.
+const TIMEOUT_NS: u64 = 4_000_000_000;
 /// The time between two checks, and what each waiting account adds to it.
 const CHECK_INTERVAL_NS: u64 = 2_000_000;
 const CHECK_NS: u64 = 20_000;
 /// Each server with JetStream listens to the first in the system account, and to the second in each account that it has.
 const OF_SYSTEM_ACCOUNT: &[u8] = b"$JS.API.ACCOUNT.PURGE._";
 pub(crate) const OF_ACCOUNT: &[u8] = b"$JS.API.INFO";
+/// A server without JetStream takes back interest in this, to say that it has an account.
+pub(crate) const MENTION: &[u8] = b"$JS.LEAT.ACCOUNT";
 
 #[derive(Debug, Default)]
 pub(crate) struct NewAccounts {

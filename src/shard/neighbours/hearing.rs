@@ -17,7 +17,7 @@ use super::telling::{LOOP_PREFIX, is_between_servers};
 use crate::auth::AccountNo;
 use crate::base::subject::{self, REST};
 use crate::shard::Shard;
-use crate::shard::connection::new_accounts::OF_ACCOUNT;
+use crate::shard::connection::new_accounts::{MENTION, OF_ACCOUNT};
 use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
@@ -141,7 +141,7 @@ impl Shard {
             Role::OutboundGateway { .. } => (account, origin, None),
         };
         // The account may have been deleted, and be back on that server.
-        if weight > 0 && subject == OF_ACCOUNT {
+        if weight > 0 && subject == OF_ACCOUNT || subject == MENTION {
             self.config.access.need(account);
         }
         let known = self.account_interest(slot, account);
@@ -238,8 +238,10 @@ impl Shard {
         for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&card)) {
             heard.account(facts.name.as_bytes(), &card);
         }
+        // Each was asked for when it was first heard of, and may still be queued.
+        let asks_again = !self.config.access.is_loading();
         for (name, interest) in heard.accounts.iter_mut().filter(|(_, interest)| interest.number.is_none()) {
-            if !interest.was_retired {
+            if asks_again && !interest.was_retired {
                 self.config.access.need(name);
             }
             interest.number = self.config.access.account_named(name);

@@ -16,7 +16,7 @@ use crate::auth::accounts::crossings::StreamImport;
 use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
 use crate::shard::Shard;
-use crate::shard::connection::new_accounts;
+use crate::shard::connection::new_accounts::MENTION;
 use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
@@ -308,14 +308,14 @@ impl Shard {
                 let (before, after) =
                     (told(old, imports_before.unwrap_or(&neighbour.imports)), told(new, &neighbour.imports));
                 write_switch(&mut text, false);
-                if has_to_mention && old.is_none() && new.is_some() && self.config.access.token(&name).is_some() {
-                    let key = join_key(b"", Some(new_accounts::OF_ACCOUNT));
-                    line_of(&name, &key, 0).write(&mut text, neighbour.dialect);
-                }
                 for (key, weight) in difference(before, after) {
                     write_if_it_fits(&line_of(&name, key, weight), &mut text, neighbour.dialect);
                 }
                 write_switch(&mut text, true);
+            }
+            if has_to_mention && new.is_some() && self.config.access.token(&name).is_some() {
+                let key = join_key(b"", Some(MENTION));
+                line_of(&name, &key, 0).write(&mut text, self.local.neighbour(slot).dialect);
             }
             if old != new {
                 old.inspect(|old| audiences[*old].members.retain(|member| *member != slot));

@@ -119,6 +119,21 @@ fn while_a_server_hangs_which_then_loads_all_that_it_has_missed() {
 }
 
 #[test]
+fn keep_their_order() {
+    const COUNT: usize = 20;
+    let tenants = Tenants::new(COUNT);
+    let cluster = tenants.cluster();
+    let leader = &cluster[cluster.await_meta_leader()];
+    for _ in 0..COUNT {
+        let mut caller = Caller::new(tenants.realm.log_in(leader, &tenants.take_unused()));
+        caller.send("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S"}"#);
+        let inbox = caller.send("$JS.API.STREAM.DELETE.S", &[], "");
+        let answer = std::iter::repeat_with(|| caller.client.next_msg()).find(|answer| answer.subject == inbox);
+        assert!(answer.as_ref().is_some_and(|it| it.text().contains(r#""success":true"#)), "{answer:?}");
+    }
+}
+
+#[test]
 fn of_accounts_that_import_jetstream_or_have_none() {
     let mut tenants = Tenants::new(0);
     let mut api = json!({"subject": "$JS.API.>", "type": "service"});
