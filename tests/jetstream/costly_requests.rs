@@ -217,6 +217,24 @@ fn interest_retention_does_not_overtake_the_consumers_before_it() {
 }
 
 #[test]
+fn interest_retention_does_not_overtake_a_consumer_that_scans() {
+    const KEYS: u64 = 20_000;
+    let server = Config::new(CONFIG).server().shards(1).start();
+    let mut api = JsApi::new(server.requester());
+    api.create_stream("S", &json!({"subjects": ["s.>"]}));
+    api.0.send(String::from_iter((1..KEYS).map(|key| format!("PUB s.{key}.x 0\r\n\r\n"))) + "PUB s.0.x _JS 0\r\n\r\n");
+    api.0.next_msg();
+    let config = json!({"durable_name": "c", "ack_policy": "explicit", "deliver_policy": "last_per_subject", "filter_subject": "s.*.x"});
+    let requests = [
+        ("CONSUMER.CREATE.S.c", json!({"stream_name": "S", "config": config}).to_string()),
+        ("STREAM.UPDATE.S", json!({"name": "S", "subjects": ["s.>", "t"], "retention": "interest"}).to_string()),
+    ];
+    api.0.send(requests.map(|(call, body)| format!("PUB $JS.API.{call} _JS {}\r\n{body}\r\n", body.len())).concat());
+    assert!(api.0.next_msgs(2).iter().any(|it| it.text().contains(r#""retention":"interest""#)));
+    assert_eq!(api.messages("S"), KEYS);
+}
+
+#[test]
 fn a_stop_stores_the_publishes_behind_requests_that_wait() {
     let server = Config::new(CONFIG).server().shards(1).start();
     let mut api = JsApi::new(server.requester());

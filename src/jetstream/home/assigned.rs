@@ -248,8 +248,8 @@ impl Home {
         let entry = &self.streams[&of];
         let assignment = self.assigned.get(&of).and_then(|assigned| assigned.assignment.as_ref());
         let newer = assignment.filter(|assignment| Some(assignment.revision) > entry.revision);
-        if let Some((assignment, account)) = newer.zip(entry.account) {
-            self.reconfigure(context, account, of, assignment.config.clone(), Some(assignment.revision));
+        if let Some(assignment) = newer.filter(|_| entry.account.is_some()) {
+            self.update(context, of, assignment.config.clone(), Some(assignment.revision));
         }
     }
 

@@ -13,6 +13,7 @@ use super::{Context, Home};
 use crate::base::work::{STEP, TRIFLE, WorkMeter};
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::subjects::Call;
 use crate::shard::memory::Budget;
 use crate::shard::service::Source;
 use crate::storage::log::{Incarnation, Pending};
@@ -25,8 +26,6 @@ const LONG_BYTES: usize = WAITING_BYTES_MAX / 16;
 /// A backlog of this size does not suffer for the others of its account. It takes requests although `memory_limit` is reached: they
 /// may be about to free memory.
 const SHORT_BYTES: usize = 64 << 10;
-/// What may be worked off at once ahead of an update: some thousand plain requests.
-const CATCH_UP_STEPS: usize = 64;
 
 #[derive(Debug)]
 pub(super) enum Waiting {
@@ -34,6 +33,8 @@ pub(super) enum Waiting {
     /// From a stream that this one copies. If it is dropped, its number is missed, and the copy begins again there.
     Copy(WaitingPublish),
     Request(WaitingRequest),
+    /// The turn of the stream's [update](super::updates).
+    Update,
 }
 
 impl Waiting {
@@ -41,11 +42,12 @@ impl Waiting {
         match self {
             Self::Publish(publish) | Self::Copy(publish) => publish.bytes(),
             Self::Request(request) => request.bytes(),
+            Self::Update => 0,
         }
     }
 
     fn is_request(&self) -> bool {
-        matches!(self, Self::Request(_))
+        matches!(self, Self::Request(_) | Self::Update)
     }
 }
 
@@ -112,12 +114,18 @@ impl Backlog {
     }
 
     /// Lets the publishes overtake the requests before room runs out. Another server cannot be slowed down, and its clients
-    /// may not look for refusals.
-    fn relieve(&mut self) {
+    /// may not look for refusals. Returns the purges, which would remove what has overtaken them.
+    fn relieve(&mut self) -> Vec<Waiting> {
         let is_filling = self.waiting.len() > WAITING_MAX / 2 || self.has_part_in_more_than(2 * LONG_BYTES);
-        if is_filling && !self.requests.is_empty() {
-            self.waiting.make_contiguous().sort_by_key(Waiting::is_request);
+        if !is_filling || self.waiting.iter().is_sorted_by_key(Waiting::is_request) {
+            return Vec::new();
         }
+        let is_purge =
+            |it: &Waiting| matches!(it, Waiting::Request(it) if matches!(it.request().call, Call::PurgeStream(_)));
+        let (purges, mut others): (Vec<_>, Vec<_>) = std::iter::from_fn(|| self.pop()).partition(is_purge);
+        others.sort_by_key(Waiting::is_request);
+        others.into_iter().for_each(|waiting| self.insert(self.waiting.len(), waiting));
+        purges
     }
 
     fn pop(&mut self) -> Option<Waiting> {
@@ -173,7 +181,7 @@ impl BacklogBudget {
     fn defers_again(&self, of: Incarnation, waiting: &Waiting) -> bool {
         match waiting {
             Waiting::Publish(waiting) | Waiting::Copy(waiting) => self.defers(of, &waiting.publish()),
-            Waiting::Request(_) => self.is_spent(),
+            Waiting::Request(_) | Waiting::Update => self.is_spent(),
         }
     }
 
@@ -189,9 +197,8 @@ impl Home {
         self.leader.backlog_budget.has_served
     }
 
-    /// Whether anything waits for nothing but the budget.
-    pub(in crate::jetstream) fn has_deferred_work(&self) -> bool {
-        !self.leader.undecided.is_empty() && self.leader.backlog_budget.is_spent()
+    pub(in crate::jetstream) fn has_backlogs(&self) -> bool {
+        !self.leader.undecided.is_empty()
     }
 
     /// The clients are about to be closed.
@@ -199,14 +206,8 @@ impl Home {
         self.leader.backlog_budget.is_stopping = true;
     }
 
-    /// Works off the backlog of a stream beyond the budget, ahead of an update that cannot be undone.
-    pub(super) fn catch_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        for _ in 0..CATCH_UP_STEPS {
-            let Some(place) = self.leader.undecided.iter().position(|other| *other == of) else { return };
-            self.leader.undecided.remove(place);
-            self.leader.backlog_budget.spent = 0;
-            self.decide(context, of);
-        }
+    pub(super) fn queue_update(&mut self, context: &Context<'_>, of: Incarnation) {
+        self.insert_waiting(context, of, self.streams[&of].intake.backlog.waiting.len(), Waiting::Update);
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.
@@ -250,7 +251,9 @@ impl Home {
         let (mut unreached, mut spender) = (Vec::new(), None);
         self.leader.backlog_budget.renew();
         for of in std::mem::take(&mut self.leader.undecided) {
-            self.streams.get_mut(&of).into_iter().for_each(|entry| entry.intake.backlog.relieve());
+            for purge in self.streams.get_mut(&of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
+                self.refuse_waiting(context, of, &purge, &errors::TOO_MANY_REQUESTS);
+            }
             let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.waiting.front());
             if first.is_some_and(|first| self.leader.backlog_budget.defers_again(of, first)) {
                 unreached.push(of)
@@ -279,8 +282,14 @@ impl Home {
                 _ if self.leader.backlog_budget.defers_again(of, &waiting) => Err(Undecided),
                 Waiting::Copy(copy) => self.copy_again(context, of, &copy.mail()),
                 Waiting::Publish(publish) => self.store_metered(context, of, &publish.publish()),
-                Waiting::Request(request) if self.leader.backlog_budget.is_stopping => {
-                    request.refuse(context, &errors::UNAVAILABLE);
+                _ if self.leader.backlog_budget.is_stopping => {
+                    self.refuse_waiting(context, of, &waiting, &errors::UNAVAILABLE);
+                    Ok(())
+                }
+                Waiting::Update if self.has_creations(of) => Err(Undecided),
+                Waiting::Update => {
+                    self.leader.backlog_budget.has_served = true;
+                    self.apply_update(context, of);
                     Ok(())
                 }
                 Waiting::Request(request) => {
@@ -322,6 +331,7 @@ impl Home {
         match waiting {
             Waiting::Publish(publish) => self.refuse_publish(context, of, &publish.publish(), Pending::NONE, error),
             Waiting::Copy(_) => {}
+            Waiting::Update => self.drop_update(context, of, error),
             Waiting::Request(request) => request.refuse(context, error),
         }
     }
@@ -332,7 +342,6 @@ mod tests {
     use super::*;
     use crate::auth::AccountNo;
     use crate::jetstream::accounts::Accounts;
-    use crate::jetstream::api::subjects::Call;
     use crate::jetstream::home::{Kept, Request};
     use crate::jetstream::relay::Passed;
 
@@ -350,13 +359,13 @@ mod tests {
     fn publishes_overtake_requests_only_when_room_runs_out() {
         let (mut backlog, kept) = (Backlog::default(), Kept::default());
         let publish = Publish::from(&kept.as_message(AccountNo::DEFAULT, 0, Source::of_service(0)));
-        backlog.insert(0, request(0));
-        for index in 1..=WAITING_MAX / 2 {
-            assert!(backlog.waiting[0].is_request());
+        [request(0), Waiting::Update].into_iter().for_each(|waiting| backlog.insert(0, waiting));
+        for index in 2..=WAITING_MAX / 2 {
+            assert!(backlog.relieve().is_empty() && backlog.waiting[0].is_request());
             backlog.insert(index, Waiting::Publish(WaitingPublish::new(&publish)));
-            backlog.relieve();
         }
-        assert!(backlog.waiting[WAITING_MAX / 2].is_request());
+        assert_eq!(backlog.relieve().len(), 1, "the purge is refused");
+        assert!(matches!(backlog.waiting.back(), Some(Waiting::Update)));
     }
 
     #[test]

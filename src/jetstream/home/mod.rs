@@ -70,6 +70,7 @@ pub(super) mod sourcing;
 mod streams;
 mod summaries;
 mod tenures;
+mod updates;
 mod widenings;
 
 use std::borrow::Cow;
@@ -250,6 +251,7 @@ struct StreamEntry {
 #[derive(Debug, Default)]
 struct Intake {
     backlog: Backlog,
+    update: Option<Box<updates::WaitingUpdate>>,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,

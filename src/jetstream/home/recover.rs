@@ -12,6 +12,7 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::config::DEFAULT_ACCOUNT;
+use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
@@ -157,6 +158,11 @@ impl Home {
     /// Ceases to serve a stream that stays.
     pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
         self.abandon_opening(context, of);
+        // Outside a cluster nothing else has it.
+        if self.streams[&of].number.is_none() {
+            self.apply_update(context, of);
+        }
+        self.drop_update(context, of, &errors::UNAVAILABLE);
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };
         let config = config.clone();
         self.resubscribe(context, account, of, Some(&config), None);

@@ -79,8 +79,7 @@ impl Home {
     /// Takes a request that [names a stream](Call::at_home_of).
     pub(in crate::jetstream) fn request(&mut self, context: &mut Context<'_>, request: Request<'_>) {
         let is_change = request.call.is_change();
-        let may_wait =
-            (is_change || !self.leader.undecided.is_empty()) && !matches!(request.call, Call::StepDown { .. });
+        let may_wait = (is_change || self.has_backlogs()) && !matches!(request.call, Call::StepDown { .. });
         let Some(of) = may_wait.then(|| self.stream_of(&request)).flatten() else {
             return self.serve_request(context, request);
         };

@@ -292,7 +292,7 @@ impl Home {
     }
 
     /// Answers a request to create or update a stream that is as it was asked for.
-    pub(super) fn show(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
+    pub(super) fn show_as_it_is(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
         let did_create = asker.answer_type == "stream_create_response";
         self.stream_info(context, asker, of, Box::new(InfoWish { did_create, ..Default::default() }));
     }
@@ -375,11 +375,11 @@ impl Home {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        let pending = self.reconfigure(context, asker.account, of, config, None);
-        self.stream_info_after(context, asker, of, pending);
+        self.update(context, of, config, None);
+        self.show(context, asker, of);
     }
 
-    /// Gives a stream that is served another configuration. Returns what commits that.
+    /// Gives a stream that is served another configuration, at once.
     pub(super) fn reconfigure(
         &mut self,
         context: &mut Context<'_>,
@@ -387,11 +387,8 @@ impl Home {
         of: Incarnation,
         config: StreamConfig,
         revision: Option<u64>,
-    ) -> Pending {
+    ) {
         let gets_interest = config.gets_interest_after(&self.streams[&of].config);
-        if gets_interest || config.sealed && !self.streams[&of].config.sealed {
-            self.catch_up(context, of);
-        }
         // Before the update, so that no crash leaves that without them.
         if gets_interest {
             self.make_copiers_durable(context, of);
@@ -430,7 +427,6 @@ impl Home {
             // Nobody wants what there is. Nobody waits for the end of that either.
             self.clear(context, of);
         }
-        pending
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {

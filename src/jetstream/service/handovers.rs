@@ -11,7 +11,7 @@ use crate::storage::shared::{PlaceKey, SharedLog};
 impl JetStream {
     /// Whether a stop has to wait before it closes the clients.
     pub(crate) fn holds_up_stop(&self) -> bool {
-        let is_busy = |home: &Home| home.is_transferring() || home.has_new_groups() || home.has_deferred_work();
+        let is_busy = |home: &Home| home.is_transferring() || home.has_new_groups() || home.has_backlogs();
         !self.requests.is_empty() || self.homes.iter().any(is_busy)
     }
 

@@ -574,8 +574,6 @@ impl JetStream {
         let (_, log) = self.places.of_key(command.place_key(&self.server));
         let place = self.home(log).expect("the catalog sends commands to the shard of the log");
         let is_new = command.is_for_new_stream();
-        // An update may serve requests that have waited.
-        self.last_ack = None;
         let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
         if is_new {
             self.places.arrived(now.tick(), &logs[place]);
