@@ -206,8 +206,12 @@ impl Home {
         self.leader.backlog_budget.is_stopping = true;
     }
 
-    pub(super) fn queue_update(&mut self, context: &Context<'_>, of: Incarnation) {
-        self.insert_waiting(context, of, self.streams[&of].intake.backlog.waiting.len(), Waiting::Update);
+    /// An earlier update gives up its turn.
+    pub(super) fn queue_update(&mut self, of: Incarnation) {
+        let waiting = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog.waiting;
+        self.leader.undecided.extend(waiting.is_empty().then_some(of));
+        waiting.retain(|it| !matches!(it, Waiting::Update));
+        waiting.push_back(Waiting::Update);
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.

@@ -3,10 +3,10 @@
 
 use super::{Asker, Context, Home, Task};
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::Incarnation;
 
-/// An update that so many clients wait for is applied at once. The catalog has decided it, so it cannot be refused.
+/// So many clients may wait for an update. Further ones are told to ask again, as after a timeout in a cluster.
 const ASKERS_MAX: usize = 1024;
 
 /// Later updates take its place.
@@ -28,21 +28,23 @@ impl Home {
     ) {
         let entry = &self.streams[&of];
         let account = entry.account.expect("it is served");
-        let is_final = config.gets_interest_after(&entry.config) || config.sealed && !entry.config.sealed;
-        let is_first = entry.intake.update.is_none();
-        if is_first && !(is_final && (!entry.intake.backlog.is_empty() || self.has_creations(of))) {
+        let latest = entry.intake.update.as_ref().map_or(&*entry.config, |earlier| &earlier.config);
+        let is_final = config.gets_interest_after(latest) || config.sealed && !latest.sealed;
+        if entry.intake.update.is_none() && !(is_final && (!entry.intake.backlog.is_empty() || self.has_creations(of)))
+        {
             return self.reconfigure(context, account, of, config, revision);
         }
-        // Other streams may have its former subjects from now on.
+        // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
         if config.subjects != entry.config.subjects {
-            let interim = StreamConfig { subjects: config.subjects.clone(), ..StreamConfig::clone(&entry.config) };
+            let interim =
+                StreamConfig { retention: entry.config.retention, sealed: entry.config.sealed, ..config.clone() };
             self.reconfigure(context, account, of, interim, entry.revision);
         }
         let waiting = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake.update;
         let askers = waiting.take().map(|earlier| earlier.askers).unwrap_or_default();
         *waiting = Some(Box::new(WaitingUpdate { config, revision, askers }));
-        if is_first {
-            self.queue_update(context, of);
+        if is_final {
+            self.queue_update(of);
         }
     }
 
@@ -57,10 +59,10 @@ impl Home {
         let Some(update) = self.streams.get_mut(&of).and_then(|entry| entry.intake.update.as_mut()) else {
             return self.show_as_it_is(context, asker, of);
         };
-        update.askers.push(asker);
         if update.askers.len() >= ASKERS_MAX {
-            self.apply_update(context, of);
+            return self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE);
         }
+        update.askers.push(asker);
     }
 
     fn take_update(&mut self, of: Incarnation) -> Option<WaitingUpdate> {
