@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
-use super::{Context, Home};
+use super::{Context, Home, Kept};
 use crate::base::work::{STEP, TRIFLE, WorkMeter};
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -206,11 +206,13 @@ impl Home {
         self.leader.backlog_budget.is_stopping = true;
     }
 
-    /// An earlier update gives up its turn.
+    /// Gives the update of a stream its turn behind all that waits.
     pub(super) fn queue_update(&mut self, of: Incarnation) {
         let waiting = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog.waiting;
         self.leader.undecided.extend(waiting.is_empty().then_some(of));
         waiting.retain(|it| !matches!(it, Waiting::Update));
+        // The update may be recorded and outlast a crash, so the consumers should exist as soon as they can.
+        waiting.make_contiguous().sort_by_key(|it| !matches!(it, Waiting::Request(it) if it.is_about_consumer));
         waiting.push_back(Waiting::Update);
     }
 
@@ -254,6 +256,7 @@ impl Home {
     pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
         let (mut unreached, mut spender) = (Vec::new(), None);
         self.leader.backlog_budget.renew();
+        self.release_updates(context);
         for of in std::mem::take(&mut self.leader.undecided) {
             for purge in self.streams.get_mut(&of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
                 self.refuse_waiting(context, of, &purge, &errors::TOO_MANY_REQUESTS);
@@ -290,6 +293,7 @@ impl Home {
                     self.refuse_waiting(context, of, &waiting, &errors::UNAVAILABLE);
                     Ok(())
                 }
+                Waiting::Update if self.leader.held_updates.has(of) => Ok(()),
                 Waiting::Update if self.has_creations(of) => Err(Undecided),
                 Waiting::Update => {
                     self.leader.backlog_budget.has_served = true;
@@ -320,14 +324,21 @@ impl Home {
         self.take_backlog(of).iter().for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
     }
 
-    /// Empties the backlog of a stream that gets another leader. In a handover that gets the publishes. It would take a request
-    /// for a copy of one that this server has claimed.
+    /// Empties the backlog of a stream that gets another leader. In a handover that goes on with it, in the same order.
     pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        for waiting in self.take_backlog(of).iter().rev() {
-            match waiting {
-                Waiting::Publish(publish) => self.forwarding.keep_first(context.server, of, &publish.mail()),
-                other => self.refuse_waiting(context, of, other, &errors::UNAVAILABLE),
-            }
+        let creations = self.take_creations(of).into_iter().map(Waiting::Request);
+        for waiting in creations.chain(self.take_backlog(of)).rev() {
+            let (source, kept) = match &waiting {
+                Waiting::Publish(publish) => (publish.mail().source, Kept::of_message(0, &publish.mail())),
+                Waiting::Request(request) if self.forwarding.is_forwarding(of) => {
+                    (request.source, Kept::of_claimed_request(request.source, request.request().passed))
+                }
+                other => {
+                    self.refuse_waiting(context, of, other, &errors::UNAVAILABLE);
+                    continue;
+                }
+            };
+            self.forwarding.keep_first(context.server, of, source, kept);
         }
     }
 
@@ -346,7 +357,7 @@ mod tests {
     use super::*;
     use crate::auth::AccountNo;
     use crate::jetstream::accounts::Accounts;
-    use crate::jetstream::home::{Kept, Request};
+    use crate::jetstream::home::Request;
     use crate::jetstream::relay::Passed;
 
     fn request(bytes: usize) -> Waiting {

@@ -99,7 +99,7 @@ impl Home {
         self.note_growth(of);
     }
 
-    /// Drops the requests that wait on a stream and the publishes that cannot be forwarded, and resumes its publishers.
+    /// Drops what waits on a stream and cannot be forwarded, and resumes its publishers.
     pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
         self.give_up_backlog(context, of);
         let Some(entry) = self.streams.get_mut(&of) else { return };
@@ -119,7 +119,6 @@ impl Home {
     fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
         let asker = match task {
             Task::Purge(asker, ..) => asker,
-            Task::CreateConsumer(creation) => creation.asker,
             Task::Pull(asked) => return status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
             Task::Batch(batch) => return batch.refuse(context, LEADERSHIP_CHANGE),
             Task::Describe { gather, index, .. } => return catalog::described(context.out, gather, index, b""),

@@ -433,6 +433,7 @@ struct Leader {
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
     backlog_budget: BacklogBudget,
+    held_updates: updates::HeldUpdates,
     /// Streams that are handed over when their backlog and their tasks are done.
     yielding: Vec<Incarnation>,
     /// See [`Home::has_new_groups`].
@@ -611,7 +612,7 @@ impl Home {
         self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
         self.leader.answers.turn(context);
         self.charge(context);
-        self.leader.timers.first().map(|(due, _)| *due)
+        self.leader.timers.first().map(|(due, _)| *due).into_iter().chain(self.leader.held_updates.deadline()).min()
     }
 
     /// The intakes of those streams that are still there.

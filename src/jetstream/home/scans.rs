@@ -75,6 +75,10 @@ impl Scans {
 }
 
 impl Task {
+    pub(super) fn creates_consumer_of(&self, of: Incarnation) -> bool {
+        matches!(self, Self::CreateConsumer(creation) if creation.of == of)
+    }
+
     /// `None` if it scans nothing.
     fn lane(&self) -> Option<Lane> {
         match self {
@@ -89,6 +93,22 @@ impl Task {
 }
 
 impl Home {
+    /// Ends the creations of a stream's consumers that are under way. Returns their requests, and those that wait behind them.
+    pub(super) fn take_creations(&mut self, of: Incarnation) -> Vec<WaitingRequest> {
+        let scans = &mut self.leader.scans;
+        let queued = scans.queue.extract(|task| task.creates_consumer_of(of));
+        let tasks = self.leader.tasks.extract_if(.., |task| task.creates_consumer_of(of)).chain(queued);
+        let mut requests = Vec::from_iter(tasks.map(|task| match task {
+            Task::CreateConsumer(creation) => creation.request,
+            other => unreachable!("{other:?} creates no consumer"),
+        }));
+        for (_, (_, behind)) in scans.creations.range_mut((of, String::new())..).take_while(|(key, _)| key.0 == of) {
+            scans.behind_bytes -= behind.iter().map(WaitingRequest::bytes).sum::<usize>();
+            requests.append(behind);
+        }
+        requests
+    }
+
     /// Keeps a request about a consumer that is being created. Returns whether it does.
     pub(super) fn keep_behind_creation(&mut self, request: Request<'_>) -> bool {
         let Some(name) = request.call.consumer() else { return false };

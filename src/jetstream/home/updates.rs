@@ -1,9 +1,14 @@
 //! Updates of a stream that cannot be undone wait in its [backlog](super::backlog): interest retention would remove the messages
 //! of a consumer that is yet to be created, and a seal would refuse what was sent before it.
 
-use super::{Asker, Context, Home, Task};
+use std::collections::BTreeMap;
+
+use super::forwarding::FenceWait;
+use super::{Asker, Context, Home};
+use crate::base::clock::Tick;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::cluster::Overdue;
 use crate::storage::log::Incarnation;
 
 /// So many clients may wait for an update. Further ones are told to ask again, as after a timeout in a cluster.
@@ -15,6 +20,24 @@ pub(super) struct WaitingUpdate {
     config: StreamConfig,
     revision: Option<u64>,
     askers: Vec<Asker>,
+}
+
+/// Updates that have come by way of the meta group. What was sent before them may still be on a route, or between two leaders.
+#[derive(Debug, Default)]
+pub(super) struct HeldUpdates {
+    /// `None` once the routes have passed the fence.
+    waits: BTreeMap<Incarnation, Option<FenceWait>>,
+    overdue: Overdue,
+}
+
+impl HeldUpdates {
+    pub(super) fn has(&self, of: Incarnation) -> bool {
+        self.waits.contains_key(&of)
+    }
+
+    pub(super) fn deadline(&self) -> Option<Tick> {
+        self.waits.values().flatten().map(|wait| wait.deadline).min()
+    }
 }
 
 impl Home {
@@ -30,8 +53,8 @@ impl Home {
         let account = entry.account.expect("it is served");
         let latest = entry.intake.update.as_ref().map_or(&*entry.config, |earlier| &earlier.config);
         let is_final = config.gets_interest_after(latest) || config.sealed && !latest.sealed;
-        if entry.intake.update.is_none() && !(is_final && (!entry.intake.backlog.is_empty() || self.has_creations(of)))
-        {
+        let is_behind = || revision.is_some() || !entry.intake.backlog.is_empty() || self.has_creations(of);
+        if entry.intake.update.is_none() && !(is_final && is_behind()) {
             return self.reconfigure(context, account, of, config, revision);
         }
         // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
@@ -43,15 +66,30 @@ impl Home {
         let waiting = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake.update;
         let askers = waiting.take().map(|earlier| earlier.askers).unwrap_or_default();
         *waiting = Some(Box::new(WaitingUpdate { config, revision, askers }));
-        if is_final {
+        if is_final && revision.is_some() {
+            self.leader.held_updates.waits.insert(of, Some(FenceWait::raise(context)));
+        } else if is_final {
             self.queue_update(of);
         }
     }
 
+    /// Queues the held updates that nothing earlier can follow any more.
+    pub(super) fn release_updates(&mut self, context: &Context<'_>) {
+        let (HeldUpdates { waits, overdue }, mut released) = (&mut self.leader.held_updates, Vec::new());
+        waits.retain(|of, wait| {
+            let entry = self.streams.get(of).filter(|entry| entry.intake.update.is_some());
+            let Some(account) = entry.and_then(|entry| entry.account) else { return false };
+            wait.take_if(|wait| wait.is_over(context, account, overdue));
+            let is_held = wait.is_some() || self.forwarding.has(*of);
+            released.extend((!is_held).then_some(*of));
+            is_held
+        });
+        released.into_iter().for_each(|of| self.queue_update(of));
+    }
+
     /// Whether a consumer of a stream waits for a scan or a read before it exists.
     pub(super) fn has_creations(&self, of: Incarnation) -> bool {
-        let mut tasks = self.leader.tasks.iter().chain(self.leader.scans.tasks());
-        tasks.any(|task| matches!(task, Task::CreateConsumer(creation) if creation.of == of))
+        self.leader.tasks.iter().chain(self.leader.scans.tasks()).any(|task| task.creates_consumer_of(of))
     }
 
     /// Answers a request to create or update a stream, once that is as it was asked for.

@@ -85,9 +85,10 @@ impl JetStream {
             }
             let released = self.homes[place].forward(context!(self, now, logs[place], out), around);
             for Released { account, tag, source, kept } in released {
+                let hop = Hop::Released { is_claimed: kept.is_claimed };
                 match tag {
-                    Some(tag) => self.take(now, logs, &kept.as_message(account, tag, source), Hop::Released, out),
-                    None => self.request(now, logs, source, kept.as_request(account), Hop::Released, out),
+                    Some(tag) => self.take(now, logs, &kept.as_message(account, tag, source), hop, out),
+                    None => self.request(now, logs, source, kept.as_request(account), hop, out),
                 }
             }
         }

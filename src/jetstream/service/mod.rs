@@ -98,8 +98,16 @@ struct AckPlace {
 enum Hop {
     First,
     Last,
-    /// It has waited in its home for the end of a handover.
-    Released,
+    /// It has waited in its home for the end of a handover. See [`Kept::is_claimed`].
+    Released {
+        is_claimed: bool,
+    },
+}
+
+impl Hop {
+    fn is_released(self) -> bool {
+        matches!(self, Self::Released { .. })
+    }
 }
 
 /// Borrows what a home needs, and leaves `homes` free.
@@ -315,10 +323,10 @@ impl JetStream {
                 return home.copied(context, of, mail);
             }
             let kept = || Kept::of_message(tag & (OF_LEADER | KINDS), mail);
-            if home.has_handovers() && hop != Hop::Released && home.keep(&self.server, of, source, kept) {
+            if home.has_handovers() && !hop.is_released() && home.keep(&self.server, of, source, kept) {
                 return;
             }
-            if hop != Hop::Released && self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
+            if !hop.is_released() && self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
                 return context.out.refuse(account, source, subject, reply);
             }
             if tag & OF_LEADER == 0 {
@@ -673,7 +681,8 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
-        let fingerprint = Fingerprint::of(&self.server, source, &call, passed);
+        let fingerprint =
+            Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
         if fingerprint.is_some_and(|it| self.server.fences.is_route(source) && self.claims.take(now.tick(), it)) {
             return;
         }
@@ -681,7 +690,7 @@ impl JetStream {
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
         if let Some(home) = self.homes.get_mut(place).filter(|home| home.has_handovers())
             && !is_for_messages
-            && hop != Hop::Released
+            && !hop.is_released()
             && let Some(of) = call.at_home_of().and_then(|stream| home.find_in_handover(account, stream))
             && home.keep(&self.server, of, source, || Kept::of_request(source, passed))
         {

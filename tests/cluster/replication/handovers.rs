@@ -196,6 +196,103 @@ fn publishes_and_gets_that_wait_for_scans_are_answered_in_handovers() {
     }
 }
 
+/// Asks for a durable consumer of the stream `S`, and returns the inbox of the answer.
+fn ask_for_consumer(caller: &mut Caller, name: &str, filter: &str, policy: &str) -> String {
+    let config =
+        json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": filter, "deliver_policy": policy});
+    caller.send(
+        &format!("$JS.API.CONSUMER.CREATE.S.{name}"),
+        &[],
+        &json!({"stream_name": "S", "config": config}).to_string(),
+    )
+}
+
+fn send_scans(caller: &mut Caller, count: usize) {
+    for scan in 0..count {
+        let subject = format!("Nats-Expected-Last-Subject-Sequence-Subject: *.none{scan}");
+        caller.send("S.last", &["Nats-Expected-Last-Subject-Sequence: 0", &subject], "");
+    }
+}
+
+fn update_to(retention: &str) -> Value {
+    config(
+        "S",
+        &json!({"num_replicas": 3, "subjects": ["S.*", "T.*"], "retention": retention, "max_consumers": 100_000}),
+    )
+}
+
+fn start_with_replicated_keys() -> (Cluster, Caller) {
+    let (cluster, _) = start_with_keys();
+    let mut caller = cluster.caller(0);
+    caller.request("STREAM.UPDATE.S", &update_to("limits"));
+    wait_until("it has all replicas", ELECTION, || info(&mut caller, "S")["cluster"]["desired"].is_null());
+    (cluster, caller)
+}
+
+/// Steps down behind more and more work, until the next leader creates a consumer of it. `send` returns the number of answers,
+/// and how many messages of `T.*` have a consumer then.
+fn hand_creations_over(mut send: impl FnMut(&mut Caller, usize) -> (usize, usize)) {
+    let (cluster, mut caller) = start_with_replicated_keys();
+    ask_for_consumer(&mut caller, "keys", "S.*", "all");
+    caller.client.next_msg();
+    let was_forwarded = (0..10).map(|round| 50 << round).any(|work| {
+        let former = info(&mut caller, "S")["cluster"]["leader"].clone();
+        // The leader would cease to read a client of its own.
+        let mut caller = cluster.caller(usize::from(former == "n0"));
+        let (count, wanted) = send(&mut caller, work);
+        caller.send("$JS.API.STREAM.LEADER.STEPDOWN.S", &[], "");
+        let read = |_| serde_json::from_str::<Value>(caller.client.next_msg().text()).expect("a document");
+        let answers = Vec::from_iter((0..=count).map(read));
+        assert_eq!(answers.iter().find(|it| !it["error"].is_null()), None);
+        let state = caller.request("STREAM.INFO.S", &json!({"subjects_filter": "T.*"}))["state"].clone();
+        assert_eq!(state["subjects"].as_object().map(|it| it.len()), Some(wanted));
+        answers.iter().any(|it| it["stream_name"] == "S" && it["cluster"]["leader"] != former)
+    });
+    assert!(was_forwarded);
+}
+
+#[test]
+fn a_publish_stays_behind_the_creation_of_its_consumer_in_a_handover() {
+    skip_on_peer("it keeps no such order");
+    let mut rounds = 0;
+    hand_creations_over(|caller, work| {
+        caller.request("STREAM.UPDATE.S", &update_to("interest"));
+        send_scans(caller, work);
+        ask_for_consumer(caller, &format!("c{work}"), &format!("T.{work}"), "all");
+        caller.send(&format!("T.{work}"), &[], "");
+        rounds += 1;
+        (work + 2, rounds)
+    });
+}
+
+#[test]
+fn interest_retention_stays_behind_the_creations_of_consumers_in_a_handover() {
+    skip_on_peer("it keeps no such order");
+    let mut keys = 0..0;
+    hand_creations_over(|caller, work| {
+        caller.request("STREAM.UPDATE.S", &update_to("limits"));
+        keys = keys.end..keys.end + work / 2;
+        keys.clone().for_each(|key| _ = caller.send(&format!("T.k{key}"), &[], ""));
+        caller.client.next_msgs(keys.len());
+        for key in keys.clone() {
+            ask_for_consumer(caller, &format!("c{key}"), &format!("*.k{key}"), "last_per_subject");
+        }
+        caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to("interest").to_string());
+        (keys.len() + 1, keys.end)
+    });
+}
+
+#[test]
+fn consumers_wait_for_no_publishes_once_interest_retention_is_recorded() {
+    const SCANS: usize = 5000;
+    skip_on_peer("it keeps no such order");
+    let (_cluster, mut caller) = start_with_replicated_keys();
+    send_scans(&mut caller, SCANS);
+    let inbox = ask_for_consumer(&mut caller, "keys", "S.*", "all");
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to("interest").to_string());
+    assert!((0..SCANS - 100).any(|_| caller.client.next_msg().subject == inbox));
+}
+
 #[test]
 fn a_server_that_is_stopped_while_its_stream_gets_replicas_answers_paused_clients() {
     skip_on_peer("it stops at once");

@@ -25,6 +25,7 @@ use self::push::Push;
 use self::start::StartSearch;
 use super::definitions::Answer;
 use super::quota::memory_of_record;
+use super::requests::{Request, WaitingRequest};
 use super::scans::Lane;
 use super::{Asker, Context, Home, Task};
 use crate::auth::AccountNo;
@@ -49,7 +50,7 @@ use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::listening::ack_scope;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
-use crate::shard::service::{Letter, Source};
+use crate::shard::service::Letter;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Barrier, ConsumerKey};
@@ -106,6 +107,8 @@ pub(super) struct Creation {
     start: StartSearch,
     /// If it has to scan for that.
     scanning: Option<Arc<()>>,
+    /// For the next leader, if a handover comes in between.
+    pub(super) request: WaitingRequest,
 }
 
 impl Creation {
@@ -259,35 +262,26 @@ fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiErro
 
 impl Home {
     /// A request to make or change a consumer.
-    pub(in crate::jetstream) fn asked_for_consumer(
-        &mut self,
-        context: &mut Context<'_>,
-        source: Source,
-        asker: Asker,
-        call: &Call<'_>,
-        headers: &[u8],
-        body: &[u8],
-    ) {
-        match self.read_creation(context, &asker, call, headers, body) {
+    pub(super) fn asked_for_consumer(&mut self, context: &mut Context<'_>, asker: &Asker, request: Request<'_>) {
+        match self.read_creation(context, asker, request) {
             Ok(mut creation) => {
                 let scans =
                     matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
                         && self.find_consumer(creation.of, creation.name.as_bytes()).is_none();
                 creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
-                self.begin_task(context, source, body.len(), Task::CreateConsumer(Box::new(creation)));
+                self.begin_task(
+                    context,
+                    request.source,
+                    request.passed.payload.len(),
+                    Task::CreateConsumer(Box::new(creation)),
+                );
             }
-            Err(error) => self.leader.answers.refuse(context, &asker, &error),
+            Err(error) => self.leader.answers.refuse(context, asker, &error),
         }
     }
 
-    fn read_creation(
-        &self,
-        context: &mut Context<'_>,
-        asker: &Asker,
-        call: &Call<'_>,
-        headers: &[u8],
-        body: &[u8],
-    ) -> Result<Creation, ApiError> {
+    fn read_creation(&self, context: &mut Context<'_>, asker: &Asker, raw: Request<'_>) -> Result<Creation, ApiError> {
+        let (call, headers, body) = (&raw.call, raw.passed.headers, raw.passed.payload);
         let stream = call.at_home_of().unwrap_or_default();
         let is_strict = !context.server.options.is_lenient;
         let request: CreateConsumerRequest =
@@ -322,6 +316,7 @@ impl Home {
             action: request.action,
             start: StartSearch::default(),
             scanning: None,
+            request: WaitingRequest::new(raw),
         })
     }
 

@@ -37,7 +37,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::cluster::{Fence, Overdue};
-use crate::shard::service::{ServiceMessage, Source, Surroundings};
+use crate::shard::service::{Source, Surroundings};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::GroupId;
 
@@ -47,9 +47,9 @@ const FENCE_TIMEOUT_NS: i64 = 750_000_000;
 const SLICE_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug)]
-struct FenceWait {
+pub(super) struct FenceWait {
     fence: Fence,
-    deadline: Tick,
+    pub(super) deadline: Tick,
 }
 
 impl FenceWait {
@@ -57,11 +57,11 @@ impl FenceWait {
         Self { fence, deadline: now + FENCE_TIMEOUT_NS }
     }
 
-    fn raise(context: &mut Context<'_>) -> Self {
+    pub(super) fn raise(context: &mut Context<'_>) -> Self {
         Self::of(context.now.tick(), context.server.fences.raise(context.out))
     }
 
-    fn is_over(self, context: &Context<'_>, account: AccountNo, overdue: &mut Overdue) -> bool {
+    pub(super) fn is_over(self, context: &Context<'_>, account: AccountNo, overdue: &mut Overdue) -> bool {
         overdue.is_wait_over(context.server, Some(account), context.now.tick(), self.fence, self.deadline)
     }
 }
@@ -102,14 +102,19 @@ impl Forwarding {
         self.takeovers.contains_key(&of)
     }
 
+    /// Whether a stream is between two leaders.
+    pub(super) fn has(&self, of: Incarnation) -> bool {
+        self.is_forwarding(of) || self.is_taking_over(of)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.forwarders.values().map(|it| it.queue.bytes()).chain(self.takeovers.values().map(Takeover::bytes)).sum()
     }
 
-    /// Keeps a publish from before the handover of its stream, if there is one, ahead of all others.
-    pub(super) fn keep_first(&mut self, server: &Server, of: Incarnation, mail: &ServiceMessage<'_>) {
+    /// Keeps a message from before the handover of its stream, if there is one, ahead of all others.
+    pub(super) fn keep_first(&mut self, server: &Server, of: Incarnation, source: Source, kept: Kept) {
         if let Some(forwarder) = self.forwarders.get_mut(&of) {
-            forwarder.queue.push_front(server, mail.source, Kept::of_message(0, mail));
+            forwarder.queue.push_front(server, source, kept);
         }
     }
 

@@ -49,6 +49,9 @@ pub(in crate::jetstream) struct Kept {
     /// See [`Passed::cluster`].
     #[prost(bytes, tag = "10")]
     cluster: Vec<u8>,
+    /// The former leader had taken this request up, so its claim is meant for the other copies.
+    #[prost(bool, tag = "11")]
+    pub(in crate::jetstream) is_claimed: bool,
 }
 
 impl Kept {
@@ -61,6 +64,10 @@ impl Kept {
 
     pub(in crate::jetstream) fn of_request(source: Source, passed: Passed<'_>) -> Self {
         Self::new(source, passed, passed.return_path().map(|it| *it))
+    }
+
+    pub(in crate::jetstream) fn of_claimed_request(source: Source, passed: Passed<'_>) -> Self {
+        Self { is_claimed: true, ..Self::of_request(source, passed) }
     }
 
     /// `None` if the former leader has sent something else.
