@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
 use super::{Context, Home, Kept};
+use crate::auth::accounts::load::MemoryCharge;
 use crate::base::work::{STEP, TRIFLE, WorkMeter};
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -60,6 +61,7 @@ pub(super) struct Backlog {
     requests: HashMap<Source, usize>,
     /// Of its account, which counts the bytes too.
     usage: Option<Arc<Usage>>,
+    charge: MemoryCharge,
 }
 
 impl Drop for Backlog {
@@ -93,6 +95,7 @@ impl Backlog {
 
     fn set_bytes(&mut self, bytes: usize) {
         self.usage.iter().for_each(|it| _ = it.backlog_bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed));
+        self.charge.set(bytes, || None);
         self.bytes = bytes;
     }
 
@@ -249,6 +252,7 @@ impl Home {
         let backlog = &mut entry.intake.backlog;
         self.leader.undecided.extend(backlog.is_empty().then_some(of));
         backlog.insert(index, waiting);
+        backlog.charge.set(backlog.bytes, || context.server.accounts.load(entry.account?));
     }
 
     /// Goes on with what has waited. Streams that the budget does not reach come first in the next turn,
@@ -387,8 +391,8 @@ mod tests {
     fn the_backlogs_of_an_account_are_long_together() {
         let accounts = Accounts::default();
         let backlog = |account: &str, bytes: usize| {
-            let usage = Some(accounts.usage_of(&account.into()));
-            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: HashMap::new(), usage };
+            let (usage, charge) = (Some(accounts.usage_of(&account.into())), MemoryCharge::default());
+            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: HashMap::new(), usage, charge };
             backlog.insert(0, request(bytes));
             backlog
         };
