@@ -23,6 +23,8 @@ impl ClusterVersion {
     pub(crate) const PAUSES: Self = Self(2);
     /// Leaders record when each wait for an acknowledgement begins.
     pub(crate) const WAITS: Self = Self(2);
+    /// Servers behind leafnodes follow the meta group without a vote.
+    pub(crate) const OBSERVERS: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

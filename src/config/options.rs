@@ -7,7 +7,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::leafnodes::remote::Remote;
 use super::rates::Rates;
+use crate::base::subject::overlaps;
 use crate::base::sys;
 use crate::config::access::accounts::Access;
 use crate::config::cluster::ClusterOptions;
@@ -427,10 +429,40 @@ impl Options {
         self.routing().is_some() || self.gateway.is_some()
     }
 
+    /// Whether its JetStream may be one with that of other servers.
+    pub(crate) fn may_replicate(&self) -> bool {
+        self.is_clustered() || self.will_extend()
+    }
+
+    /// Whether the `extension_hint` says that it is part of the JetStream of its hub.
+    pub(crate) fn will_extend(&self) -> bool {
+        self.jetstream.as_ref().is_some_and(|jetstream| jetstream.extends == Some(true))
+    }
+
+    /// Whether it becomes that if the two share the system account and the domain.
+    pub(crate) fn may_extend(&self) -> bool {
+        let hint =
+            self.jetstream.as_ref().and_then(|it| it.extends.or(it.is_standalone.filter(|is| *is).map(|_| false)));
+        hint.unwrap_or_else(|| self.is_clustered()) && !self.default_js_domains.values().any(String::is_empty)
+    }
+
+    /// The remotes that may lead to such a hub.
+    pub(crate) fn extending_remotes(&self) -> impl Iterator<Item = &Remote> {
+        self.leafnodes.remotes.iter().filter(|remote| {
+            let mut denied = remote.deny_imports.iter().chain(&remote.deny_exports);
+            let is_denied = denied.any(|subject| overlaps(subject.as_bytes(), b"$NRG.>"));
+            self.may_extend()
+                && !remote.is_disabled
+                && !is_denied
+                && remote.account == self.access.system_account_name()
+        })
+    }
+
     /// Whether the server dials others with which its JetStream may have to be one. Over a gateway that takes a name.
     pub(crate) fn awaits_servers(&self) -> bool {
         let has_remotes = |gateway: &GatewayOptions| gateway.remotes.iter().any(|remote| remote.name != gateway.name);
         self.routing().is_some_and(|cluster| !cluster.routes.is_empty())
+            || self.extending_remotes().next().is_some()
             || self.server_name.is_some() && self.gateway.as_ref().is_some_and(has_remotes)
     }
 

@@ -106,7 +106,7 @@ impl Facts {
 
     /// Whether JetStream runs here, and may be part of a cluster.
     pub(crate) fn has_routed_jetstream(&self) -> bool {
-        self.options.jetstream.is_some() && (self.options.cluster.is_some() || self.options.gateway.is_some())
+        self.options.jetstream.is_some() && (self.options.cluster.is_some() || self.options.may_replicate())
     }
 
     /// The JetStream domain; empty without one.

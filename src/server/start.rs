@@ -358,7 +358,7 @@ pub(crate) fn jetstream_options(options: &Options) -> Option<jetstream::Options>
         default_max_memory: options.default_max_memory_store(),
         default_max_storage: options.default_max_file_store(),
         awaits_servers: options.awaits_servers(),
-        is_clustered: options.is_clustered(),
+        is_clustered: options.may_replicate(),
         has_gateways: options.gateway.is_some(),
         ..jetstream
     })

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use serde::Deserialize;
 use smallvec::SmallVec;
+use tokio::sync::mpsc;
 
 use super::Shard;
 use super::connection::conn::Sub;
@@ -30,6 +31,10 @@ use crate::wire::message::Message;
 const REFUSED: &str = "$SYS.ACCOUNT.CLIENT.AUTH.ERR";
 /// Where servers are asked how many subscriptions they have to a subject.
 pub(crate) const COUNT_SUBSCRIBERS: &str = "$SYS.REQ.ACCOUNT.NSUBS";
+/// Begins the subjects of replication links over leafnodes. Permissions that are written for nats-server's cover them.
+pub(crate) const TUNNEL_PREFIX: &str = "$NRG.LEAT.TO.";
+/// The largest message there.
+pub(crate) const PACKET_BYTES_MAX: usize = 32 << 10;
 /// Memory of what waits in one [`Queue`].
 pub(crate) const QUEUE_BYTES_MAX: usize = 8 << 20;
 
@@ -104,13 +109,15 @@ pub(crate) struct ConnEvent {
     pub(crate) reason: Option<String>,
 }
 
-/// What the thread, or the one for auth callouts, asks of a shard.
+/// What the thread, or the one for auth callouts or for other servers, asks of a shard.
 #[derive(Debug)]
 pub(crate) enum Task {
     /// Subscribe, and use this mailbox from now on.
     Attach(Arc<Mailbox>),
     /// Subscribe to this pattern for good, and leave the messages in this queue.
     Listen(AccountNo, String, Arc<FairQueue<Mail>>),
+    /// Subscribe to this subject of the system account for good, and send the payloads of other servers there.
+    Tunnel(String, mpsc::Sender<Vec<u8>>),
     /// Say whether anybody listens to this subject.
     IsHeard(AccountNo, &'static str, Sender<bool>),
     /// Publish these messages; answered after a turn that has left nothing waiting for other shards.
@@ -130,6 +137,8 @@ pub(super) struct Attached {
     slots: Vec<SubSlot>,
     /// Those of [`Task::Listen`], with their accounts.
     listeners: HashMap<SubSlot, (AccountNo, Arc<FairQueue<Mail>>)>,
+    /// Those of [`Task::Tunnel`].
+    tunnels: HashMap<SubSlot, mpsc::Sender<Vec<u8>>>,
     unconfirmed: Vec<Sender<()>>,
 }
 
@@ -185,6 +194,9 @@ impl Attached {
             return queue.push(account.0.to_string(), bytes, || mail(0));
         }
         let is_brought = source.shard == self.shard && source.purpose().is_none();
+        if let Some(sender) = self.tunnels.get(&slot) {
+            return is_brought && payload.len() <= PACKET_BYTES_MAX && sender.try_send(payload.to_vec()).is_ok();
+        }
         let Some(pattern) = self.slots.iter().position(|known| *known == slot).filter(|_| is_brought) else {
             return false;
         };
@@ -229,6 +241,13 @@ impl Shard {
                     let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
                     self.accounts[account].subscribe_here(pattern.as_bytes(), None, slot);
                     system.listeners.insert(slot, (account, queue));
+                }
+            }
+            Task::Tunnel(subject, sender) => {
+                if let Some((system, account)) = self.local.system.as_mut().zip(self.config.access.system_account()) {
+                    let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, subject.as_bytes()));
+                    self.accounts[account].subscribe_here(subject.as_bytes(), None, slot);
+                    system.tunnels.insert(slot, sender);
                 }
             }
             Task::IsHeard(account, subject, answer) => {
@@ -302,8 +321,8 @@ impl Shard {
                 slots.push(slot);
             }
         }
-        let (listeners, unconfirmed) = Default::default();
-        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, listeners, unconfirmed });
+        let (listeners, tunnels, unconfirmed) = Default::default();
+        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, listeners, tunnels, unconfirmed });
     }
 
     /// The open clients and leafnodes among these sorted ids.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::extension::Terms;
 use super::settings::Settings;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::version::COMPATIBLE_WITH;
@@ -96,6 +97,8 @@ pub(super) struct Info {
     pub(super) connect_info: bool,
     pub(super) remote_account: String,
     pub(super) acc_is_sys: bool,
+    /// Only Leat tells them.
+    pub(super) extension: Option<Terms>,
 }
 
 /// What a server needs to know of another to replicate streams with it.

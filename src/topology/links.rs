@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dial::{self, PAUSE};
@@ -37,6 +37,7 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::base::server_id::ServerId;
 use crate::config::links::ServerUrl;
+use crate::io::net::sockets::Link as Socket;
 use crate::shard::service::{Peer, Roster};
 
 const LINK: Kind = Kind { id: "rid", title: "Replication link", name: "replication link" };
@@ -52,6 +53,7 @@ pub(super) struct Links {
     node: Rc<Node>,
     by_routes: RefCell<Reach>,
     by_gateways: RefCell<Reach>,
+    by_leafnodes: RefCell<Reach>,
     links: RefCell<BTreeMap<ServerId, Link>>,
     /// The ids of the candidates for which a task keeps a link, each with the connections that it has opened so far.
     linking: RefCell<BTreeMap<String, Gathered>>,
@@ -70,6 +72,8 @@ pub(super) struct Reach {
     pub(super) expects_peers: bool,
     /// See [`Roster::may_be_seed`].
     pub(super) may_be_seed: bool,
+    /// See [`Roster::extends_hub`].
+    pub(super) extends_hub: bool,
 }
 
 /// A server that replicates with this one.
@@ -105,6 +109,7 @@ struct Link {
     /// Of the process at the other end.
     server_id: String,
     name: String,
+    is_tunnel: bool,
 }
 
 /// The connections of a link that have been accepted so far.
@@ -135,6 +140,7 @@ impl Links {
             node,
             by_routes: RefCell::default(),
             by_gateways: RefCell::new(by_gateways),
+            by_leafnodes: RefCell::default(),
             links: RefCell::default(),
             linking: RefCell::default(),
             changed: Notify::new(),
@@ -151,13 +157,24 @@ impl Links {
         self.reconcile();
     }
 
+    pub(super) fn follow_leafnodes(self: &Rc<Self>, reach: Reach) {
+        self.by_leafnodes.replace(reach);
+        self.reconcile();
+    }
+
+    /// Whether a server of that name has a link, or is about to get one.
+    pub(super) fn knows(&self, name: &str) -> bool {
+        let has = |reach: &RefCell<Reach>| reach.borrow().candidates.values().any(|it| it.name == name);
+        self.links.borrow().contains_key(&ServerId::of(name)) || has(&self.by_routes) || has(&self.by_gateways)
+    }
+
     fn candidate(&self, id: &str) -> Option<Candidate> {
         [&self.by_routes, &self.by_gateways].iter().find_map(|reach| reach.borrow().candidates.get(id).cloned())
     }
 
     /// Has a link kept to each candidate, and brings the roster up to date.
     fn reconcile(self: &Rc<Self>) {
-        let reaches = [self.by_routes.borrow(), self.by_gateways.borrow()];
+        let reaches = [self.by_routes.borrow(), self.by_gateways.borrow(), self.by_leafnodes.borrow()];
         let candidates = reaches.iter().flat_map(|reach| &reach.candidates);
         for (id, _) in candidates.clone() {
             self.linking.borrow_mut().entry(id.clone()).or_insert_with(|| {
@@ -166,16 +183,26 @@ impl Links {
             });
         }
         let links = self.links.borrow();
-        let names = candidates.map(|(_, candidate)| &candidate.name).chain(links.values().map(|link| &link.name));
+        let linked = links.values().filter(|link| !link.is_tunnel).map(|link| &link.name);
+        let names = candidates.map(|(_, candidate)| &candidate.name).chain(linked);
         let peers = BTreeSet::from_iter(names.map(|name| (ServerId::of(name), name)));
         let peers = peers.into_iter().map(|(id, name)| Peer { id, name: name.clone() }).collect();
         let have_all_answered = reaches.iter().all(|reach| reach.have_all_answered);
         let expects_peers = reaches.iter().any(|reach| reach.expects_peers);
         let may_be_seed = reaches.iter().any(|reach| reach.may_be_seed);
-        let is_clustered = self.node.settings().options.is_clustered();
+        let (extends_hub, options) = (reaches.iter().any(|reach| reach.extends_hub), &self.node.settings().options);
+        let is_clustered = options.may_replicate();
         self.node.update(|overview| {
-            let cluster_name = overview.cluster_name.clone().unwrap_or_default();
-            let roster = Roster { cluster_name, is_clustered, have_all_answered, expects_peers, may_be_seed, peers };
+            let cluster_name = overview.site(options);
+            let roster = Roster {
+                cluster_name,
+                is_clustered,
+                have_all_answered,
+                expects_peers,
+                may_be_seed,
+                extends_hub,
+                peers,
+            };
             overview.roster = if is_clustered { roster } else { Roster::default() };
         });
         self.changed.notify_waiters();
@@ -302,7 +329,7 @@ impl Links {
         Ok(candidate)
     }
 
-    /// Hands the connections of a link to the shards, in place of any other link to the same peer.
+    /// Makes a link that lasts as long as its candidate and its login.
     fn establish(
         self: &Rc<Self>,
         server_id: &str,
@@ -311,23 +338,50 @@ impl Links {
         login: Login,
         made_by: Arc<Settings>,
     ) {
-        let (id, peer) = (self.node.next_id(), ServerId::of(name));
+        let link =
+            Link { id: self.node.next_id(), server_id: server_id.to_owned(), name: name.clone(), is_tunnel: false };
+        let (this, server_id, port) = (self.clone(), server_id.to_owned(), port.clone());
+        self.adopt(link, connections.into_iter().map(|it| (it.link, it.unread)).collect(), async move {
+            tokio::select! {
+                () = this.until_gone(&server_id, &port) => if port == Port::Routes { "Route Removed" } else { "Gateway Lost" },
+                reason = port.until_revoked(&this.node, &login, made_by) => reason.monitor_text(),
+            }
+        });
+    }
+
+    /// Makes a link of the sockets of a tunnel. The task ends with it.
+    pub(super) fn adopt_tunnel(
+        self: &Rc<Self>,
+        server_id: String,
+        name: String,
+        sockets: Vec<Socket>,
+    ) -> JoinHandle<()> {
+        let link = Link { id: self.node.next_id(), server_id, name, is_tunnel: true };
+        self.adopt(link, sockets.into_iter().map(|socket| (socket, Vec::new())).collect(), std::future::pending())
+    }
+
+    /// Hands sockets and their unread bytes to the shards, in place of any other link to the same peer, `until` there is a reason.
+    fn adopt(
+        self: &Rc<Self>,
+        link: Link,
+        connections: Vec<(Socket, Vec<u8>)>,
+        until: impl Future<Output = &'static str> + 'static,
+    ) -> JoinHandle<()> {
+        let (this, id, name) = (self.clone(), link.id, link.name.clone());
         tracing::info!("Replication link to {name:?} opened (connections: {})", connections.len());
-        let mut ended = self.node.adopt_link(id, peer, connections);
-        self.links.borrow_mut().insert(peer, Link { id, server_id: server_id.to_owned(), name: name.clone() });
+        let mut ended = self.node.adopt_link(id, ServerId::of(&name), connections);
+        self.links.borrow_mut().insert(ServerId::of(&name), link);
         self.reconcile();
-        let (this, server_id, name, port) = (self.clone(), server_id.to_owned(), name.clone(), port.clone());
         spawn_local(async move {
             let reason = tokio::select! {
                 reason = ended.recv() => reason.unwrap_or("Server Shutdown"),
-                () = this.until_gone(&server_id, &port) => if port == Port::Routes { "Route Removed" } else { "Gateway Lost" },
-                reason = port.until_revoked(&this.node, &login, made_by) => reason.monitor_text(),
+                reason = until => reason,
             };
             tracing::info!("Replication link to {name:?} closed: {reason}");
             this.node.close_link(id);
             this.links.borrow_mut().retain(|_, link| link.id != id);
             this.reconcile();
-        });
+        })
     }
 
     /// Waits until a server has been no candidate for some time.

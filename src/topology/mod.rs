@@ -3,8 +3,8 @@
 //!
 //! One thread listens, dials, shakes hands and gossips. It hands each connection to a shard together with the
 //! [link settings](crate::shard::neighbours::handover) that were agreed on, and hears from there what else the other
-//! server says and when the connection has ended. No message passes through it, and a server without such connections
-//! does not have it.
+//! server says and when the connection has ended. Only the [tunnels](extension) pass through it, and a server without such
+//! connections does not have it.
 //!
 //! The control thread steers it by a [`Topology`]. Each kind of connection is a task that follows two values of the
 //! [`Node`]: the [`Settings`], which a reload replaces, and the [`Overview`], in which the kinds tell each other and
@@ -13,6 +13,7 @@
 mod credentials;
 mod dial;
 mod documents;
+mod extension;
 mod gateways;
 mod greeting;
 mod leafnodes;
@@ -43,6 +44,7 @@ pub(crate) use outer::Outer;
 pub(crate) use overview::Overview;
 pub(crate) use settings::{Certificates, Settings};
 
+use extension::Extension;
 use gateways::Gateways;
 use links::Links;
 use node::Node;
@@ -138,8 +140,9 @@ impl Topology {
 fn spawn_kinds(node: &Rc<Node>, listeners: Listeners) {
     let links = Links::new(node.clone());
     node.follow_meta_group();
+    let extension = Extension::start(node.clone(), links.clone());
     let gateways = node.settings().options.gateway.clone().zip(listeners.gateways);
     let gateways = gateways.map(|(options, listener)| Gateways::start(node.clone(), links.clone(), options, listener));
-    leafnodes::spawn(node, listeners.leafnodes);
+    leafnodes::spawn(node, extension, listeners.leafnodes);
     spawn_local(Routes::run(node.clone(), links, listeners.routes, gateways));
 }

@@ -13,14 +13,18 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
+use crate::io::net::sockets::Link;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 use crate::shard::peers::EstablishedLink;
-use crate::shard::service::Roster;
+use crate::shard::service::{Letter, Outbox, Roster};
+use crate::shard::system::Task;
 
 /// Events of one connection that wait for this thread. The shard closes a connection that has more.
 const EVENTS_QUEUED: usize = 4096;
+/// Messages of tunnels that wait for this thread. Further ones are dropped, which ends their tunnels.
+const PAYLOADS_QUEUED: usize = 4096;
 /// Logins that are computed at a time. Others wait, as long as their handshakes may take.
 const COMPUTATIONS_MAX: usize = 2;
 
@@ -135,11 +139,11 @@ impl Node {
         &self,
         id: u64,
         peer: ServerId,
-        connections: Vec<Finished>,
+        connections: Vec<(Link, Vec<u8>)>,
     ) -> mpsc::Receiver<&'static str> {
         let mut shares: Vec<_> = self.shards.orders.iter().map(|_| (Vec::new(), Vec::new())).collect();
-        for (number, Finished { link, unread, .. }) in connections.into_iter().enumerate() {
-            shares[number % self.shards.orders.len()].extend([(link, unread)]);
+        for (number, connection) in connections.into_iter().enumerate() {
+            shares[number % self.shards.orders.len()].extend([connection]);
         }
         let (ended, reasons) = mpsc::channel(1);
         for (shard, (sockets, unread)) in shares.into_iter().enumerate() {
@@ -152,6 +156,26 @@ impl Node {
     /// Has all shards close a replication link.
     pub(super) fn close_link(&self, id: u64) {
         (0..self.shards.orders.len()).for_each(|shard| self.shards.order(shard, Order::CloseLink(id)));
+    }
+
+    /// The payloads of what other servers publish on these subjects of the system account.
+    pub(super) fn subscribe(&self, subjects: [String; 2]) -> mpsc::Receiver<Vec<u8>> {
+        let (sender, payloads) = mpsc::channel(PAYLOADS_QUEUED);
+        for (shard, subjects) in std::iter::repeat_n(subjects, self.shards.orders.len()).enumerate() {
+            subjects
+                .into_iter()
+                .for_each(|it| self.shards.order(shard, Order::System(Task::Tunnel(it, sender.clone()))));
+        }
+        payloads
+    }
+
+    /// Publishes in the system account, by one shard so that the order holds.
+    pub(super) fn publish(&self, subject: &str, payload: &[u8]) {
+        let Some(account) = self.settings().access.system_account() else { return };
+        let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject.as_bytes()) };
+        let mut outbox = Outbox::default();
+        outbox.post(&letter, |bytes| bytes.extend_from_slice(payload));
+        self.shards.order(0, Order::System(Task::Publish(outbox, crossbeam_channel::bounded(1).0)));
     }
 
     /// Decides a login that takes long, such as one with a password hash, on another thread. `None` if that is ending.

@@ -1,11 +1,13 @@
 //! What this server knows of the others, as a plain value.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::documents::Info;
 use super::listen::{Listener, Listeners, reachable};
 use super::settings::Settings;
 use crate::base::cluster_version::ClusterVersion;
+use crate::config::Options;
 use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::service::Roster;
 
@@ -35,6 +37,8 @@ pub(crate) struct Overview {
     pub(super) awaits_routes: bool,
     /// The id of the meta group of which this server has a replica, and its version.
     pub(super) meta_group: Option<(u32, ClusterVersion)>,
+    /// The ids of the servers that [extend](super::extension) the JetStream of this cluster.
+    pub(super) edges: Arc<BTreeSet<String>>,
     /// The other clusters by name, configured or learnt of.
     pub(crate) gateways: BTreeMap<String, RemoteGateway>,
     /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The
@@ -86,12 +90,16 @@ impl Overview {
             overview.own.leafnode = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
         }
         overview.follow(settings);
-        if options.is_clustered() {
-            let (cluster_name, have_all_answered) =
-                (overview.cluster_name.clone().unwrap_or_default(), !options.awaits_servers());
+        if options.may_replicate() {
+            let (cluster_name, have_all_answered) = (overview.site(options), !options.awaits_servers());
             overview.roster = Roster { cluster_name, is_clustered: true, have_all_answered, ..Roster::default() };
         }
         overview
+    }
+
+    /// The cluster by which streams are placed here. A leafnode that is in none counts as one of its own.
+    pub(super) fn site(&self, options: &Options) -> String {
+        self.cluster_name.as_ref().or(options.server_name.as_ref()).cloned().unwrap_or_default()
     }
 
     /// Takes over what the settings say of the cluster.

@@ -140,7 +140,21 @@ const KEYS: &[Key<Options>] = &[
         },
     )
     .without_effect_because(ALWAYS_FLUSHED),
-    word(&["extension_hint"], "How other servers extend this one", "streams are not replicated over leafnodes"),
+    Key::<Options>::other(
+        &["extension_hint"],
+        "will_extend or no_extend",
+        "\"\"",
+        "Whether this leafnode is part of the JetStream of its hub",
+        |options, item, reader| {
+            match read::text(item.node)?.to_ascii_lowercase().as_str() {
+                "" => {}
+                hint @ ("will_extend" | "no_extend") => options.extends = Some(hint == "will_extend"),
+                _ => reader.notice(item.at, "\"extension_hint\" has no effect: write will_extend or no_extend"),
+            }
+            Ok(())
+        },
+    )
+    .compared(compare!(extends)),
     Key::<Options>::text(&["unique_tag"], "\"\"", "Replicas go to servers that differ in this tag", |options, text| {
         options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty());
         Ok(())
@@ -175,10 +189,6 @@ const KEYS: &[Key<Options>] = &[
     )
     .compared(compare!(has_tpm)),
 ];
-
-const fn word(names: &'static [&'static str], help: &'static str, reason: &'static str) -> Key<Options> {
-    Key::<Options>::text(names, "\"\"", help, |_, _| Ok(())).without_effect_because(reason)
-}
 
 const fn number(names: &'static [&'static str], help: &'static str, reason: &'static str) -> Key<Options> {
     Key::<Options>::other(names, "integer", "0", help, |_, item, _| size(item.node).map(drop))

@@ -45,7 +45,9 @@ pub struct Options {
     pub(crate) awaits_servers: bool,
     /// Whether the server is the only one with JetStream among its routes; `None` if they are to show that.
     pub(crate) is_standalone: Option<bool>,
-    /// It has routes or gateways.
+    /// Whether it is part of the JetStream of its hub; `None` if the hub is to show that.
+    pub(crate) extends: Option<bool>,
+    /// It has routes or gateways, or is meant to extend a hub.
     pub(crate) is_clustered: bool,
     /// Its JetStream may span several clusters.
     pub(crate) has_gateways: bool,

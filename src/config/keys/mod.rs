@@ -476,6 +476,10 @@ impl KeyReader {
         self.warnings.push(Diagnostic { at: at.clone(), what: what.into() });
     }
 
+    pub(crate) fn notice(&mut self, at: &Position, what: impl Into<String>) {
+        self.notices.push(Diagnostic { at: at.clone(), what: what.into() });
+    }
+
     /// Reads a map by a table.
     pub(crate) fn keys<T>(&mut self, map: &Map, keys: &[Key<T>], target: &mut T) {
         self.keys_of("", map, &[keys], target);

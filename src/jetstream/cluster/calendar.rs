@@ -49,7 +49,8 @@ impl Cluster {
             self.peers.broadcast(&Message::Time(TimeMessage::WasSet), desk.out);
             self.peers.broadcast(&Message::Time(TimeMessage::Ask { asked_at: desk.now.tick().nanos() }), desk.out);
         }
-        self.calendar.retain(|server| !self.peers.is_foreign(server));
+        self.calendar
+            .retain(|server| !self.peers.is_foreign(server) && (self.is_observer || !self.peers.is_observer(server)));
         (mode == Mode::Clustered).then(|| self.calendar.review(servers)).flatten()
     }
 }

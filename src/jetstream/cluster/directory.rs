@@ -67,13 +67,16 @@ impl Key {
 #[serde(default)]
 pub(super) struct ServerRecord {
     pub(super) name: String,
-    /// The name of its cluster, if it has gateways.
+    /// The name of its cluster, if the JetStream may span several.
     pub(super) cluster: String,
     /// In lower case.
     pub(super) tags: Vec<String>,
     /// On disk, and in memory.
     pub(super) limits: [Limit; 2],
     pub(super) max_ha_assets: Option<i64>,
+    /// It is behind a leafnode, and follows the meta group without a vote: edges come and go, and may outnumber their hub.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_observer: bool,
     /// It was removed from the cluster, and stays out while it has this boot id; 0 if it was offline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) removed_boot: Option<u64>,
@@ -240,6 +243,15 @@ impl Directory {
     /// The servers that were not removed.
     pub(super) fn members(&self) -> impl Iterator<Item = (&ServerId, &ServerRecord)> {
         self.servers.iter().filter(|(_, record)| record.removed_boot.is_none())
+    }
+
+    /// Those of them that elect the meta leader.
+    pub(super) fn voters(&self) -> Vec<ServerId> {
+        self.members().filter(|(_, record)| !record.is_observer).map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn is_observer(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|record| record.is_observer)
     }
 
     pub(super) fn is_removed(&self, server: ServerId) -> bool {

@@ -199,7 +199,10 @@ impl Handovers {
                 &if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) },
                 desk.out,
             );
-            let awaited = peers.hellos().map(|(id, _)| id).filter(|id| !self.silent.contains(id)).collect();
+            // A hub pauses its leafnodes itself.
+            let is_needed = |id: &ServerId| !peers.is_observer(*id) || peers.is_observer(peers.me);
+            let awaited =
+                peers.hellos().map(|(id, _)| id).filter(|id| is_needed(id) && !self.silent.contains(id)).collect();
             self.own.insert(
                 number,
                 Handover { round, awaited, fence: None, begun: now, deadline: now + ANSWER_TIMEOUT_NS },
@@ -252,7 +255,7 @@ fn can_elect(directory: &Directory, peers: &Peers, number: u64) -> bool {
     };
     match directory.assignment(number) {
         Some(stream) => is_able(stream.voters()) || is_able(&stream.servers),
-        None => number == META_GROUP && is_able(&Vec::from_iter(directory.members().map(|(id, _)| *id))),
+        None => number == META_GROUP && is_able(&directory.voters()),
     }
 }
 

@@ -440,7 +440,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
 
     fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
         // Every server records every configuration, and streams are deleted through a majority of them.
-        if self.lack_majority(&Vec::from_iter(self.draft.directory.members().map(|(id, _)| *id)), room) {
+        if self.lack_majority(&self.draft.directory.voters(), room) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         match command {

@@ -1,5 +1,7 @@
 //! What every shard knows of the cluster, and how groups are shown with it.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Relocation;
@@ -44,6 +46,8 @@ pub(crate) struct Membership {
     pub(super) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.
     pub(super) elsewhere: Vec<(ServerId, String)>,
+    /// The clusters behind leafnodes.
+    pub(in crate::jetstream) edges: BTreeSet<String>,
     pub(super) tags: Vec<(ServerId, Vec<String>)>,
 }
 
@@ -69,7 +73,7 @@ impl Membership {
         self.elsewhere.iter().find(|(id, _)| *id == server).map_or(&self.cluster_name, |(_, cluster)| cluster)
     }
 
-    /// Whether some servers are behind gateways.
+    /// Whether some servers are behind gateways or leafnodes.
     pub(super) fn spans_clusters(&self) -> bool {
         !self.elsewhere.is_empty()
     }

@@ -281,6 +281,8 @@ pub(super) struct Cluster {
     boot: u64,
     /// Whether the server has routes or gateways, or a replica of the meta group. Otherwise nothing happens here.
     is_active: bool,
+    /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
+    is_observer: bool,
     /// Why this server cannot be current until its configuration changes.
     fault: Option<String>,
     confirmation: Confirmation,
@@ -358,6 +360,7 @@ impl Cluster {
         Self {
             boot: fastrand::u64(1..),
             is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),
+            is_observer: false,
             fault: None,
             confirmation: Confirmation::default(),
             suspicion_end: None,
@@ -425,6 +428,7 @@ impl Cluster {
 
     pub(super) fn roster_changed(&mut self, desk: &mut Desk<'_>, roster: &Roster) {
         (self.is_active, self.is_stirred) = (true, true);
+        self.is_observer |= roster.extends_hub;
         self.founding.roster_changed(desk.now, roster);
         let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
         self.tell_shards(desk, self.membership.mode, &roster.cluster_name, names.collect());
@@ -1030,12 +1034,13 @@ impl Cluster {
 
     /// Tells the shards of the mode and of further names, if anything is new.
     fn tell_shards(&mut self, desk: &mut Desk<'_>, mode: Mode, cluster_name: &str, names: Vec<(ServerId, String)>) {
-        let servers = self.directory.members().count().max(self.founding.others().len() + 1);
+        let servers = self.directory.voters().len().max(self.founding.others().len() + 1);
         let steering = self.review_calendar(desk, mode, servers);
         let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
         let tags = records.iter().map(|(id, record)| (*id, record.tags.clone())).collect();
+        let edges = records.values().filter(|it| it.is_observer).map(|it| it.cluster.clone()).collect();
         let elsewhere = records.into_iter().filter(|(_, record)| !["", cluster_name].contains(&&*record.cluster));
         let membership = Membership {
             mode,
@@ -1049,6 +1054,7 @@ impl Cluster {
             shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),
             tags,
+            edges,
             elsewhere: elsewhere.map(|(id, record)| (id, record.cluster.clone())).collect(),
         };
         match (self.membership.mode, mode) {
@@ -1075,10 +1081,13 @@ impl Cluster {
             Limit { total: options.max_memory, single: options.default_max_memory },
         ];
         let (name, tags) = (desk.server.name.clone(), self.tags.clone());
-        // Without gateways, reloads may be renaming the cluster one server after the other.
-        let cluster = if options.has_gateways { self.membership.cluster_name.clone() } else { String::new() };
+        let is_observer = self.is_observer;
+        let spans_clusters =
+            options.has_gateways || is_observer || self.directory.members().any(|(_, it)| it.is_observer);
+        // Otherwise reloads may be renaming the cluster one server after the other.
+        let cluster = if spans_clusters { self.membership.cluster_name.clone() } else { String::new() };
         let max_ha_assets = options.max_ha_assets;
-        let record = ServerRecord { name, cluster, tags, limits, max_ha_assets, removed_boot: None };
+        let record = ServerRecord { name, cluster, tags, limits, max_ha_assets, is_observer, removed_boot: None };
         let is_meta_leader = self.leader.is_some();
         let has_left = self.is_removed() && !is_meta_leader && self.directory.load(self.peers.me).streams == 0;
         if has_left && self.hello.as_ref().is_none_or(|told| !told.has_left) {

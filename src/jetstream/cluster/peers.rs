@@ -73,6 +73,15 @@ impl Peers {
         self.member(id).is_some()
     }
 
+    pub(super) fn is_observer(&self, id: ServerId) -> bool {
+        self.hello(id).is_some_and(|hello| hello.record.is_observer)
+    }
+
+    /// Those that are online, and elect the meta leader.
+    pub(super) fn voters(&self) -> impl Iterator<Item = (ServerId, &Hello)> {
+        self.hellos().filter(|(id, hello)| self.is_online(*id) && !hello.record.is_observer)
+    }
+
     /// Whether a server can be reached, and has JetStream for the account of a stream.
     pub(super) fn serves(&self, id: ServerId, assignment: &Assignment) -> bool {
         self.is_online(id) && self.hello(id).is_some_and(|hello| hello.accounts.contains(&assignment.account))
@@ -90,8 +99,7 @@ impl Peers {
 
     /// The [room to grow](Hello::room_to_grow) that a majority of so many servers has, if as many are online.
     pub(super) fn room_of_majority(&self, servers: usize) -> Option<u64> {
-        let mut rooms =
-            Vec::from_iter(self.hellos().filter(|(id, _)| self.is_online(*id)).map(|(_, it)| it.room_to_grow));
+        let mut rooms = Vec::from_iter(self.voters().map(|(_, it)| it.room_to_grow));
         rooms.sort_unstable();
         rooms.into_iter().nth_back(servers / 2)
     }
@@ -118,7 +126,7 @@ impl Peers {
     /// The server that has most accounts, if it stays and has more beyond `accounts` than are loaded in a moment.
     pub(super) fn far_ahead_of(&self, accounts: usize) -> Option<ServerId> {
         const MARGIN: usize = 64;
-        let staying = self.hellos().filter(|(id, hello)| self.is_online(*id) && !hello.is_leaving);
+        let staying = self.voters().filter(|(_, hello)| !hello.is_leaving);
         let (most, id) = staying.map(|(id, hello)| (hello.accounts.len(), id)).max()?;
         (most > accounts + MARGIN).then_some(id)
     }

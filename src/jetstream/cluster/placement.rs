@@ -99,7 +99,9 @@ pub(super) fn place(
     match named.map_or(site, Site::Only) {
         Site::Only(cluster) => place_in(cluster),
         Site::Preferred(cluster) => place_in(cluster).or_else(|refusal| {
-            let others = BTreeSet::from_iter(candidates.iter().map(|it| it.cluster).filter(|other| *other != cluster));
+            // An edge may be away for long, so it gets only what is meant for it.
+            let others = candidates.iter().filter(|it| !it.record.is_observer || has_wanted_tag(config));
+            let others = BTreeSet::from_iter(others.map(|it| it.cluster).filter(|other| *other != cluster));
             let mut others = Vec::from_iter(others);
             others.sort_by_cached_key(|other| {
                 let members = members(other);
@@ -112,6 +114,10 @@ pub(super) fn place(
             servers.ok_or_else(|| refusal.expect("one cluster has been tried"))
         }),
     }
+}
+
+fn has_wanted_tag(config: &StreamConfig) -> bool {
+    config.placement.iter().flat_map(|placement| &placement.tags).any(|tag| !tag.starts_with('!'))
 }
 
 /// The servers for a stream, its first leader first. A minority of them may be offline. Among equal `candidates` the

@@ -84,7 +84,14 @@ impl Cluster {
         let request = request.map_err(ApiError::json)?;
         let members = Vec::from_iter(status.members.iter().map(|member| member.id));
         let lost = self.check_lost(&request.lost, &members)?;
-        let voters = remaining(&members, &lost);
+        let mut voters = remaining(&members, &lost);
+        voters.retain(|id| !self.peers.hello(*id).map_or(self.directory.is_observer(*id), |it| it.record.is_observer));
+        if voters.is_empty() {
+            return Err(ApiError::recovery("only leafnodes are left: restart them without their remotes".to_owned()));
+        }
+        if self.is_observer && self.peers.online(&voters) > 0 {
+            return Ok(());
+        }
         let name_of = |id: &ServerId| self.membership.name_of(*id).unwrap_or_default();
         if let Some(away) = voters.iter().find(|id| !has_leader && !self.peers.is_online(**id)) {
             return Err(ApiError::recovery(format!("server {:?} is neither online nor named as lost", name_of(away))));

@@ -156,7 +156,7 @@ impl Cluster {
         let awaits_account = matches!(call, Call::CreateStream(_) | Call::RestoreStream(_))
             && self.leader.is_some()
             && account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
-            && self.peers.hellos().any(|(id, it)| self.peers.is_online(id) && !it.accounts.contains(&*account.name));
+            && self.peers.voters().any(|(_, it)| !it.accounts.contains(&*account.name));
         let is_behind =
             self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);
         let is_early = awaits_offers || awaits_account || is_behind;
@@ -216,6 +216,8 @@ impl Cluster {
         let serving = self.peers.hellos().filter(|(_, hello)| may_serve(&hello.standing)).map(|(id, _)| id);
         // Where two might serve alone, neither does.
         let is_served = self.peers.cluster.is_none() && matches!(serving.collect::<Vec<_>>()[..], [id] if id != me);
-        !is_served && self.peers.hellos().all(|(id, hello)| id == me || id > me && !hello.is_meta_leader)
+        // An observer gets only the requests of the accounts that it shares.
+        let rank = |id| (self.peers.is_observer(id), id);
+        !is_served && self.peers.hellos().all(|(id, hello)| id == me || rank(id) > rank(me) && !hello.is_meta_leader)
     }
 }

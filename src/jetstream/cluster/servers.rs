@@ -52,7 +52,9 @@ impl Session<'_, '_> {
         };
         let servers = members.iter().map(|member| member.id).chain(directory.servers.keys().copied());
         let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(|id| stays(id) && !must_rejoin(id))));
-        self.desk.log.groups.set_goal(self.draft.of, 0, &servers);
+        let (observers, voters): (Vec<_>, Vec<_>) = servers.iter().partition(|id| directory.is_observer(**id));
+        self.desk.log.groups.set_goal(self.draft.of, 0, &voters);
+        self.desk.log.groups.add_observers(self.draft.of, &observers);
         let all = members.iter().map(|member| member.id).chain(servers);
         let versions = all.map(|id| peers.hello(id).map(|hello| hello.version).unwrap_or_default());
         self.raise_version(versions.min().unwrap_or_default());
@@ -138,7 +140,7 @@ impl Session<'_, '_> {
 
     pub(super) fn remove_server(&mut self, body: &[u8]) -> Result<(), ApiError> {
         let (server, mut others) = (self.named_server(body)?, self.meta_members());
-        others.retain(|id| *id != server);
+        others.retain(|id| *id != server && !self.draft.directory.is_observer(*id));
         // One that is online and has yet to leave cannot be counted on. It may be waiting for a dead one to go.
         let is_online = self.peers.is_online(server);
         if is_online && others.iter().any(|id| self.draft.directory.is_removed(*id) && self.peers.is_online(*id)) {

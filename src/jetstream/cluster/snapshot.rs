@@ -64,7 +64,8 @@ impl Cluster {
         let is_member = self.directory.members().any(|(id, _)| *id == self.peers.me);
         let is_known = is_member && self.peers.meta_leaders().next().is_some();
         let is_applied = self.status(now, log).is_some_and(|status| self.watch.applied() >= Some(status.commit));
-        is_known && is_applied && self.replica.is_some_and(|of| log.groups.is_current(of))
+        let is_current = |of| if self.is_observer { log.groups.is_caught_up(of) } else { log.groups.is_current(of) };
+        is_known && is_applied && self.replica.is_some_and(is_current)
     }
 
     pub(in crate::jetstream) fn snapshot(&self, now: &Clock, server: &Server, log: &SharedLog) -> ClusterSnapshot {

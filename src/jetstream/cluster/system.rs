@@ -184,12 +184,12 @@ impl Cluster {
         if !preferred.is_empty() && !self.peers.is_online(ServerId::of(preferred)) {
             return Err(ApiError::placement(format!("preferred server {preferred:?} not known")));
         }
-        let mut fitting = self.peers.hellos().filter(|(id, hello)| {
+        let mut fitting = self.peers.voters().filter(|(id, hello)| {
             let is_in_cluster = cluster.is_empty() || cluster == desk.server.membership.cluster_of(*id);
             let has_tags = self.membership.has_tags(*id, tags);
             let is_wanted =
                 if preferred.is_empty() { is_in_cluster && has_tags } else { hello.record.name == *preferred };
-            *id != me && self.peers.is_online(*id) && is_wanted
+            *id != me && is_wanted
         });
         fitting.next().map(|(id, _)| id).ok_or(ApiError::placement("no replacement peer connected"))
     }

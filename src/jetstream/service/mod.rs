@@ -343,8 +343,9 @@ impl JetStream {
         let path = mail
             .return_path()
             .map(|path| serde_json::to_vec(&path).expect("plain strings and numbers always serialise"));
-        let (path, cluster) =
-            (path.as_deref().unwrap_or_default(), mail.client_cluster().unwrap_or_default().as_bytes());
+        let edge = mail.leaf_cluster().filter(|cluster| self.server.membership.edges.contains(*cluster));
+        let cluster = edge.or_else(|| mail.client_cluster()).unwrap_or_default().as_bytes();
+        let path = path.as_deref().unwrap_or_default();
         let passed = Passed { account, subject, reply, path, cluster, headers, payload };
         if tag == REQUESTS || tag == cluster::TAG {
             let of_domain = self.domain_api.as_deref().and_then(|prefix| subject.strip_prefix(prefix));
@@ -683,7 +684,9 @@ impl JetStream {
         }
         let fingerprint =
             Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
-        if fingerprint.is_some_and(|it| self.server.fences.is_route(source) && self.claims.take(now.tick(), it)) {
+        // A hub cannot tell the connections of its edges from those of clients.
+        let may_be_copy = || self.server.fences.is_route(source) || !self.server.membership.edges.is_empty();
+        if fingerprint.is_some_and(|it| may_be_copy() && self.claims.take(now.tick(), it)) {
             return;
         }
         // Any home can say that it does not have a stream.

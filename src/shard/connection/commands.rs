@@ -245,7 +245,9 @@ impl Shard {
     /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
     pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
         let is_system = || self.config.access.account(account).is_system;
-        [&b"_GR_."[..], b"$GR."].iter().any(|prefix| subject.starts_with(prefix))
+        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes()]
+            .iter()
+            .any(|prefix| subject.starts_with(prefix))
             || subject.starts_with(b"$NRG.") && !is_system()
     }
 

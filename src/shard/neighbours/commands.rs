@@ -21,6 +21,7 @@ use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
 use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::{Wish, without_destination};
 use crate::shard::service::Purpose;
+use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
 use crate::wire::cluster::{ACKS, Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
@@ -241,6 +242,9 @@ impl Shard {
         let is_leaf = passage.from.is_leaf();
         if is_leaf && !self.may_come_from(slot, subject, passage) {
             return;
+        }
+        if !passage.origin.is_empty() && depends_on_cluster(subject) && self.local.hosts_service {
+            self.neighbours.replies.note_origin(account, message.reply(), passage.origin, self.now);
         }
         let is_answer = subject.len() != message.destination().len();
         let maps = is_leaf && !is_answer && self.accounts[account].maps;

@@ -38,6 +38,9 @@ const YOUNG_TIME: u64 = 2_000_000_000;
 /// Most of either that a shard remembers; the oldest are forgotten early.
 const YOUNG_MAX: usize = 256 << 10;
 
+/// Of the name of a leafnode's cluster with a reply subject, which any leafnode can choose.
+const ORIGIN_BYTES_MAX: usize = 256;
+
 /// Names a cluster or a server in a prefix.
 pub(crate) type NameHash = [u8; HASH_BYTES];
 
@@ -99,6 +102,8 @@ pub(crate) struct Replies {
     /// The same, to be found by subject.
     index: Index<AccountNo>,
     ways_back: Young<Place, Arc<Holder>>,
+    /// The clusters of leafnodes from which requests have come that depend on that, by their reply subjects.
+    origins: Young<Place, Box<[u8]>>,
     /// That of the last way back, which the next one is likely to share.
     last_holder: Option<Arc<Holder>>,
     directory: (u64, Vec<Arc<Card>>),
@@ -160,6 +165,17 @@ impl Replies {
         }
     }
 
+    pub(crate) fn origin_of(&self, account: AccountNo, reply: &[u8]) -> Option<&str> {
+        str::from_utf8(&self.origins.values.get(&(account, Arc::from(reply)))?.0).ok()
+    }
+
+    #[cold]
+    pub(super) fn note_origin(&mut self, account: AccountNo, reply: &[u8], origin: &[u8], now: u64) {
+        if reply.len() + origin.len() <= ORIGIN_BYTES_MAX {
+            self.origins.put((account, reply.into()), origin.into(), now);
+        }
+    }
+
     /// Somebody in this cluster has subscribed.
     pub(super) fn note_subscription(&mut self, account: AccountNo, pattern: &[u8], now: u64) {
         if self.subscriptions.put((account, pattern.into()), (), now).is_none() {
@@ -171,11 +187,12 @@ impl Replies {
 impl Shard {
     /// When something is to be forgotten.
     pub(crate) fn replies_due_at(&self) -> Option<u64> {
-        let Replies { subscriptions, ways_back, .. } = &self.neighbours.replies;
-        subscriptions.due_at().into_iter().chain(ways_back.due_at()).min()
+        let Replies { subscriptions, ways_back, origins, .. } = &self.neighbours.replies;
+        subscriptions.due_at().into_iter().chain(ways_back.due_at()).chain(origins.due_at()).min()
     }
 
     pub(crate) fn forget_old_replies(&mut self) {
+        while self.neighbours.replies.origins.take_old(self.now).is_some() {}
         while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(self.now) {
             self.neighbours.replies.index.remove(&pattern, None, account);
         }

@@ -131,6 +131,11 @@ impl ServiceMessage<'_> {
     pub(crate) fn client_cluster(&self) -> Option<&str> {
         self.replies.filter(|_| purpose::depends_on_cluster(self.subject))?.cluster_of(self.account, self.reply)
     }
+
+    /// The same for a request that has come from a leafnode of this cluster.
+    pub(crate) fn leaf_cluster(&self) -> Option<&str> {
+        self.replies.filter(|_| purpose::depends_on_cluster(self.subject))?.origin_of(self.account, self.reply)
+    }
 }
 
 /// The subject that subscribers see in place of a message's destination. The sender chooses it freely and no permission

@@ -7,7 +7,7 @@ use crate::base::server_id::ServerId;
 pub struct Roster {
     /// Empty without a cluster.
     pub cluster_name: String,
-    /// This server has routes or gateways.
+    /// This server has routes or gateways, or is meant to extend a hub.
     pub is_clustered: bool,
     /// Every configured route has been connected at least once since the start, or leads to this server itself and
     /// another one has been connected. So has a gateway to every cluster that is known, if this server has a name. The
@@ -17,6 +17,8 @@ pub struct Roster {
     pub expects_peers: bool,
     /// Its routes name only itself, and nobody has dialled it yet: the others of its cluster may be down.
     pub may_be_seed: bool,
+    /// It joins the JetStream of its hub, whose servers are not among the peers.
+    pub extends_hub: bool,
     /// Those to which there is a route, a gateway or a link now, ordered by id, without this server. The link follows.
     pub peers: Vec<Peer>,
 }

@@ -238,6 +238,7 @@ impl Node {
             have_all_answered,
             expects_peers,
             may_be_seed: false,
+            extends_hub: false,
             peers,
         };
         server

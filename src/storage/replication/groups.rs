@@ -329,6 +329,11 @@ impl Groups {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
+    /// The same for a member that need not vote.
+    pub(crate) fn is_caught_up(&self, of: Incarnation) -> bool {
+        self.group(of).is_some_and(|group| group.is_caught_up(&self.common.links))
+    }
+
     /// Those that are in effect at a replica.
     pub(crate) fn members(&self, of: Incarnation) -> Option<&Members> {
         self.group(of).map(Group::members)
@@ -411,6 +416,11 @@ impl Groups {
         if self.slots.get_mut(&of).is_some_and(|slot| slot.group.set_goal(number, voters)) {
             self.touch(of);
         }
+    }
+
+    /// Adds members that never vote to the goal that has just been set.
+    pub(crate) fn add_observers(&mut self, of: Incarnation, observers: &[ServerId]) {
+        self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.add_observers(observers));
     }
 
     /// Tells a replica of members that are known to be committed.

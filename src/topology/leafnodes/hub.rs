@@ -22,6 +22,7 @@ use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::handover::Event;
 use crate::topology::documents::{Info, Rules};
+use crate::topology::extension::{Crossing, JetStreamId, Terms};
 use crate::topology::greeting::{Failure, Greeting, HANDSHAKE_TIME, after};
 use crate::topology::listen::{Accepted, HANDSHAKES_MAX, Listener, advertised, reachable};
 use crate::topology::node::Node;
@@ -69,6 +70,8 @@ struct Guest {
     version: Option<Version>,
     /// The setting that it was offered.
     compression: Compression,
+    /// The name of the account on its side.
+    remote_account: String,
     /// What it knows of this server.
     told: Info,
     /// Since before its login.
@@ -178,7 +181,9 @@ impl Hub {
             return Err(Failure::of_tls("TLS leafnode handshake error: certificate not pinned"));
         }
         let seat = self.leafnodes.seats.take(&access, grant.account, occupant(&connect, greeting.id)).await?;
-        let (peer, account) = (peer(connect, &grant, compression), access.account(grant.account));
+        let remote_account = connect.remote_account.clone();
+        let (mut peer, account) = (peer(connect, &grant, compression), access.account(grant.account));
+        let told = Info { extension: self.set_terms(&mut peer, &remote_account), ..told };
         let answer = Info {
             client_id: greeting.id,
             connect_info: true,
@@ -191,7 +196,24 @@ impl Hub {
         };
         greeting.say(&answer.line()).await?;
         let compression = options.compression.clone();
-        Ok((peer, Guest { seat, grant, kind, version, compression, told, reloads, changes }))
+        Ok((peer, Guest { seat, grant, kind, version, compression, remote_account, told, reloads, changes }))
+    }
+
+    /// Decides what crosses to a leafnode that may extend this JetStream, and returns what it is told of that.
+    fn set_terms(&self, peer: &mut Peer, remote_account: &str) -> Option<Terms> {
+        if !peer.may_extend {
+            return None;
+        }
+        let (settings, overview, jetstream) =
+            (self.node().settings(), self.node().overview(), JetStreamId::of(self.node()));
+        let account = settings.access.accounts().get(peer.account)?;
+        // Streams go by the name of their account, so with two names a request would be carried out for each.
+        let is_same_account = account.is_system || *account.name == *remote_account;
+        let requests = is_same_account && overview.edges.contains(&peer.server_id);
+        peer.crossing = Crossing { tunnels: account.is_system && jetstream.is_some(), requests };
+        let lacks_servers =
+            settings.options.routing().is_some() && (overview.awaits_routes || !overview.has_had_members);
+        Some(Terms { is_undecided: jetstream.is_none() && lacks_servers, jetstream, crossing: peer.crossing })
     }
 
     async fn log_in(
@@ -262,7 +284,11 @@ impl Hub {
                     Err(reason) => break reason,
                 },
                 Ok(()) = guest.changes.changed() => {
-                    let before = std::mem::replace(&mut guest.told, self.info());
+                    let extension = self.set_terms(&mut joined.peer, &guest.remote_account);
+                    let before = std::mem::replace(&mut guest.told, Info { extension, ..self.info() });
+                    if guest.told.extension != before.extension && guest.told.extension.is_some() {
+                        joined.renew();
+                    }
                     if guest.told != before {
                         joined.say(guest.told.line());
                     }
@@ -406,6 +432,8 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         limits: grant.basis.limits(),
         permitted: permitted(grant),
         denied: Flows { imports: Vec::new(), exports: connect.deny_pub },
+        may_extend: connect.may_extend,
+        crossing: Crossing::default(),
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::task::spawn_local;
 
 pub(super) use self::hub::Entrances;
 use self::seats::Seats;
+use super::extension::Extension;
 use super::greeting::Kind;
 use super::node::Node;
 
@@ -39,6 +40,7 @@ const TOO_OLD: &str = "connection rejected since minimum version required is";
 struct Leafnodes {
     node: Rc<Node>,
     seats: Seats,
+    extension: Rc<Extension>,
 }
 
 /// The document of a leafnode's CONNECT. It holds secrets, so it has no `Debug`.
@@ -69,6 +71,8 @@ struct Connect {
     compress_mode: String,
     /// The account on the dialling side.
     remote_account: String,
+    /// It wants the [terms](super::extension::Terms) of the hub. Only Leat says so.
+    may_extend: bool,
     /// Only gateways name one.
     gateway: String,
     /// Only clients name one.
@@ -76,8 +80,8 @@ struct Connect {
 }
 
 /// Accepts leafnodes if there are entrances for them, and dials the remotes of each configuration.
-pub(super) fn spawn(node: &Rc<Node>, entrances: Option<Entrances>) {
-    let leafnodes = Leafnodes { node: node.clone(), seats: Seats::default() };
+pub(super) fn spawn(node: &Rc<Node>, extension: Rc<Extension>, entrances: Option<Entrances>) {
+    let leafnodes = Leafnodes { node: node.clone(), seats: Seats::default(), extension };
     if let Some(entrances) = entrances {
         hub::spawn(leafnodes.clone(), entrances);
     }
@@ -85,7 +89,7 @@ pub(super) fn spawn(node: &Rc<Node>, entrances: Option<Entrances>) {
 }
 
 /// The cluster that the other side is told. A leafnode that is in none counts as one of its own.
-fn own_cluster(node: &Node) -> String {
+pub(super) fn own_cluster(node: &Node) -> String {
     let options = &node.settings().options;
     let alone = options.server_name.as_deref().filter(|_| !options.leafnodes.remotes.is_empty());
     node.overview().cluster_name.as_deref().or(options.cluster_name()).or(alone).unwrap_or_default().to_owned()

@@ -10,6 +10,7 @@ use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::leafnodes::domains::CLIENT_SUBJECTS;
 use crate::shard::neighbours::handover::{Event, Instruction, LeafSettings, LinkSettings, Role};
 use crate::topology::documents::Info;
+use crate::topology::extension::Crossing;
 use crate::topology::greeting::Greeting;
 use crate::topology::node::{Adopted, Node};
 use crate::topology::services;
@@ -19,6 +20,8 @@ use crate::wire::tls::TlsFacts;
 
 /// By these nats-server replicates streams in the system account.
 const REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.>"];
+/// The same without those of tunnels, which have a token more.
+const FOREIGN_REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.*.*"];
 
 /// What the handshake has found out. Fields are as in [`LinkSettings`] and [`LeafSettings`].
 pub(super) struct Peer {
@@ -41,6 +44,9 @@ pub(super) struct Peer {
     pub(super) permitted: Flows<SubjectRules>,
     /// The deny lists of the remote.
     pub(super) denied: Flows<Vec<String>>,
+    /// The two sides may become one JetStream.
+    pub(super) may_extend: bool,
+    pub(super) crossing: Crossing,
 }
 
 /// Something for each direction of messages, as this server sees them.
@@ -69,7 +75,7 @@ impl Peer {
         let (local, remote) = (settings.info.domain.as_deref().unwrap_or_default(), &self.domain);
         if local != remote {
             tracing::info!("{label} - JetStream using domains: local {local:?}, remote {remote:?}");
-        } else if !local.is_empty() {
+        } else if !local.is_empty() && !self.may_extend {
             tracing::warn!(
                 "{label} - Both sides have the JetStream domain {local:?}, but each keeps its own streams; \
                  give them different domains to reach the other's"
@@ -84,7 +90,7 @@ impl Peer {
         let options = &settings.options;
         let (link, limits) = (&options.leafnodes.link, settings.access.account(self.account).limits);
         let least = |limits: [Option<usize>; 3]| limits.into_iter().flatten().min();
-        let mut streams = stream_subjects(settings, self.account);
+        let mut streams = stream_subjects(settings, self.account, self.crossing);
         if self.account == AccountNo::DEFAULT {
             streams.exports.extend(services::streaming_subjects(&Info::of(settings)));
         }
@@ -147,14 +153,15 @@ impl Joined {
 
 /// The subjects that must not cross, so that one JetStream answers a request: those that name no domain, and on the
 /// way out those that name this server's. An empty `default_js_domain` asks for all to cross.
-fn stream_subjects(settings: &Settings, account: AccountNo) -> Flows<Vec<String>> {
+fn stream_subjects(settings: &Settings, account: AccountNo, crossing: Crossing) -> Flows<Vec<String>> {
     let facts = settings.access.account(account);
     if settings.options.default_js_domains.get(&*facts.name).is_some_and(String::is_empty) {
         return Flows::default();
     }
-    let replication = REPLICATION_SUBJECTS.into_iter().filter(|_| facts.is_system);
-    let imports: Vec<String> =
-        CLIENT_SUBJECTS.iter().map(|(subject, _)| *subject).chain(replication).map(str::to_owned).collect();
-    let own = settings.info.domain.iter().map(|domain| format!("$JS.{domain}.API.>"));
+    let replication = if crossing.tunnels { FOREIGN_REPLICATION_SUBJECTS } else { REPLICATION_SUBJECTS };
+    let requests = CLIENT_SUBJECTS.iter().map(|(subject, _)| *subject).filter(|_| !crossing.requests);
+    let imports =
+        Vec::from_iter(requests.chain(replication.into_iter().filter(|_| facts.is_system)).map(str::to_owned));
+    let own = settings.info.domain.iter().filter(|_| !crossing.requests).map(|domain| format!("$JS.{domain}.API.>"));
     Flows { exports: imports.iter().cloned().chain(own).collect(), imports }
 }

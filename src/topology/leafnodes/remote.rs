@@ -18,6 +18,7 @@ use crate::shard::neighbours::handover::Event;
 use crate::topology::credentials::Signer;
 use crate::topology::dial::Attempts;
 use crate::topology::documents::{self, Info, Rules};
+use crate::topology::extension::Terms;
 use crate::topology::greeting::{Failure, Greeting};
 use crate::wire::errors::CloseReason;
 use crate::wire::tls::TlsFacts;
@@ -42,6 +43,8 @@ struct Keeper {
     attempts: Attempts,
     /// The cluster that the hub has been told.
     cluster: String,
+    /// As the hub has last told them.
+    terms: Terms,
     /// Added to the next pause.
     delay: Duration,
 }
@@ -75,7 +78,15 @@ pub(super) async fn keep_all(leafnodes: Leafnodes) {
 impl Keeper {
     fn new(leafnodes: Leafnodes, remote: Remote) -> Self {
         let (dialler, attempts) = (Dialler::new(&remote), Attempts::default());
-        Self { leafnodes, remote, dialler, attempts, cluster: String::new(), delay: Duration::ZERO }
+        Self {
+            leafnodes,
+            remote,
+            dialler,
+            attempts,
+            cluster: String::new(),
+            terms: Terms::default(),
+            delay: Duration::ZERO,
+        }
     }
 
     async fn run(mut self, stopped: oneshot::Receiver<()>) {
@@ -166,7 +177,19 @@ impl Keeper {
             }
         }
         self.dialler.learn(remote, &info);
+        self.terms = info.extension.take().unwrap_or_default();
+        let is_one = self.terms.jetstream.is_some() && info.domain == connect.domain;
+        let may_extend = is_one && settings.options.extending_remotes().next().is_some();
+        if may_extend && !info.acc_is_sys && info.remote_account != remote.account {
+            tracing::warn!(
+                "{greeting} - Account {:?} is {:?} at the hub: to use one JetStream it needs the same name on both sides",
+                remote.account,
+                info.remote_account
+            );
+        }
         let peer = Peer {
+            may_extend,
+            crossing: self.leafnodes.extension.follow_hub(remote, &self.terms),
             permitted: permitted(&info).unwrap_or_default(),
             denied: Flows { imports: remote.deny_imports.clone(), exports: remote.deny_exports.clone() },
             server_id: info.server_id,
@@ -197,6 +220,11 @@ impl Keeper {
             if !self.pins_allow(joined) {
                 return CloseReason::TlsHandshakeFailure;
             }
+            let crossing = self.leafnodes.extension.follow_hub(&self.remote, &self.terms);
+            if std::mem::replace(&mut joined.peer.crossing, crossing) != crossing {
+                // As after a reload, which may have removed the account meanwhile.
+                reloads.mark_changed();
+            }
             let event = tokio::select! {
                 event = joined.events.recv() => event,
                 Ok(()) = changes.changed() => continue,
@@ -216,6 +244,7 @@ impl Keeper {
                         joined.peer.permitted = permitted;
                         joined.renew();
                     }
+                    self.terms = info.extension.unwrap_or_default();
                 }
                 Some(Event::Error(text)) if self.is_delayed_by(&joined.label, &text) => return CloseReason::ParseError,
                 Some(Event::Closed(CloseReason::LoopDetected)) => self.delay = LONG_DELAY,
@@ -264,6 +293,7 @@ fn connect(attempt: &Attempt<'_>, nonce: &str) -> Result<Connect, String> {
         deny_pub: remote.deny_imports.clone(),
         isolate: remote.requests_isolation,
         remote_account: remote.account.clone(),
+        may_extend: attempt.settings.options.may_extend(),
         ..Connect::default()
     };
     if let Some(login) = [&attempt.url].into_iter().chain(&remote.urls).find_map(|url| url.server.credentials.as_ref())

@@ -254,7 +254,13 @@ impl Routes {
         let candidate = |member: &Member| Candidate::of(&own, &member.info, Port::Routes, member.destination());
         let candidates = members.values().filter_map(candidate).collect();
         let may_be_seed = in_force.cluster.names_only_itself() && !self.node.overview().has_had_members;
-        self.links.follow_routes(Reach { candidates, have_all_answered, expects_peers, may_be_seed });
+        self.links.follow_routes(Reach {
+            candidates,
+            have_all_answered,
+            expects_peers,
+            may_be_seed,
+            extends_hub: false,
+        });
         self.changed.notify_waiters();
     }
 

@@ -30,6 +30,8 @@ const MINORITY_MAX: usize = 2;
 pub(super) struct Goal {
     number: u64,
     voters: Vec<ServerId>,
+    /// They stay learners.
+    observers: Vec<ServerId>,
     verification: Verification,
 }
 
@@ -68,8 +70,12 @@ impl Group {
         let Some(leading) = self.leading.as_mut().filter(|_| !voters.is_empty()) else { return false };
         let same = leading.goal.take().filter(|goal| goal.voters == voters);
         let verification = same.map_or(Verification::Unrequested, |goal| goal.verification);
-        leading.goal = Some(Goal { number, voters: voters.to_vec(), verification });
+        leading.goal = Some(Goal { number, voters: voters.to_vec(), observers: Vec::new(), verification });
         true
+    }
+
+    pub(in crate::storage::replication) fn add_observers(&mut self, observers: &[ServerId]) {
+        self.leading.iter_mut().flat_map(|it| &mut it.goal).for_each(|goal| goal.observers = observers.to_vec());
     }
 
     /// Takes members that are committed. Returns whether they were new.
@@ -178,10 +184,13 @@ impl Group {
             Members { goal: goal.number, ..Members::new(members.version + 1, &voters, &learners) }
         };
         let (wanted, unwanted) = (goal.voters.iter().copied(), members.all().filter(|id| !goal.voters.contains(id)));
-        let (mut leaving, dropped): (Vec<_>, Vec<_>) = unwanted.partition(|id| members.is_voter(*id));
-        let added = wanted.clone().filter(|id| !members.has(*id) && members.all().count() < MEMBERS_MAX);
+        let (mut leaving, mut dropped): (Vec<_>, Vec<_>) = unwanted.partition(|id| members.is_voter(*id));
+        dropped.retain(|id| !goal.observers.contains(id));
+        let added = wanted.clone().chain(goal.observers.iter().copied());
+        let added = added.filter(|id| !members.has(*id) && members.all().count() < MEMBERS_MAX);
         let promoted = wanted.clone().filter(|id| members.learners.contains(id) && keeps_up(*id));
-        let is_reached = leaving.is_empty() && wanted.clone().all(|id| members.is_voter(id));
+        let is_reached =
+            leaving.is_empty() && added.clone().next().is_none() && wanted.clone().all(|id| members.is_voter(id));
         // The servers of a cluster do not take each other's place.
         leaving.retain(|_| members.voters.len() > goal.voters.len() || self.id().is_meta());
         // One of them may have the only sound copy of a message.

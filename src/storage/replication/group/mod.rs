@@ -442,6 +442,10 @@ impl Group {
 
     /// Whether the group can count on this replica: it votes, and has what its leader was last heard to have committed.
     pub(super) fn is_current(&self, links: &Links) -> bool {
+        self.is_caught_up(links) && self.node.members().is_voter(self.state.me)
+    }
+
+    pub(super) fn is_caught_up(&self, links: &Links) -> bool {
         let (node, entries) = (&self.node, self.node.entries());
         // Before that, the leader does not know what is committed, and the end of this log may be of another leader.
         let is_term_committed = entries.id(node.commit()).is_some_and(|id| id.term == node.term());
@@ -451,7 +455,7 @@ impl Group {
             Some(_) => node.members().is_majority(|server| self.is_reachable(links, server)),
             None => self.following.leader_commit.is_some_and(|commit| commit <= entries.last().index),
         };
-        is_term_committed && is_whole && keeps_up && node.members().is_voter(self.state.me)
+        is_term_committed && is_whole && keeps_up && node.members().has(self.state.me)
     }
 
     fn is_memory(&self, cx: &Context<'_>) -> bool {

@@ -1,0 +1,327 @@
+//! One JetStream over leafnodes: an *edge* that shares the system account and the domain of its hub extends the hub's JetStream.
+//!
+//! An edge may know one address of its hub, and cannot be dialled. So its replication links are [tunnels](tunnel) through the
+//! system account, which reaches all servers.
+//!
+//! ```text
+//! edge                          each server of the JetStream
+//! Announce, each second   -->
+//!                         <--   Invite, if it has no link to the edge
+//! Open                    -->
+//! ```
+//!
+//! Requests to JetStream cross the leafnode connections of an edge once it has announced the hub's meta group as its own.
+
+mod tunnel;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep_until};
+
+use self::tunnel::{Body, Packet, Tunnel};
+use super::documents::{Info, Replication};
+use super::links::{Links, Reach};
+use super::node::Node;
+use super::{leafnodes, services};
+use crate::base::cluster_version::ClusterVersion;
+use crate::config::leafnodes::remote::Remote;
+use crate::config::values::SHARDS_MAX;
+use crate::shard::system::TUNNEL_PREFIX;
+
+/// Stands for all servers in a subject.
+const ALL: &str = "ALL";
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new cluster without an `extension_hint` waits for its hub before it founds a JetStream of its own.
+const HUB_TIMEOUT: Duration = Duration::from_secs(30);
+/// As many as a meta group can have members.
+const EDGES_MAX: usize = 255;
+
+/// Which JetStream the clients of a server reach.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct JetStreamId {
+    domain: String,
+    meta_group: Option<u32>,
+}
+
+/// What a hub tells a leafnode that may extend it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Terms {
+    /// `None` unless it has one that other servers can join.
+    pub(super) jetstream: Option<JetStreamId>,
+    /// Servers are missing that may have one.
+    pub(super) is_undecided: bool,
+    pub(super) crossing: Crossing,
+}
+
+/// What crosses a leafnode connection for the sake of one JetStream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Crossing {
+    pub(super) tunnels: bool,
+    pub(super) requests: bool,
+}
+
+/// What a server says of itself before a tunnel.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Introduction {
+    id: String,
+    name: String,
+    cluster: String,
+    jetstream: JetStreamId,
+    /// `None` if only others of its cluster have JetStream.
+    replication: Option<Replication>,
+    max_payload: usize,
+}
+
+/// See the module.
+pub(super) struct Extension {
+    node: Rc<Node>,
+    links: Rc<Links>,
+    started: Instant,
+    /// Whether the hub of a remote is extended, as of the last contact.
+    hubs: RefCell<Vec<(Remote, bool)>>,
+    hub_answered: Notify,
+    /// When the edges of this JetStream have last announced themselves, by their ids.
+    edges: RefCell<BTreeMap<String, Instant>>,
+    tunnels: RefCell<BTreeMap<u64, Tunnel>>,
+}
+
+impl JetStreamId {
+    /// That of this server, or else of its cluster.
+    pub(super) fn of(node: &Node) -> Option<Self> {
+        let (settings, overview) = (node.settings(), node.overview());
+        let own = Info { replication: Replication::of(&settings, overview.meta_group), ..Info::of(&settings) };
+        let servers = [&own].into_iter().chain(&overview.jetstream_members).chain(&overview.last_jetstream_member);
+        let servers = servers.filter(|server| server.has_streams && settings.options.may_replicate());
+        let domain = servers.clone().next()?.domain.clone();
+        let meta_group = servers.filter(|server| server.domain == domain).find_map(services::meta_group);
+        Some(Self { domain, meta_group })
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        self.meta_group.is_some() && self.meta_group == other.meta_group
+    }
+
+    /// Why the two cannot become one, if they cannot.
+    fn obstacle(&self, other: &Self) -> Option<&'static str> {
+        if self.is_same(other) {
+            None
+        } else if self.domain != other.domain {
+            Some("domains differ")
+        } else {
+            self.meta_group.and(other.meta_group).map(|_| "the two were founded apart, and never merge")
+        }
+    }
+}
+
+fn subject_of(server: &str) -> String {
+    format!("{TUNNEL_PREFIX}{server}")
+}
+
+impl Extension {
+    pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
+        let (hubs, hub_answered, edges, tunnels) = Default::default();
+        let this = Rc::new(Self { node, links, started: Instant::now(), hubs, hub_answered, edges, tunnels });
+        this.tell_links();
+        if this.awaits_hub() && this.node.settings().info.jetstream {
+            tracing::info!(
+                "JetStream waits for its hub, which it may extend; jetstream {{ extension_hint: no_extend }} would make it go on alone"
+            );
+        }
+        spawn_local(this.clone().announce());
+        spawn_local(this.clone().listen());
+        this
+    }
+
+    /// Takes what the hub of a remote has said, and returns what may cross there.
+    pub(super) fn follow_hub(&self, remote: &Remote, terms: &Terms) -> Crossing {
+        let (options, own) = (&self.node.settings().options, JetStreamId::of(&self.node));
+        let Some(own) = own.filter(|_| !terms.is_undecided) else { return Crossing::default() };
+        let requests = terms.crossing.requests && terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
+        if !options.extending_remotes().any(|it| it.connects_as(remote)) {
+            return Crossing { tunnels: false, requests };
+        }
+        let obstacle = match &terms.jetstream {
+            None => Some("the hub is no JetStream cluster of Leat 0.2 or later"),
+            Some(_) if !terms.crossing.tunnels => Some("the user is not of the hub's system account"),
+            Some(hub) => own.obstacle(hub).or_else(|| {
+                let has_names =
+                    options.server_name.is_some() && (!options.is_clustered() || options.cluster_name().is_some());
+                (!has_names && options.jetstream.is_some()).then_some("`server_name` or `cluster.name` is not set")
+            }),
+        };
+        let tunnels = obstacle.is_none();
+        if self.is_extended(remote) != Some(tunnels) {
+            match obstacle {
+                None => tracing::info!("Extending JetStream domain {:?} of the hub", own.domain),
+                Some(why) if options.will_extend() => tracing::warn!("JetStream not extended, {why}"),
+                Some(why) => tracing::info!("JetStream not extended, {why}"),
+            }
+            let is_configured = |known: &Remote| options.extending_remotes().any(|it| it.connects_as(known));
+            let mut hubs = self.hubs.borrow_mut();
+            hubs.retain(|(known, _)| is_configured(known) && !known.connects_as(remote));
+            hubs.push((remote.clone(), tunnels));
+            self.hub_answered.notify_one();
+        }
+        Crossing { tunnels, requests }
+    }
+
+    /// `None` before the hub has answered.
+    fn is_extended(&self, remote: &Remote) -> Option<bool> {
+        self.hubs.borrow().iter().find(|(known, _)| known.connects_as(remote)).map(|(_, is_extended)| *is_extended)
+    }
+
+    fn is_edge(&self) -> bool {
+        self.node.settings().options.extending_remotes().any(|remote| self.is_extended(remote) == Some(true))
+    }
+
+    /// Whether it must neither found a JetStream nor serve alone.
+    fn awaits_hub(&self) -> bool {
+        let options = &self.node.settings().options;
+        (options.will_extend() || self.started.elapsed() < HUB_TIMEOUT)
+            && options.extending_remotes().any(|remote| self.is_extended(remote) != Some(false))
+            && self.node.overview().meta_group.is_none()
+    }
+
+    fn tell_links(&self) {
+        let (have_all_answered, extends_hub) = (!self.awaits_hub(), self.is_edge());
+        self.links.follow_leafnodes(Reach { have_all_answered, extends_hub, ..Reach::default() });
+    }
+
+    /// `None` while its routes may yet lead to a JetStream other than the hub's.
+    fn introduction(&self) -> Option<Introduction> {
+        let (settings, overview) = (self.node.settings(), self.node.overview());
+        Some(Introduction {
+            jetstream: JetStreamId::of(&self.node).filter(|it| it.meta_group.is_some() || !overview.awaits_routes)?,
+            id: settings.info.server_id.clone(),
+            name: settings.info.server_name.clone(),
+            cluster: leafnodes::own_cluster(&self.node),
+            replication: Replication::of(&settings, overview.meta_group),
+            max_payload: settings.options.max_payload,
+        })
+    }
+
+    /// The pause doubles from a moment on: the hub's interest follows its answer, and a new meta group lets requests cross.
+    async fn announce(self: Rc<Self>) {
+        let (mut changes, mut reloads) = (self.node.changes(), self.node.reloads());
+        let (mut told, mut due, mut pause) = (None, Instant::now(), ANNOUNCEMENT_INTERVAL);
+        loop {
+            self.tell_links();
+            let own = self.is_edge().then(|| self.introduction()).flatten();
+            if own != told || due <= Instant::now() {
+                own.iter().for_each(|own| own.packet(0, Body::Announce).send(&self.node, ALL));
+                pause = if own == told { ANNOUNCEMENT_INTERVAL.min(2 * pause) } else { ANNOUNCEMENT_INTERVAL / 64 };
+                (told, due) = (own, Instant::now() + pause);
+            }
+            tokio::select! {
+                () = self.hub_answered.notified() => {}
+                Ok(()) = changes.changed() => {}
+                Ok(()) = reloads.changed() => {}
+                () = sleep_until(due), if told.is_some() || self.awaits_hub() => {}
+            }
+        }
+    }
+
+    async fn listen(self: Rc<Self>) {
+        let mut reloads = self.node.reloads();
+        let has_part = self.node.settings().info.jetstream || self.node.overview().leafnode_port.is_some();
+        if !has_part || reloads.wait_for(|settings| settings.options.may_replicate()).await.is_err() {
+            return;
+        }
+        let mut payloads = self.node.subscribe([ALL, &self.node.settings().info.server_id].map(subject_of));
+        while let Some(payload) = payloads.recv().await {
+            Packet::decode(&*payload).into_iter().for_each(|packet| self.receive(packet));
+        }
+    }
+
+    fn receive(self: &Rc<Self>, packet: Packet) {
+        let id = packet.tunnel;
+        let Some(step @ (Body::Announce(json) | Body::Invite(json) | Body::Open(json))) = &packet.body else {
+            let mut tunnels = self.tunnels.borrow_mut();
+            if tunnels.get_mut(&id).is_some_and(|tunnel| !tunnel.receive(packet)) {
+                tunnels.remove(&id);
+            }
+            return;
+        };
+        let Some((own, theirs)) = self.introduction().zip(Introduction::read(json)) else { return };
+        let is_same = own.jetstream.is_same(&theirs.jetstream);
+        // Any voter may come to lead, and has to know observers then.
+        let has_observers = self.node.overview().meta_group.is_some_and(|it| it.1 >= ClusterVersion::OBSERVERS);
+        let invites = if self.is_edge() { is_same && own.id < theirs.id } else { has_observers };
+        match (step, self.connections(&own, &theirs)) {
+            (Body::Announce(_), connections) => {
+                if is_same {
+                    self.note_edge(&theirs.id);
+                }
+                if invites && connections.is_some() {
+                    own.packet(0, Body::Invite).send(&self.node, &theirs.id);
+                }
+            }
+            (Body::Invite(_), Some(connections)) if self.is_edge() => {
+                let id = fastrand::u64(1..);
+                own.packet(id, Body::Open).send(&self.node, &theirs.id);
+                self.open(id, theirs, connections);
+            }
+            (Body::Open(_), Some(connections)) if invites => self.open(id, theirs, connections),
+            (Body::Open(_), _) => Packet::new(id, None).send(&self.node, &theirs.id),
+            _ => {}
+        }
+    }
+
+    fn note_edge(&self, id: &str) {
+        let mut edges = self.edges.borrow_mut();
+        if edges.insert(id.to_owned(), Instant::now()).is_none() {
+            let oldest = edges.values().min().copied().filter(|_| edges.len() > EDGES_MAX);
+            edges.retain(|_, heard| Some(*heard) != oldest);
+            self.node.update(|overview| overview.edges = Arc::new(edges.keys().cloned().collect()));
+        }
+    }
+
+    /// Of the link between the two; `None` unless they need a tunnel and may have one.
+    fn connections(&self, own: &Introduction, theirs: &Introduction) -> Option<usize> {
+        let (here, there) = own.replication.zip(theirs.replication)?;
+        let is_near = own.cluster == theirs.cluster || self.node.overview().gateways.contains_key(&theirs.cluster);
+        let is_new = own.name != theirs.name && !self.links.knows(&theirs.name);
+        let fits = own.jetstream.obstacle(&theirs.jetstream).is_none() && here.shares_version(there);
+        let count = usize::from(here.shards.max(there.shards));
+        (fits && is_new && !is_near && count <= SHARDS_MAX && self.tunnels.borrow().len() < EDGES_MAX).then_some(count)
+    }
+
+    fn open(self: &Rc<Self>, id: u64, theirs: Introduction, connections: usize) {
+        let max_payload = theirs.max_payload.min(self.node.settings().options.max_payload);
+        let (tunnel, sockets) = match Tunnel::new(self.node.clone(), (id, theirs.id.clone()), connections, max_payload)
+        {
+            Ok(ends) => ends,
+            Err(error) => {
+                return tracing::warn!("Error trying to open the replication link to {:?}: {error}", theirs.name);
+            }
+        };
+        self.tunnels.borrow_mut().insert(id, tunnel);
+        let (this, link) = (self.clone(), self.links.adopt_tunnel(theirs.id, theirs.name, sockets));
+        spawn_local(async move {
+            // However it has ended.
+            let _ = link.await;
+            this.tunnels.borrow_mut().remove(&id);
+        });
+    }
+}
+
+impl Introduction {
+    /// Its id becomes part of a subject.
+    fn read(json: &[u8]) -> Option<Self> {
+        let is_id = |id: &str| (1..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        serde_json::from_slice(json).ok().filter(|it: &Self| is_id(&it.id))
+    }
+
+    fn packet(&self, tunnel: u64, step: fn(Vec<u8>) -> Body) -> Packet {
+        Packet::new(tunnel, Some(step(serde_json::to_vec(self).expect("plain strings and numbers always serialise"))))
+    }
+}

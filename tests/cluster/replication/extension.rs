@@ -1,0 +1,160 @@
+//! Leafnodes that share the system account and the domain of their hub are one JetStream with it.
+
+use std::ops::Range;
+
+use async_nats::jetstream::kv;
+use futures_util::StreamExt;
+use serde_json::{Value, json};
+
+use super::{
+    assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, servers_of, texts,
+};
+use crate::support::cluster::{Cluster, ELECTION, preferring};
+use crate::support::js_api::error_of;
+use crate::support::{free_port, skip_on_peer, wait_until};
+
+const HUB: Range<usize> = 0..3;
+
+/// None is started. Each edge is a cluster or a single server, and only `n0` takes leafnodes.
+fn layout(edges: &[usize]) -> Cluster {
+    let (port, count) = (free_port(), HUB.end + edges.iter().sum::<usize>());
+    let mut cluster = Cluster::stopped(&Vec::from_iter([1, 2].into_iter().cycle().take(count)));
+    cluster.settings(0).top += &format!("\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}");
+    HUB.for_each(|number| cluster.settings(number).routes.truncate(HUB.end));
+    let remotes = ["A", "SYS"].map(|it| format!("{{ url: \"nats://{it}:x@127.0.0.1:{port}\", account: {it} }}"));
+    let mut edge = HUB;
+    for &size in edges {
+        edge = edge.end..edge.end + size;
+        for number in edge.clone() {
+            let settings = cluster.settings(number);
+            settings.top += &format!("\nleafnodes {{ reconnect: 1, remotes: [{}] }}", remotes.join(", "));
+            (settings.cluster_name, settings.routes) = ("E", settings.routes[edge.clone()].to_vec());
+            if size == 1 {
+                (settings.cluster, settings.jetstream) = (None, Some("extension_hint: will_extend".to_owned()));
+            }
+        }
+    }
+    cluster
+}
+
+/// The edges come first.
+fn start(edges: &[usize]) -> Cluster {
+    let mut cluster = layout(edges);
+    (0..HUB.end + edges.iter().sum::<usize>()).rev().for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    cluster.up().into_iter().for_each(|number| _ = cluster.caller(number).expect("INFO", &Value::Null));
+    cluster
+}
+
+fn names(cluster: &Cluster, server: usize) -> Value {
+    cluster.caller(server).expect("STREAM.NAMES", &Value::Null)["streams"].clone()
+}
+
+#[test]
+fn streams_lie_where_their_clients_are_and_are_used_from_both_sides() {
+    let cluster = start(&[3]);
+    let [mut at_hub, mut at_edge] = [1, 4].map(|server| cluster.caller(server));
+    assert_eq!(servers_of(&create(&mut at_hub, "H", &json!({}))), [0, 1, 2]);
+    assert_eq!(servers_of(&create(&mut at_edge, "E", &json!({}))), [3, 4, 5]);
+    assert_eq!([1, 4].map(|server| names(&cluster, server)), [json!(["E", "H"]), json!(["E", "H"])]);
+    assert_eq!(error_of(&at_edge.request("STREAM.CREATE.X", &config("X", &json!({"subjects": ["H"]})))), 10065);
+    for (caller, stream) in [(&mut at_hub, "E"), (&mut at_edge, "H")] {
+        fill(caller, stream, 1..=3);
+        create_consumer(caller, stream, "c");
+        assert_eq!(consume(caller, stream, "c"), "1");
+        assert_each_replica_has(&cluster, stream, &texts(1..=3));
+    }
+}
+
+#[test]
+#[tokio::main]
+async fn a_client_of_an_edge_uses_a_bucket_of_another() -> Result<(), async_nats::Error> {
+    skip_on_peer("values do not cross without a domain");
+    let cluster = start(&[1, 1]);
+    let context =
+        async |server: usize| async_nats::connect(cluster[server].url()).await.map(async_nats::jetstream::new);
+    let here = context(3).await?.create_key_value(kv::Config { bucket: "B".into(), ..Default::default() }).await?;
+    assert_eq!(servers_of(&info(&mut cluster.caller(1), "KV_B")), [3]);
+    let there = context(4).await?.get_key_value("B").await?;
+    let mut watch = there.watch("k").await?;
+    assert_eq!([there.put("k", "one".into()).await?, here.put("k", "two".into()).await?], [1, 2]);
+    assert_eq!(watch.next().await.ok_or("the watch has ended")??.key, "k");
+    assert_eq!(there.get("k").await?, Some("two".into()));
+    Ok(())
+}
+
+#[test]
+fn a_stream_moves_between_hub_and_edges() {
+    let cluster = start(&[1, 1]);
+    let mut caller = cluster.caller(1);
+    create(&mut caller, "S", &json!({"num_replicas": 1}));
+    // Several windows of a tunnel.
+    let all = Vec::from_iter((10..30).map(|number| number.to_string().repeat(20_000)));
+    all.iter().for_each(|text| _ = caller.store("S", text));
+    for site in ["n3", "n4", "C"] {
+        caller.expect("STREAM.UPDATE.S", &config("S", &json!({"num_replicas": 1, "placement": {"cluster": site}})));
+        wait_until("it has moved", ELECTION, || {
+            let shown = &info(&mut caller, "S")["cluster"];
+            shown["name"] == site && shown["desired"].is_null() && shown["replicas"].is_null()
+        });
+        assert!(contents(&mut caller, "S") == all, "in {site}");
+    }
+}
+
+#[test]
+fn edges_have_no_vote() {
+    skip_on_peer("they count for its majority");
+    let mut cluster = start(&[1, 1]);
+    assert_eq!(error_of(&cluster.system_caller(3).request("META.LEADER.STEPDOWN", &preferring(3))), 10005);
+    let leader = cluster.await_meta_leader();
+    [3, 4, leader].into_iter().for_each(|server| cluster.kill(server));
+    create(&mut cluster.caller(cluster.await_meta_leader()), "S", &json!({"num_replicas": 2}));
+    cluster.wipe(4);
+    [3, 4, leader].into_iter().for_each(|server| cluster.restart(server));
+    cluster.await_healthy();
+    assert_eq!([3, 4].map(|server| names(&cluster, server)), [json!(["S"]), json!(["S"])]);
+}
+
+#[test]
+fn an_edge_serves_its_streams_without_its_hub_and_catches_up() {
+    let mut cluster = start(&[1]);
+    ["KEPT", "GONE"].iter().for_each(|name| _ = create(&mut cluster.caller(3), name, &json!({"num_replicas": 1})));
+    cluster.kill(0);
+    fill(&mut cluster.caller(3), "KEPT", 1..=2);
+    cluster.kill(3);
+    cluster.caller(cluster.await_meta_leader()).request("STREAM.DELETE.GONE", &Value::Null);
+    cluster.restart(3);
+    fill(&mut cluster.caller(3), "KEPT", 3..=4);
+    cluster.restart(0);
+    cluster.await_healthy();
+    wait_until("the edge has deleted one", ELECTION, || cluster[3].get_json("/jsz")["streams"] == 1);
+    assert_eq!(contents(&mut cluster.caller(1), "KEPT"), texts(1..=4));
+}
+
+#[test]
+fn an_edge_with_another_domain_or_a_cluster_of_its_own_stays_apart() {
+    skip_on_peer("it discards the metadata of the edge");
+    let mut cluster = layout(&[2, 1]);
+    (3..5).for_each(|server| cluster.settings(server).jetstream = Some("extension_hint: no_extend".to_owned()));
+    cluster.settings(5).jetstream = Some("extension_hint: will_extend, domain: edge".to_owned());
+    (0..6).for_each(|server| cluster.restart(server));
+    let streams = [(0, "H"), (3, "E"), (5, "D")];
+    streams.iter().for_each(|(at, name)| _ = create(&mut cluster.caller(*at), name, &json!({"num_replicas": 1})));
+    cluster[5].await_stderr("JetStream not extended, domains differ");
+    for server in 3..5 {
+        cluster.stop(server, libc::SIGTERM);
+        cluster.settings(server).jetstream = Some("extension_hint: will_extend".to_owned());
+        cluster.restart(server);
+        cluster[server].await_stderr("JetStream not extended, the two were founded apart");
+    }
+    streams.iter().for_each(|(at, name)| assert_eq!(names(&cluster, *at), json!([name])));
+}
+
+#[test]
+fn no_client_writes_into_a_tunnel() {
+    skip_on_peer("it has none");
+    let cluster = Cluster::start(&[1, 1]);
+    let mut client = cluster.system_caller(0).client;
+    client.publish("$NRG.LEAT.TO.ALL", "");
+    cluster[0].await_stderr("Publish Violation");
+}
