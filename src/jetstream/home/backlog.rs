@@ -131,6 +131,11 @@ impl Backlog {
         purges
     }
 
+    /// An update that waits may be recorded and outlast a crash, so the consumers should exist as soon as they can.
+    pub(super) fn put_consumers_first(&mut self) {
+        self.waiting.make_contiguous().sort_by_key(|it| !matches!(it, Waiting::Request(it) if it.is_about_consumer));
+    }
+
     fn pop(&mut self) -> Option<Waiting> {
         let waiting = self.waiting.pop_front()?;
         self.set_bytes(self.bytes - waiting.bytes());
@@ -211,12 +216,11 @@ impl Home {
 
     /// Gives the update of a stream its turn behind all that waits.
     pub(super) fn queue_update(&mut self, of: Incarnation) {
-        let waiting = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog.waiting;
-        self.leader.undecided.extend(waiting.is_empty().then_some(of));
-        waiting.retain(|it| !matches!(it, Waiting::Update));
-        // The update may be recorded and outlast a crash, so the consumers should exist as soon as they can.
-        waiting.make_contiguous().sort_by_key(|it| !matches!(it, Waiting::Request(it) if it.is_about_consumer));
-        waiting.push_back(Waiting::Update);
+        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
+        self.leader.undecided.extend(backlog.is_empty().then_some(of));
+        backlog.waiting.retain(|it| !matches!(it, Waiting::Update));
+        backlog.put_consumers_first();
+        backlog.waiting.push_back(Waiting::Update);
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.

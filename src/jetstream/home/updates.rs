@@ -59,14 +59,20 @@ impl Home {
         }
         // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
         if config.subjects != entry.config.subjects {
-            let interim =
-                StreamConfig { retention: entry.config.retention, sealed: entry.config.sealed, ..config.clone() };
+            let StreamConfig {
+                retention, sealed, max_age, discard, deny_delete, deny_purge, allow_rollup_hdrs, ..
+            } = *entry.config;
+            let mut interim = StreamConfig { retention, sealed, ..config.clone() };
+            if config.sealed {
+                interim = StreamConfig { max_age, discard, deny_delete, deny_purge, allow_rollup_hdrs, ..interim };
+            }
             self.reconfigure(context, account, of, interim, entry.revision);
         }
-        let waiting = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake.update;
-        let askers = waiting.take().map(|earlier| earlier.askers).unwrap_or_default();
-        *waiting = Some(Box::new(WaitingUpdate { config, revision, askers }));
+        let intake = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake;
+        let askers = intake.update.take().map(|earlier| earlier.askers).unwrap_or_default();
+        intake.update = Some(Box::new(WaitingUpdate { config, revision, askers }));
         if is_final && revision.is_some() {
+            intake.backlog.put_consumers_first();
             self.leader.held_updates.waits.insert(of, Some(FenceWait::raise(context)));
         } else if is_final {
             self.queue_update(of);
