@@ -294,10 +294,10 @@ impl Shard {
         }
     }
 
-    /// Writes to connections with much output in mid-turn; rings go first here too.
+    /// Writes to connections with much output in mid-turn; rings go first here too. Tells the service what is urgent.
     #[inline(always)]
     pub(super) fn flush_if_large<I: Io>(&mut self, io: &mut I) {
-        if !self.local.large.is_empty() {
+        if !self.local.large.is_empty() || self.local.intake.is_urgent {
             self.flush_large(io);
         }
     }
@@ -307,6 +307,9 @@ impl Shard {
             return;
         }
         self.attend_service(io);
+        if self.local.large.is_empty() {
+            return;
+        }
         self.settle(io);
         self.siblings.ring(io);
         if self.must_keep_silent() {

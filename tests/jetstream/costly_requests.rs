@@ -275,3 +275,16 @@ fn a_crowd_of_consumers_counts_what_comes_and_goes() {
         assert_eq!([&info["num_pending"], &info["num_ack_pending"]], [if name == 0 { 10 } else { 5 }, 0], "{name}");
     }
 }
+
+#[test]
+fn a_purge_keeps_what_is_published_behind_it_on_any_shard() {
+    let server = Config::new(CONFIG).server().shards(2).start();
+    let mut api = JsApi::new(server.requester());
+    for name in (0..16).map(|nth| format!("S{nth}")) {
+        api.create_stream(&name, &json!({"subjects": [name]}));
+        let publish = format!("PUB {name} _JS 0\r\n\r\n");
+        api.0.send(format!("{publish}PUB $JS.API.STREAM.PURGE.{name} _JS 0\r\n\r\n{}", publish.repeat(3)));
+        api.0.next_msgs(5);
+        assert_eq!(api.expect(&format!("STREAM.INFO.{name}"), &Value::Null)["state"]["messages"], 3, "{name}");
+    }
+}

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 
+use super::purpose::orders_publishes;
 use super::{LagState, RouteEvent, ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::parts::append_parts;
@@ -24,6 +25,9 @@ pub(crate) struct Intake {
     /// The service's subscriptions.
     listeners: HashMap<SubSlot, Listener, RandomState>,
     waiting: Waiting,
+    /// A request waits that the service may relay, and the next publish must not reach that shard first.
+    pub(crate) is_urgent: bool,
+    told_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -98,6 +102,7 @@ impl Intake {
         let body = message.body();
         let (headers, payload) = body[..body.len() - 2].split_at(message.header_bytes);
         let (subject, reply) = (message.destination(), message.reply());
+        self.is_urgent |= orders_publishes(subject);
         let shown = if message.to.is_empty() { b"" } else { message.subject };
         let [subject_bytes, shown_bytes, reply_bytes, header_bytes] =
             [subject, shown, reply, headers].map(|part| part.len() as u32);
@@ -144,10 +149,10 @@ impl Intake {
         self.waiting.entries.push(IntakeEntry { source: Source::of_service(0), kind: Kind::Turn, bytes: 0 });
     }
 
-    /// Bytes of what waits, without blocks.
+    /// Bytes of all that has come, without blocks.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.waiting.bytes.len()
+        self.told_bytes + self.waiting.bytes.len()
     }
 
     /// Whether nothing waits.
@@ -160,6 +165,7 @@ impl Intake {
     pub(crate) fn swap(&mut self, empty: &mut Waiting) {
         debug_assert!(empty.entries.is_empty());
         std::mem::swap(&mut self.waiting, empty);
+        (self.is_urgent, self.told_bytes) = (false, self.told_bytes + empty.bytes.len());
     }
 
     /// Frees the buffer, if it is empty.

@@ -130,6 +130,14 @@ pub(crate) fn depends_on_cluster(subject: &[u8]) -> bool {
     })
 }
 
+/// Whether a subject asks JetStream for something that decides what becomes of the publishes before it.
+#[inline]
+pub(super) fn orders_publishes(subject: &[u8]) -> bool {
+    jetstream_call(subject).is_some_and(|call| {
+        ["STREAM.PURGE.", "CONSUMER.CREATE.", "CONSUMER.DURABLE."].iter().any(|it| call.starts_with(it.as_bytes()))
+    })
+}
+
 /// Whether a subject asks a consumer for messages.
 #[inline]
 pub(crate) fn is_pull(subject: &[u8]) -> bool {
