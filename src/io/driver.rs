@@ -97,8 +97,8 @@ pub(crate) enum Order {
     CloseIdle(Sender<usize>),
     /// Work by another configuration; answered with the shard and the number of connections that may stay.
     Reload(Arc<Config>, Option<(Handshakes, Opening)>, Sender<(u16, usize)>),
-    /// Close so many connections, and those above the limits of accounts.
-    CloseExcess(usize),
+    /// All shards have reloaded: resume new accounts; close so many connections, and those above the limits of accounts.
+    FinishReload(usize),
     /// Leave, when the service is stopped if there is one.
     Stop,
 }
@@ -386,9 +386,9 @@ impl Driver {
                 if let Some(handshakes) = handshakes {
                     sockets.set_handshakes(handshakes);
                 }
-                let _ = done.send((shard.id(), shard.reload(sockets, &config)));
+                let _ = done.send((shard.id(), shard.begin_reload(sockets, &config)));
             }
-            Order::CloseExcess(count) => shard.close_excess(sockets, count),
+            Order::FinishReload(count) => shard.finish_reload(sockets, count),
             Order::Stop => self.leave()?,
         }
         Ok(())

@@ -172,7 +172,7 @@ impl Server {
             }
         }
         let mut quotas = quotas.into_iter();
-        self.order_all(|| Order::CloseExcess(quotas.next().unwrap_or(0)));
+        self.order_all(|| Order::FinishReload(quotas.next().unwrap_or(0)));
         excess
     }
 

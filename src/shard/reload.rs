@@ -57,9 +57,28 @@ impl Shard {
         self.open_slots().len()
     }
 
+    /// The same while the other shards do so too. [`Shard::finish_reload`] follows when all have.
+    pub(crate) fn begin_reload<I: Io>(&mut self, io: &mut I, config: &Config) -> usize {
+        let before = self.config.access.clone();
+        let count = self.reload(io, config);
+        if config.shards > 1 {
+            self.pause_for_siblings(&before);
+            self.gather_interest();
+            self.siblings.commit_interest();
+            self.siblings.ring(io);
+        }
+        count
+    }
+
+    pub(crate) fn finish_reload<I: Io>(&mut self, io: &mut I, excess: usize) {
+        self.close_excess(io, excess);
+        self.look(io);
+        self.resume_new_accounts();
+    }
+
     /// Closes `count` connections, whichever, because the server has more than it may; and of each account as many as
     /// it has too many. To be called when all shards know the limits.
-    pub(crate) fn close_excess<I: Io>(&mut self, io: &mut I, count: usize) {
+    fn close_excess<I: Io>(&mut self, io: &mut I, count: usize) {
         self.now = io.now();
         let mut slots = self.open_slots();
         self.rng.shuffle(&mut slots);

@@ -84,6 +84,23 @@ fn a_shard_hears_of_an_account_before_it_knows_it() {
     assert_eq!(pair.heard(old), "", "other accounts hear nothing");
 }
 
+/// The other shard may have a route that wants them.
+#[test]
+fn publishes_of_a_new_account_wait_for_all_shards() {
+    let mut pair = Pair::new(&[("A", "x")]);
+    pair.next(&[("A", "x"), ("B", "x")]);
+    let (core, world) = &mut pair.0.shards[0];
+    core.begin_reload(world, &pair.0.config);
+    let clients = ["A", "B"].map(|user| pair.connect(0, user, "x"));
+    clients.iter().for_each(|client| pair.send(*client, "SUB foo 1\r\nPUB foo 0\r\n\r\n"));
+    assert_eq!(clients.map(|client| pair.heard(client)), ["MSG foo 1 0\r\n\r\n", ""]);
+    pair.reload(1);
+    let (core, world) = &mut pair.0.shards[0];
+    core.finish_reload(world, 0);
+    pair.0.settle();
+    assert_eq!(pair.heard(clients[1]), "MSG foo 1 0\r\n\r\n");
+}
+
 /// While one shard has the new configuration and the other has not, those who stay miss nothing.
 #[test]
 fn between_two_reloads_messages_go_on() {

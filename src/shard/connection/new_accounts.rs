@@ -1,7 +1,8 @@
 //! JetStream requests of an account that is new here are [paused](super::client_pauses) until the other servers have it too.
 //!
 //! A resolver brings an account to each server by itself, often because of a login. The client's first request may be for a
-//! leader elsewhere, and would be lost if that did not listen in the account yet.
+//! leader elsewhere, and would be lost if that did not listen in the account yet. For a moment all its publishes wait:
+//! what other servers want in it is known only once the shards of their connections have it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub(crate) struct NewAccounts {
     /// When one has last reached all servers.
     progress_at: u64,
     checked_at: u64,
+    /// The pauses that last until all shards have the present accounts.
+    local_pauses: Vec<u64>,
 }
 
 impl NewAccounts {
@@ -48,6 +51,22 @@ fn pause_of(account: AccountNo) -> u64 {
 }
 
 impl Shard {
+    /// Pauses the accounts that were not there `before`, until [`Shard::resume_new_accounts`].
+    pub(crate) fn pause_for_siblings(&mut self, before: &AccessTable) {
+        let changed = self.config.access.changed_since(Some(before));
+        let is_new = |account: &AccountNo| before.accounts().get(*account).is_none_or(|it| !it.is_configured());
+        for account in changed.iter().copied().filter(is_new) {
+            let number = pause_of(account) - (1 << u32::BITS);
+            self.client_pauses
+                .begin(number, PausedSubjects { account: Some(account), patterns: [">".to_owned()].into() });
+            self.new_accounts.local_pauses.push(number);
+        }
+    }
+
+    pub(crate) fn resume_new_accounts(&mut self) {
+        std::mem::take(&mut self.new_accounts.local_pauses).into_iter().for_each(|number| self.resume_clients(number));
+    }
+
     /// Pauses those of the `changed` accounts that were not there `before`, or had no JetStream.
     pub(crate) fn pause_new_accounts(&mut self, before: &AccessTable, changed: &[AccountNo]) {
         let servers = self.servers_with_jetstream();
