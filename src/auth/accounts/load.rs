@@ -12,6 +12,8 @@ pub(crate) struct AccountLoad {
     /// How long its clients have waited for rate limits.
     pub(crate) rate_wait_ns: AtomicU64,
     pub(crate) dropped_republishes: AtomicU64,
+    /// By the backlogs of its streams, and in handovers.
+    pub(crate) dropped_messages: AtomicU64,
 }
 
 impl AccountLoad {

@@ -11,6 +11,7 @@ use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
 use super::{Context, Home, Kept};
 use crate::auth::accounts::load::MemoryCharge;
+use crate::base::clock::Tick;
 use crate::base::work::{STEP, TRIFLE, WorkMeter};
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -27,6 +28,7 @@ const LONG_BYTES: usize = WAITING_BYTES_MAX / 16;
 /// A backlog of this size does not suffer for the others of its account. It takes requests although `memory_limit` is reached: they
 /// may be about to free memory.
 const SHORT_BYTES: usize = 64 << 10;
+const WARNING_INTERVAL_NS: i64 = 10_000_000_000;
 
 #[derive(Debug)]
 pub(super) enum Waiting {
@@ -62,6 +64,7 @@ pub(super) struct Backlog {
     /// Of its account, which counts the bytes too.
     usage: Option<Arc<Usage>>,
     charge: MemoryCharge,
+    next_warning: Tick,
 }
 
 impl Drop for Backlog {
@@ -237,8 +240,26 @@ impl Home {
         if backlog.has_room_for(&new, &context.server.budget) {
             self.insert_waiting(context, of, backlog.waiting.len(), new);
         } else {
-            self.refuse_waiting(context, of, &new, &errors::TOO_MANY_REQUESTS);
+            self.overflow(context, of, &new);
         }
+    }
+
+    /// Refuses what finds no room. A sender that has named no reply subject hears nothing, so the operator is told.
+    fn overflow(&mut self, context: &mut Context<'_>, of: Incarnation, waiting: &Waiting) {
+        if matches!(waiting, Waiting::Copy(_)) {
+            return;
+        }
+        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let load = entry.account.and_then(|account| context.server.accounts.load(account));
+        load.iter().for_each(|it| _ = it.dropped_messages.fetch_add(1, Relaxed));
+        if entry.intake.backlog.next_warning <= context.now.tick() {
+            entry.intake.backlog.next_warning = context.now.tick() + WARNING_INTERVAL_NS;
+            let (account, name) = (&entry.account_name, &entry.config.name);
+            tracing::warn!(
+                "Stream '{account} > {name}' drops messages: too many wait for it; publishers should await acknowledgements"
+            );
+        }
+        self.refuse_waiting(context, of, waiting, &errors::TOO_MANY_REQUESTS);
     }
 
     /// For requests that have waited elsewhere, and so are older than the backlog.
@@ -267,7 +288,7 @@ impl Home {
         self.release_updates(context);
         for of in std::mem::take(&mut self.leader.undecided) {
             for purge in self.streams.get_mut(&of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
-                self.refuse_waiting(context, of, &purge, &errors::TOO_MANY_REQUESTS);
+                self.overflow(context, of, &purge);
             }
             let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.waiting.front());
             if first.is_some_and(|first| self.leader.backlog_budget.defers_again(of, first)) {
@@ -395,8 +416,8 @@ mod tests {
     fn the_backlogs_of_an_account_are_long_together() {
         let accounts = Accounts::default();
         let backlog = |account: &str, bytes: usize| {
-            let (usage, charge) = (Some(accounts.usage_of(&account.into())), MemoryCharge::default());
-            let mut backlog = Backlog { waiting: VecDeque::new(), bytes: 0, requests: HashMap::new(), usage, charge };
+            let mut backlog = Backlog::default();
+            backlog.usage.replace(accounts.usage_of(&account.into()));
             backlog.insert(0, request(bytes));
             backlog
         };

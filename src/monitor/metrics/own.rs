@@ -151,6 +151,12 @@ fn accounts(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
         "Stored messages that a bound kept from being republished.",
         dropped,
     )?;
+    let dropped = largest(|it| it.dropped_messages.load(Relaxed));
+    out.counters(
+        "leat_account_dropped_messages",
+        "Publishes and requests that could not wait for their stream.",
+        dropped,
+    )?;
     let waits = largest(|it| it.rate_wait_ns.load(Relaxed)).map(|(labels, ns)| (labels, ns as f64 / 1e9));
     out.counters("leat_account_rate_wait_seconds", "Time that clients have waited for a rate limit.", waits)?;
     let memory = largest(|it| it.memory_bytes() as u64);

@@ -294,6 +294,18 @@ fn consumers_wait_for_no_publishes_once_interest_retention_is_recorded() {
 }
 
 #[test]
+fn what_overflows_a_backlog_is_counted_and_logged() {
+    skip_on_peer("it has other bounds");
+    let (cluster, _) = start_with_keys();
+    let leader = cluster.await_leader("S");
+    let mut caller = cluster.caller(cluster.others(leader)[0]);
+    send_scans(&mut caller, 40_000);
+    caller.client.send("PUB S.last 0\r\n\r\n".repeat(100_000));
+    cluster[leader].await_stderr("Stream 'A > S' drops messages");
+    assert!(cluster[leader].get("/metrics").body.contains("leat_account_dropped_messages_total{account=\"A\"}"));
+}
+
+#[test]
 fn a_server_that_is_stopped_while_its_stream_gets_replicas_answers_paused_clients() {
     skip_on_peer("it stops at once");
     let (mut cluster, update) = start_with_keys();
