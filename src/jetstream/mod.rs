@@ -101,6 +101,7 @@ pub(crate) const API_LEVEL: u32 = 5;
 #[derive(Debug)]
 struct Server {
     options: Arc<Options>,
+    id: String,
     name: String,
     /// The largest message that clients may publish.
     max_payload: usize,

@@ -162,6 +162,7 @@ impl<'a> Instances<'a> {
         });
         let server = Server {
             options: self.options.clone(),
+            id: String::new(),
             name: String::new(),
             max_payload: 0,
             has_scoped_acks: false,

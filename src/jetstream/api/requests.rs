@@ -66,6 +66,15 @@ pub(crate) struct RecoverRequest {
 
 pub(crate) const RECOVER: Members = any(&[("lost", Inner::Any), ("force", Inner::Any)]);
 
+/// How many servers are to be enough for a meta leader.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RescueRequest {
+    pub(crate) quorum_needed: i64,
+}
+
+pub(crate) const RESCUE: Members = any(&[("quorum_needed", Inner::Any)]);
+
 /// What is to be told of a stream.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

@@ -23,7 +23,7 @@
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
-//! | `recovery.rs` | going on without a majority, when an operator says so |
+//! | `recovery.rs`, `rescue.rs` | going on without a majority, when an operator says so |
 //! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
@@ -56,6 +56,7 @@ mod recovery;
 mod relocation;
 mod replicas;
 mod requests;
+mod rescue;
 mod servers;
 mod snapshot;
 mod succession;

@@ -28,10 +28,10 @@ const WARNING: &str = "a lost server that returns with its old store may serve a
 /// What the remaining servers are told if the meta group has no leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Verdict {
-    lost: Vec<ServerId>,
+    pub(super) lost: Vec<ServerId>,
     /// The new members of the meta group.
-    voters: Vec<ServerId>,
-    members_version: u64,
+    pub(super) voters: Vec<ServerId>,
+    pub(super) members_version: u64,
 }
 
 /// What may be lost.

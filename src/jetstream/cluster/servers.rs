@@ -96,10 +96,6 @@ impl Session<'_, '_> {
         status.map(|status| status.members).unwrap_or_default()
     }
 
-    fn meta_members(&self) -> Vec<ServerId> {
-        self.meta_group().into_iter().map(|member| member.id).collect()
-    }
-
     /// The streams that a server has in the end.
     fn streams_of(&self, server: ServerId) -> impl Iterator<Item = &Assignment> {
         let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
@@ -126,7 +122,9 @@ impl Session<'_, '_> {
             "" => *id == ServerId::of(&request.peer),
             peer_id => id.to_string() == peer_id,
         };
-        let known = self.meta_members().into_iter().find(is_named);
+        let known = self.meta_group().into_iter().map(|member| member.id);
+        // After a rescue, the lost ones are taken into the meta group one by one.
+        let known = known.chain(self.draft.directory.servers.keys().copied()).find(is_named);
         known.filter(|id| !self.draft.directory.is_removed(*id)).ok_or(errors::SERVER_NOT_MEMBER)
     }
 
@@ -139,8 +137,10 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn remove_server(&mut self, body: &[u8]) -> Result<(), ApiError> {
-        let (server, mut others) = (self.named_server(body)?, self.meta_members());
-        others.retain(|id| *id != server && !self.draft.directory.is_observer(*id));
+        let (server, directory) = (self.named_server(body)?, &self.draft.directory);
+        let counts = |it: &MemberStatus| it.is_voter || self.peers.is_online(it.id) && !directory.is_observer(it.id);
+        let others =
+            Vec::from_iter(self.meta_group().into_iter().filter(counts).map(|it| it.id).filter(|id| *id != server));
         // One that is online and has yet to leave cannot be counted on. It may be waiting for a dead one to go.
         let is_online = self.peers.is_online(server);
         if is_online && others.iter().any(|id| self.draft.directory.is_removed(*id) && self.peers.is_online(*id)) {

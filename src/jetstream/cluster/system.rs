@@ -31,16 +31,18 @@ enum Request {
     MoveStream,
     CancelMove,
     Recover,
+    Rescue,
 }
 
 /// Subjects behind the prefix of the API, and the types of their answers. The wildcards are an account and a stream.
-const REQUESTS: [(Request, &str, &str); 6] = [
+const REQUESTS: [(Request, &str, &str); 7] = [
     (Request::StepDown, "META.LEADER.STEPDOWN", "meta_leader_stepdown_response"),
     (Request::RemoveServer, "SERVER.REMOVE", "meta_server_remove_response"),
     (Request::EvacuateServer, "SERVER.EVACUATE", "meta_server_evacuate_response"),
     (Request::MoveStream, "ACCOUNT.STREAM.MOVE.*.*", "stream_update_response"),
     (Request::CancelMove, "ACCOUNT.STREAM.CANCEL_MOVE.*.*", "stream_cancel_move_response"),
     (Request::Recover, "META.RECOVER", "meta_recover_response"),
+    (Request::Rescue, "META.RESCUE", "meta_rescue_response"),
 ];
 
 const ELECTED: &[u8] = b"$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
@@ -99,7 +101,7 @@ pub(super) fn announce_removal(desk: &mut Desk<'_>, account: AccountNo, id: Serv
     publish(desk, account, REMOVED, &removed);
 }
 
-fn publish(desk: &mut Desk<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
+pub(super) fn publish(desk: &mut Desk<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
     let payload = serde_json::to_vec(advisory).expect("plain strings and numbers always serialise");
     let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
     desk.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
@@ -116,6 +118,7 @@ impl Cluster {
         let asker = Asker::of_type(passed.account, passed.reply, answer_type);
         let outcome = match &self.leader {
             _ if matches!(request, Request::Recover) => self.asked_to_recover(desk, &asker, passed.payload),
+            _ if matches!(request, Request::Rescue) => return self.asked_to_rescue(desk, &asker, passed.payload),
             None if !self.answers_for_all(desk) => return,
             None => Err(errors::UNAVAILABLE),
             Some(_) if self.is_late(desk, source) => Err(errors::UNAVAILABLE),
@@ -152,7 +155,7 @@ impl Cluster {
             Request::EvacuateServer => session.evacuate_server(body)?,
             Request::RemoveServer if is_given_up => {}
             Request::RemoveServer => session.remove_server(body)?,
-            Request::StepDown | Request::Recover => unreachable!("it is done"),
+            Request::StepDown | Request::Recover | Request::Rescue => unreachable!("it is done"),
         }
         session.post(asker, &done);
         Ok(())

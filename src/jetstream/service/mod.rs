@@ -194,6 +194,7 @@ impl JetStream {
 
     /// Takes over what the configuration says of accounts.
     pub(crate) fn configured(&mut self, now: &Clock, logs: &mut [SharedLog], config: &shard::Config, out: &mut Outbox) {
+        self.server.id.clone_from(&config.info.server_id);
         self.server.name.clone_from(&config.info.server_name);
         self.server.max_payload = config.max_payload;
         self.server.has_scoped_acks = config.has_scoped_acks;

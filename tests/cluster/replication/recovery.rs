@@ -201,3 +201,24 @@ fn all_servers_can_be_killed_at_once() {
     cluster.caller(2).store("MEMORY", "new");
     assert_each_replica_has(&cluster, "MEMORY", &["new".to_owned()]);
 }
+
+#[test]
+fn a_rescue_gives_the_last_server_a_meta_leader_that_removes_the_others() {
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let last = number_of(&create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}))["cluster"]["leader"])
+        .expect("a name");
+    fill(&mut cluster.caller(last), "S", 1..=3);
+    cluster.await_healthy();
+    let (mut operator, lost) = (cluster.system_caller(last), cluster.others(last));
+    let mut rescue = |quorum: i64| error_of(&operator.request("META.RESCUE", &json!({"quorum_needed": quorum})));
+    assert_eq!(rescue(1), 10224);
+    lost.iter().for_each(|server| cluster.kill(*server));
+    assert_eq!([-1, 0, 3].map(&mut rescue), [10224; 3]);
+    wait_until("it knows that it has no leader", ELECTION, || rescue(1) == 0);
+    assert_eq!(cluster.await_meta_leader(), last);
+    for server in lost {
+        operator.expect("SERVER.REMOVE", &json!({"peer": format!("n{server}")}));
+    }
+    create(&mut cluster.caller(last), "T", &json!({"num_replicas": 1}));
+    assert_eq!(contents(&mut cluster.caller(last), "S"), texts(1..=3));
+}
