@@ -397,7 +397,9 @@ impl Home {
         let first_seq = Some(context.draft(of).config().first_seq);
         entry.revision = revision;
         let record = StreamRecord { config: &config, ..entry.record() };
-        let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
+        let engine = config.engine(first_seq);
+        assert!(engine.validate().is_ok(), "no replica and no restart could read {engine:?}");
+        let operation = Operation::UpdateStream { of, config: engine, meta: &record.encode() };
         let pending = context.store.force(context.now, operation).after;
         context.store.set_compression(of, config.is_compressed());
         let old = std::mem::replace(&mut entry.config, Arc::new(config));

@@ -59,12 +59,10 @@ impl Home {
         }
         // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
         if config.subjects != entry.config.subjects {
-            let StreamConfig {
-                retention, sealed, max_age, discard, deny_delete, deny_purge, allow_rollup_hdrs, ..
-            } = *entry.config;
+            let StreamConfig { retention, sealed, deny_delete, deny_purge, allow_rollup_hdrs, .. } = *entry.config;
             let mut interim = StreamConfig { retention, sealed, ..config.clone() };
             if config.sealed {
-                interim = StreamConfig { max_age, discard, deny_delete, deny_purge, allow_rollup_hdrs, ..interim };
+                interim = StreamConfig { deny_delete, deny_purge, allow_rollup_hdrs, ..interim };
             }
             self.reconfigure(context, account, of, interim, entry.revision);
         }

@@ -294,6 +294,14 @@ fn consumers_wait_for_no_publishes_once_interest_retention_is_recorded() {
 }
 
 #[test]
+fn a_seal_that_waits_may_change_subjects_and_limits_too() {
+    let cluster = start("");
+    let more = json!({"subjects": ["T"], "sealed": true, "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});
+    assert_eq!(cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &more))["config"]["sealed"], true);
+    cluster.await_current("S");
+}
+
+#[test]
 fn what_overflows_a_backlog_is_counted_and_logged() {
     skip_on_peer("it has other bounds");
     let (cluster, _) = start_with_keys();
