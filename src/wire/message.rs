@@ -168,17 +168,19 @@ pub(crate) fn push_arguments(out: &mut Vec<u8>, reply: &[u8], header_text: &[u8]
     out.extend_from_slice(b"\r\n");
 }
 
+/// How the headers of the status 503 begin.
+pub(crate) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\nNats-Subject: ";
+
 /// The status 503 that answers a request without responders, as arguments and body behind `MSG reply sid`:
 /// `(header_bytes, argument_bytes)`.
 pub(crate) fn push_no_responders(out: &mut Vec<u8>, subject: &[u8]) -> (usize, usize) {
-    const FIXED: &[u8] = b"NATS/1.0 503\r\nNats-Subject: ";
-    let header_bytes = FIXED.len() + subject.len() + 4;
+    let header_bytes = NO_RESPONDERS.len() + subject.len() + 4;
     let start = out.len();
     let mut digits = itoa::Buffer::new();
     let text = digits.format(header_bytes).as_bytes();
     push_arguments(out, &[], text, text);
     let argument_bytes = out.len() - start;
-    out.extend_from_slice(FIXED);
+    out.extend_from_slice(NO_RESPONDERS);
     out.extend_from_slice(subject);
     out.extend_from_slice(b"\r\n\r\n\r\n");
     (header_bytes, argument_bytes)

@@ -244,3 +244,22 @@ fn equal_parts_of_a_republished_message_pass_two_more_hops(shards: usize) {
         wait_until("the third hop drops all but 16", PATIENCE, counted);
     }
 }
+
+#[test]
+fn no_responders_names_the_subject_that_an_importer_has_sent() {
+    let text = r#"
+        jetstream { store_dir: jetstream }
+        accounts {
+          A { jetstream: enabled, exports: [{service: "$JS.API.>"}] }
+          B { users: [{user: b, password: x}], imports: [{service: {account: A, subject: "$JS.API.>"}, to: "a.API.>"}] }
+        }
+        no_auth_user: b
+    "#;
+    let server = Config::new(text).server().start();
+    let mut client = server.requester();
+    client.send("SUB inbox 1\r\nPUB a.API.CONSUMER.MSG.NEXT.S.c inbox 0\r\n\r\n");
+    assert_eq!(
+        client.next_msg().headers,
+        Some("NATS/1.0 503\r\nNats-Subject: a.API.CONSUMER.MSG.NEXT.S.c\r\n\r\n".into())
+    );
+}

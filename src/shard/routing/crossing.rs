@@ -103,6 +103,8 @@ struct Asked {
     exported: Arc<str>,
     /// Each side may see who the other one is.
     share: bool,
+    /// The subject as the client has sent it, if it was renamed for JetStream: a status 503 of that names the new one.
+    sent: Option<Arc<[u8]>>,
 }
 
 impl Awaited {
@@ -625,6 +627,12 @@ impl Shard {
                 continue;
             }
             let (id, mut reply) = self.await_answer(account, service, message.reply());
+            if subject.starts_with(b"$JS.")
+                && subject != message.destination()
+                && let Some(request) = self.awaited.by_id.get_mut(&id)
+            {
+                request.service.sent = Some(message.destination().into());
+            }
             // The server's own documents are not measured: one could cause the next, without end.
             let is_measured = service.latency.is_some()
                 && !self.local.tracer.is_only()
@@ -714,7 +722,7 @@ impl Shard {
     ) -> Vec<u8> {
         let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
         let (answering, expires) = (service.to, self.now.saturating_add(timeout_ns));
-        let service = Asked { exported: service.exported.clone(), share: service.share };
+        let service = Asked { exported: service.exported.clone(), share: service.share, sent: None };
         let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
         self.awaited.add(id, self.now, request)
     }
@@ -850,7 +858,15 @@ impl Shard {
             let id = self.request_id(account, message.reply());
             self.awaited.add(id, now, request)
         });
-        let answer = Owned::renamed(message, back.as_deref());
+        let is_status = || {
+            back.is_none()
+                && message.header_bytes == message.size()
+                && message.body().starts_with(message::NO_RESPONDERS)
+        };
+        let answer = match service.sent.as_deref().filter(|_| is_status()) {
+            Some(sent) => Owned::no_responders(sent),
+            None => Owned::renamed(message, back.as_deref()),
+        };
         let answer = answer.message(message.subject, message.to).redirected(&reply);
         // The requester chose the reply subject, and the responder has no rights in that account.
         let purpose = publisher.origin.purpose_in_cluster().filter(|purpose| *purpose == Purpose::Reply);
@@ -917,6 +933,12 @@ impl Owned {
             Tail::Joined(_) => None,
         };
         Self::new(message.header_bytes, message.body(), block, reply)
+    }
+
+    fn no_responders(subject: &[u8]) -> Self {
+        let mut tail = Vec::new();
+        let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
+        Self::with_body(tail.split_off(argument_bytes), header_bytes, b"")
     }
 
     /// The message with another reply, and with a header field that says who asks.
