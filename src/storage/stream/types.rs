@@ -87,8 +87,8 @@ pub struct Checks<'a> {
     pub(crate) last_seq: Option<u64>,
     /// The last message of the stream must have been published with the id of this hash.
     pub(crate) last_id: Option<u128>,
-    /// A duplicate is recognised as one whatever sequence numbers it expects.
-    pub(crate) waived_for_duplicate: bool,
+    /// The order of nats-server's replicated streams: a duplicate first, and then what is about the stream before what is about a subject.
+    pub(crate) is_replicated: bool,
 }
 
 /// See [`Checks::last_subject_seq`].

@@ -338,10 +338,9 @@ impl Home {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
-        // No update changes these, which has an error of its own.
-        let policies = |config: &ConsumerConfig| (config.ack_policy, config.deliver_policy);
+        // What no update may change has an error of its own.
         let is_refused =
-            !config.copies() && known.is_some_and(|key| policies(&self.consumers[&key].config) != policies(config));
+            !config.copies() && known.is_some_and(|key| self.consumers[&key].config.check_update(config).is_err());
         if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
             work::count_undivided(4 * entry.consumers.len() * config.filter_subjects.len().max(1));
             config.check_work_queue(others())?;

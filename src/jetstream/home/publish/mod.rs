@@ -282,7 +282,7 @@ impl Home {
         }
         let (mut message, objection) = entry.inbound(context, of, &publish, &said)?;
         // Who repeats a compare-and-set after a failover has outdated its expectation.
-        message.checks.waived_for_duplicate = entry.config.replicas() > 1;
+        message.checks.is_replicated = entry.config.replicas() > 1;
         let admitted = match self.append(context, of, Messages::One(&message), Origin::Client) {
             Ok(admitted) if admitted.duplicate => return Ok((admitted, None)),
             Ok(admitted) => admitted,
@@ -572,7 +572,7 @@ fn checks_of<'a>(said: &PublishHeaders<'a>, subject: &'a [u8]) -> Checks<'a> {
         last_subject_seq: said.expected_last_subject_seq.map(|seq| SubjectSeq { filter, seq }),
         last_seq: said.expected_last_seq,
         last_id: said.expected_last_id.map(hash),
-        waived_for_duplicate: false,
+        is_replicated: false,
     }
 }
 

@@ -192,17 +192,20 @@ impl Decider<'_> {
         let checks = &message.checks;
         let id = message.id.filter(|_| self.draft.config.duplicate_window > 0);
         let original = id.and_then(|id| self.original(now, id));
-        if let Some(seq) = original.filter(|_| checks.waived_for_duplicate) {
+        if let Some(seq) = original.filter(|_| checks.is_replicated) {
             return Ok(Passed::Duplicate { seq });
         }
-        if let Some(expected) = &checks.last_subject_seq {
+        let last = self.draft.last + ahead.map_or(0, |ahead| ahead.count);
+        let expects_other_last = checks.last_seq.is_some_and(|expected| expected != last);
+        if let Some(expected) =
+            checks.last_subject_seq.as_ref().filter(|_| !(expects_other_last && checks.is_replicated))
+        {
             let last = self.last_matching(expected.filter, ahead)?;
             if last != expected.seq {
                 return Err(RefusalReason::LastSubjectSeq { last });
             }
         }
-        let last = self.draft.last + ahead.map_or(0, |ahead| ahead.count);
-        if checks.last_seq.is_some_and(|expected| expected != last) {
+        if expects_other_last {
             return Err(RefusalReason::LastSeq { last });
         }
         if let Some(id) = id {
@@ -285,7 +288,7 @@ impl Decider<'_> {
         }
         let is_barred = replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing;
         // In a batch nats-server names the limits of the whole stream first.
-        if is_barred && ahead.is_none() {
+        if is_barred && ahead.is_none() && !message.checks.is_replicated {
             return Err(RefusalReason::MaxPerSubject);
         }
         let replaces = replaces && !is_barred;

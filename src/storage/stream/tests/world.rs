@@ -378,7 +378,7 @@ impl World {
             last_seq: matches!(check, 1 | 2).then(|| near(self.model.last)),
             last_subject_seq: matches!(check, 3..=6).then_some(SubjectSeq { filter, seq: near(last_of) }),
             last_id: (*check == 7).then_some(self.model.last_id).flatten(),
-            waived_for_duplicate: false,
+            is_replicated: false,
         };
         let (payload, headers) = (vec![0; *payload], vec![0; *headers]);
         let message = Inbound {
