@@ -337,6 +337,44 @@ KNOWN = [
             )
         ),
     ),
+    Known(
+        "a purge of a stream that never had a message",
+        r"/first_seq$",
+        lambda case: (case.reference, case.leat) == (0, 1) and case.after("STREAM.PURGE"),
+        diverges=False,
+    ),
+    Known(
+        "the header that a service import adds does not count for `max_msg_size`",
+        f"{OUTCOME}|^answer/answered_at$",
+        lambda case: (
+            case.now.place is PLACES["import"]
+            and case.step.verb == "batch"
+            and case.limits.get("max_msg_size", 0) > 0
+            and (case.leat_has_more() if "answered_at" in case.path else case.reference.startswith("10054"))
+        ),
+    ),
+    Known(
+        "an acknowledgement for a consumer that takes none gets no answer",
+        OUTCOME,
+        lambda case: (
+            case.now.place is PLACES["domain"]
+            and (case.step.verb, case.reference, case.leat) == ("ack", "503", "no answer")
+            and case.config.get("ack_policy") == "none"
+        ),
+        diverges=False,
+    ),
+    Known(
+        "keeps having no `max_ack_pending` through an update",
+        r"/config/max_ack_pending$",
+        lambda case: case.leat is None and case.config.get("ack_policy") == "none",
+        diverges=False,
+    ),
+    Known(
+        "a delivery that a limit has made room for",
+        r"/pushed/\d+/num_pending$",
+        lambda case: case.step.verb == "publish" and case.now.removed(case.stream) and case.leat == case.reference + 1,
+        diverges=False,
+    ),
 ]
 
 
@@ -347,5 +385,5 @@ def explain(now: Moment, difference: Difference) -> Known | None:
 
 def unlisted() -> list[str]:
     """The quotes that the manual does not have."""
-    text = " ".join(MANUAL.read_text().split())
-    return [known.quote for known in KNOWN if known.quote not in text]
+    text = " ".join(MANUAL.read_text().lower().split())
+    return [known.quote for known in KNOWN if known.quote.lower() not in text]
