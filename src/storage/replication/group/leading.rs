@@ -24,6 +24,9 @@ use crate::storage::replication::message::{Body, Message};
 use crate::storage::replication::timing::{ABSENCE_NS, ELECTION_NS, HEARTBEAT_NS, MINORITY_NS, next_multiple};
 use crate::storage::rules::{Rule, broken};
 
+/// A follower in another region is always a round trip behind a busy leader, which may be so many heartbeats.
+pub(super) const DISTANT_HEARTBEATS: usize = 8;
+
 #[derive(Debug)]
 pub(super) struct Leading {
     term: u64,
@@ -32,8 +35,8 @@ pub(super) struct Leading {
     pub(super) followers: SmallVec<[Follower; 2]>,
     /// `None` while asleep, and until the first visit after that.
     heartbeat_at: Option<Tick>,
-    /// The commit index at the last heartbeat.
-    earlier_commit: u64,
+    /// The commit index at the last heartbeats, the latest first.
+    earlier_commits: [u64; DISTANT_HEARTBEATS],
     /// The number of the latest wish to sleep, and whether it still stands.
     sleep: u64,
     wants_sleep: bool,
@@ -72,7 +75,7 @@ impl Leading {
             serves: false,
             followers: SmallVec::new(),
             heartbeat_at: None,
-            earlier_commit: 0,
+            earlier_commits: [0; DISTANT_HEARTBEATS],
             sleep: 0,
             wants_sleep: false,
             is_asleep: false,
@@ -205,10 +208,15 @@ impl Group {
 
     /// Whether a follower is present, and at most a heartbeat behind.
     pub(super) fn keeps_up(&self, now: Tick, links: &Links, id: ServerId) -> bool {
+        self.is_within(now, links, id, 1)
+    }
+
+    /// The same for so many heartbeats.
+    pub(super) fn is_within(&self, now: Tick, links: &Links, id: ServerId, heartbeats: usize) -> bool {
         let Some(leading) = &self.leading else { return false };
         let follower = leading.followers.iter().find(|follower| follower.id == id);
         follower.is_some_and(|follower| follower.transfer.is_none() && self.is_present(now, links, follower))
-            && self.node.matched(id) >= leading.earlier_commit.max(1)
+            && self.node.matched(id) >= *leading.earlier_commits[..heartbeats].iter().rfind(|it| **it > 0).unwrap_or(&1)
     }
 
     /// The visit of a leader.
@@ -305,13 +313,14 @@ impl Group {
         leading.wants_sleep &= is_idle;
         leading.is_asleep = is_asleep;
         if is_asleep {
-            (leading.heartbeat_at, leading.earlier_commit) = (None, self.node.commit());
+            (leading.heartbeat_at, leading.earlier_commits) = (None, [self.node.commit(); DISTANT_HEARTBEATS]);
             return;
         }
         let next = next_multiple(cx.now, HEARTBEAT_NS);
         if *leading.heartbeat_at.get_or_insert(next) <= cx.now {
             leading.sleep += u64::from(is_idle && !leading.wants_sleep);
-            (leading.wants_sleep, leading.heartbeat_at, leading.earlier_commit) =
+            leading.earlier_commits.rotate_right(1);
+            (leading.wants_sleep, leading.heartbeat_at, leading.earlier_commits[0]) =
                 (is_idle, Some(next), self.node.commit());
             leading.followers.iter_mut().for_each(|follower| _ = follower.unanswered_since.get_or_insert(cx.now));
             self.node.send_heartbeats();

@@ -15,6 +15,7 @@
 //! The members name the goal that they were made for. A later leader that has heard only of an earlier goal changes nothing,
 //! so a server that a reached goal lacks may delete its replica.
 
+use super::leading::DISTANT_HEARTBEATS;
 use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
@@ -172,7 +173,7 @@ impl Group {
         if !is_recorded || goal.number < members.goal && !broken(Rule::EarlierGoalPursued) {
             return Move::Wait;
         }
-        let keeps_up = |id| id == me || self.keeps_up(cx.now, &cx.common.links, id);
+        let keeps_up = |id| id == me || self.is_within(cx.now, &cx.common.links, id, DISTANT_HEARTBEATS);
         let changed = |server, standing| {
             let others = |servers: &[ServerId]| Vec::from_iter(servers.iter().copied().filter(|id| *id != server));
             let (mut voters, mut learners) = (others(&members.voters), others(&members.learners));
