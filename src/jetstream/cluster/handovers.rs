@@ -189,7 +189,13 @@ impl Handovers {
     }
 
     /// Returns the groups that may yield now. The other servers have to know by now what is led here: that news ends a pause.
-    pub(super) fn take_ready(&mut self, desk: &mut Desk<'_>, peers: &Peers, is_meta_leader_busy: bool) -> Vec<u64> {
+    pub(super) fn take_ready(
+        &mut self,
+        desk: &mut Desk<'_>,
+        directory: &Directory,
+        peers: &Peers,
+        is_meta_leader_busy: bool,
+    ) -> Vec<u64> {
         if desk.server.membership.version < ClusterVersion::PAUSES {
             return self.planned.drain(..).map(|(number, _)| number).collect();
         }
@@ -199,8 +205,8 @@ impl Handovers {
                 &if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) },
                 desk.out,
             );
-            // A hub pauses its leafnodes itself.
-            let is_needed = |id: &ServerId| !peers.is_observer(*id) || peers.is_observer(peers.me);
+            // For its own streams a hub pauses its leafnodes itself.
+            let is_needed = |id: &ServerId| !peers.is_observer(*id) || is_on_edge(directory, number);
             let awaited =
                 peers.hellos().map(|(id, _)| id).filter(|id| is_needed(id) && !self.silent.contains(id)).collect();
             self.own.insert(
@@ -268,5 +274,10 @@ fn subjects_of(desk: &Desk<'_>, directory: &Directory, number: u64) -> PausedSub
         None if number == META_GROUP => listening::of_meta_leader(server),
         None => Vec::new(),
     };
-    PausedSubjects { account, patterns: patterns.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect() }
+    let patterns = patterns.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect();
+    PausedSubjects { account, patterns, spares_leafnodes: is_on_edge(directory, number) }
+}
+
+fn is_on_edge(directory: &Directory, number: u64) -> bool {
+    directory.assignment(number).is_some_and(|stream| stream.servers.iter().any(|id| directory.is_observer(*id)))
 }

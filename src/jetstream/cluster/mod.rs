@@ -833,7 +833,7 @@ impl Cluster {
         }
         let is_busy =
             has_requests || !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
-        for number in self.handovers.take_ready(desk, &self.peers, is_busy) {
+        for number in self.handovers.take_ready(desk, &self.directory, &self.peers, is_busy) {
             self.continue_handover(desk, number);
         }
         if self.replicas.has_been_current() {

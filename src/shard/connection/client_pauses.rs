@@ -21,6 +21,14 @@ pub(crate) struct PausedSubjects {
     /// `None` for all.
     pub(crate) account: Option<AccountNo>,
     pub(crate) patterns: BTreeSet<String>,
+    /// The subscriber may turn up behind one of them, and nothing is sent back to where it came from.
+    pub(crate) spares_leafnodes: bool,
+}
+
+impl PausedSubjects {
+    pub(crate) fn of(account: Option<AccountNo>, pattern: &str) -> Self {
+        Self { account, patterns: [pattern.to_owned()].into(), spares_leafnodes: false }
+    }
 }
 
 #[derive(Debug)]
@@ -109,6 +117,9 @@ impl Shard {
         let mapped = access.account(conn.account).mappings().and_then(|mappings| mappings.map(subject, &mut |_| 0));
         let number = self.client_pauses.find(access, conn.account, mapped.as_deref().unwrap_or(subject), IMPORTS_MAX);
         let Some(pause) = number.and_then(|number| self.client_pauses.pauses.get_mut(&number)) else { return false };
+        if pause.subjects.spares_leafnodes && conn.neighbour.is_some() {
+            return false;
+        }
         pause.clients.push((slot, conn.cid));
         conn.suspensions += 1;
         conn.begin_read_ahead();

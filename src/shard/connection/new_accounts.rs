@@ -57,8 +57,7 @@ impl Shard {
         let is_new = |account: &AccountNo| before.accounts().get(*account).is_none_or(|it| !it.is_configured());
         for account in changed.iter().copied().filter(is_new) {
             let number = pause_of(account) - (1 << u32::BITS);
-            self.client_pauses
-                .begin(number, PausedSubjects { account: Some(account), patterns: [">".to_owned()].into() });
+            self.client_pauses.begin(number, PausedSubjects::of(Some(account), ">"));
             self.new_accounts.local_pauses.push(number);
         }
     }
@@ -82,7 +81,7 @@ impl Shard {
                 && self.is_missing_on_any(account, &servers)
                 && self.new_accounts.paused_since.insert(account, self.now).is_none()
             {
-                let subjects = PausedSubjects { account: Some(account), patterns: ["$JS.>".to_owned()].into() };
+                let subjects = PausedSubjects::of(Some(account), "$JS.>");
                 self.client_pauses.begin(pause_of(account), subjects);
             }
         }

@@ -151,7 +151,7 @@ mod tests {
         let mut rig = Rig::new(options, 1, 2);
         let subscriber = rig.connect(0, "CONNECT {\"verbose\":false}\r\nSUB * 1\r\n");
         let (leaf, _events) = rig.adopt(0, "edge", leaf_role(AccountNo(0), "E", false));
-        rig.shards[0].0.client_pauses.begin(1, PausedSubjects { account: None, patterns: ["0".into()].into() });
+        rig.shards[0].0.client_pauses.begin(1, PausedSubjects::of(None, "0"));
         let messages = |verb: &str, sid: &str| {
             let payload = "x".repeat(60_000);
             String::from_iter((0..100).map(|subject| format!("{verb} {subject} {sid}60000\r\n{payload}\r\n")))
@@ -183,7 +183,7 @@ mod tests {
         let mut rig = Rig::new(&Options::default(), 1, 2);
         let [subscriber, client] =
             ["SUB a 1\r\n", ""].map(|more| rig.connect(0, &format!("CONNECT {{\"verbose\":false}}\r\n{more}")));
-        rig.shards[0].0.client_pauses.begin(1, PausedSubjects { account: None, patterns: ["a".into()].into() });
+        rig.shards[0].0.client_pauses.begin(1, PausedSubjects::of(None, "a"));
         rig.send(client, &format!("PUB a 400000\r\n{}\r\n", "x".repeat(400_000)).repeat(3));
         let (shard, world) = &mut rig.shards[0];
         world.socket(client.1).has_ended = true;
