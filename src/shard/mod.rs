@@ -272,6 +272,7 @@ pub struct ServerState {
     buckets: Buckets,
     /// The id of JetStream's meta group and its version, which other servers are told.
     pub(crate) meta_group: tokio::sync::watch::Sender<Option<(u32, ClusterVersion)>>,
+    pub(crate) admission: tokio::sync::watch::Sender<Option<service::Admission>>,
 }
 
 impl ServerState {
@@ -289,6 +290,7 @@ impl ServerState {
             arrivals: Arrivals::default(),
             buckets: Buckets::default(),
             meta_group: Default::default(),
+            admission: Default::default(),
         }
     }
 

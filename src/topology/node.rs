@@ -90,14 +90,19 @@ impl Node {
         update(&self.overview, &self.shards, change);
     }
 
-    /// Keeps the id of JetStream's meta group in the overview, from now on.
+    /// Keeps what JetStream tells of its meta group in the overview, from now on.
     pub(super) fn follow_meta_group(self: &Rc<Self>) {
-        let (node, mut ids) = (self.clone(), self.shards.state.meta_group.subscribe());
-        let take = move |id| node.update(|overview| overview.meta_group = id);
-        take(*ids.borrow_and_update());
+        self.follow(self.shards.state.meta_group.subscribe(), |overview| &mut overview.meta_group);
+        self.follow(self.shards.state.admission.subscribe(), |overview| &mut overview.admission);
+    }
+
+    fn follow<T: Clone + 'static>(self: &Rc<Self>, mut values: watch::Receiver<T>, field: fn(&mut Overview) -> &mut T) {
+        let node = self.clone();
+        let take = move |value| node.update(|overview| *field(overview) = value);
+        take(values.borrow_and_update().clone());
         spawn_local(async move {
-            while ids.changed().await.is_ok() {
-                take(*ids.borrow_and_update());
+            while values.changed().await.is_ok() {
+                take(values.borrow_and_update().clone());
             }
         });
     }

@@ -9,7 +9,7 @@ use super::settings::Settings;
 use crate::base::cluster_version::ClusterVersion;
 use crate::config::Options;
 use crate::shard::neighbours::handover::ClusterNotice;
-use crate::shard::service::Roster;
+use crate::shard::service::{Admission, Roster};
 
 /// This server's place among the others. URLs are `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub(crate) struct Overview {
     pub(super) awaits_routes: bool,
     /// The id of the meta group of which this server has a replica, and its version.
     pub(super) meta_group: Option<(u32, ClusterVersion)>,
+    /// `None` until JetStream has read its store.
+    pub(super) admission: Option<Admission>,
     /// The ids of the servers that [extend](super::extension) the JetStream of this cluster.
     pub(super) edges: Arc<BTreeSet<String>>,
     /// The other clusters by name, configured or learnt of.

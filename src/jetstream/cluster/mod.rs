@@ -110,7 +110,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
-use crate::shard::service::{Interest, Outbox, Roster, Source};
+use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
@@ -308,6 +308,7 @@ pub(super) struct Cluster {
     seat: Seat,
     /// The version that the shard has been told with its id.
     announced: Option<ClusterVersion>,
+    admission: Option<Admission>,
     /// What is committed, and how far that has been read.
     directory: Directory,
     watch: ValueWatch,
@@ -377,6 +378,7 @@ impl Cluster {
             replica,
             seat: Seat::default(),
             announced: None,
+            admission: None,
             directory: Directory::default(),
             watch: ValueWatch::default(),
             listens_to_system: false,
@@ -996,6 +998,10 @@ impl Cluster {
         let (me, version) = (self.peers.me, self.directory.version);
         if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.replace(version) != Some(version)) {
             desk.out.announce_meta_group(cluster, version);
+        }
+        let admission = Admission { serves_alone: self.founding.may_serve_alone(), voters: self.directory.voters() };
+        if self.admission.replace(admission.clone()).is_none_or(|told| told != admission) {
+            desk.out.set_admission(admission);
         }
         let fault = self.find_fault(desk);
         if let Some(fault) = fault.as_ref().filter(|_| fault != self.fault) {

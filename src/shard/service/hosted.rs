@@ -410,6 +410,7 @@ impl Shard {
                 ServiceAction::AnnounceMetaGroup(id, version) => {
                     _ = self.shared.meta_group.send_replace(Some((id, version)))
                 }
+                ServiceAction::SetAdmission(it) => _ = self.shared.admission.send_replace(Some(it.clone())),
                 ServiceAction::SteerClock(steering) => hosted.clock.steer(steering),
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);

@@ -59,6 +59,7 @@ pub use outbox::Outbox;
 pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
+pub(crate) use roster::Admission;
 pub use roster::{Peer, Roster};
 
 pub(crate) use crate::shard::connection::client_pauses::PausedSubjects;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{LeaderChange, Purpose, Source, Subscription};
+use super::{Admission, LeaderChange, Purpose, Source, Subscription};
 use crate::auth::AccountNo;
 use crate::base::clock::Steering;
 use crate::base::cluster_version::ClusterVersion;
@@ -47,6 +47,7 @@ enum RecordedAction {
     Frame { to: ServerId, frame_bytes: u32 },
     PingRoutes(u64),
     AnnounceMetaGroup(u32, ClusterVersion),
+    SetAdmission(Box<Admission>),
     SteerClock(Steering),
     Stall { source: Source, millis: u8 },
     SetSuspended { source: Source, is_on: bool },
@@ -92,11 +93,15 @@ pub(crate) enum ServiceAction<'a> {
         said: &'a [u8],
     },
     /// Send a frame to a peer.
-    Frame { to: ServerId, frame: &'a [u8] },
+    Frame {
+        to: ServerId,
+        frame: &'a [u8],
+    },
     /// Send a PING on each route of this shard.
     PingRoutes(u64),
     /// Tell other servers that this one is in the meta group with this id, and of this version.
     AnnounceMetaGroup(u32, ClusterVersion),
+    SetAdmission(&'a Admission),
     /// Have the service's clock go by another calendar.
     SteerClock(Steering),
     /// Read a connection more slowly.
@@ -107,7 +112,10 @@ pub(crate) enum ServiceAction<'a> {
         millis: u8,
     },
     /// Stop reading a connection, or undo that.
-    SetSuspended { source: Source, is_on: bool },
+    SetSuspended {
+        source: Source,
+        is_on: bool,
+    },
     /// Have the clients of this shard wait that publish to these subjects.
     PauseClients(u64, &'a PausedSubjects),
     /// End the pause with this number.
@@ -117,13 +125,32 @@ pub(crate) enum ServiceAction<'a> {
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
-    Unsubscribe { account: AccountNo, tag: u64, pattern: &'a [u8] },
+    Unsubscribe {
+        account: AccountNo,
+        tag: u64,
+        pattern: &'a [u8],
+    },
     /// Begin, or cease, to tell the service who listens to a subject.
-    Watch { account: AccountNo, subject: &'a [u8], is_on: bool },
+    Watch {
+        account: AccountNo,
+        subject: &'a [u8],
+        is_on: bool,
+    },
     /// Answer a request as if nobody listened to its subject.
-    Refuse { account: AccountNo, source: Source, subject: &'a [u8], reply: &'a [u8] },
+    Refuse {
+        account: AccountNo,
+        source: Source,
+        subject: &'a [u8],
+        reply: &'a [u8],
+    },
     /// Publish what is said of a connection of this shard, with a text before and one behind.
-    PublishAbout { account: AccountNo, source: Source, subject: &'a [u8], before: &'a [u8], behind: &'a [u8] },
+    PublishAbout {
+        account: AccountNo,
+        source: Source,
+        subject: &'a [u8],
+        before: &'a [u8],
+        behind: &'a [u8],
+    },
 }
 
 /// A message that is to be published.
@@ -326,6 +353,10 @@ impl Outbox {
         self.entries.push(RecordedAction::AnnounceMetaGroup(id, version));
     }
 
+    pub(crate) fn set_admission(&mut self, admission: Admission) {
+        self.entries.push(RecordedAction::SetAdmission(Box::new(admission)));
+    }
+
     /// See [`Clock::steer`](crate::base::clock::Clock::steer).
     pub(crate) fn steer_clock(&mut self, steering: Steering) {
         self.entries.push(RecordedAction::SteerClock(steering));
@@ -467,6 +498,7 @@ impl Outbox {
             RecordedAction::ResumePulls(ref changes) => ServiceAction::ResumePulls(changes),
             RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
             RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
+            RecordedAction::SetAdmission(ref admission) => ServiceAction::SetAdmission(admission),
             RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),
             RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
             RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },

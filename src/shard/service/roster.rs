@@ -31,3 +31,12 @@ pub struct Peer {
     /// Its `server_name`.
     pub name: String,
 }
+
+/// What JetStream knows that decides which leafnodes become part of it, or whether it becomes part of its hub's.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Admission {
+    /// The store is of a server that has served alone.
+    pub(crate) serves_alone: bool,
+    /// Those of the meta group. No leafnode may take the name of one.
+    pub(crate) voters: Vec<ServerId>,
+}

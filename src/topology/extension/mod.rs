@@ -12,6 +12,7 @@
 //!
 //! Requests to JetStream cross the leafnode connections of an edge once it has announced the hub's meta group as its own.
 
+mod edges;
 mod tunnel;
 
 use std::cell::RefCell;
@@ -26,12 +27,15 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep_until};
 
+use self::edges::{Claim, EDGES_MAX, Edges};
 use self::tunnel::{Body, Packet, Tunnel};
 use super::documents::{Info, Replication};
 use super::links::{Links, Reach};
 use super::node::Node;
 use super::{leafnodes, services};
 use crate::base::cluster_version::ClusterVersion;
+use crate::base::server_id::ServerId;
+use crate::config::Options;
 use crate::config::leafnodes::remote::Remote;
 use crate::config::values::SHARDS_MAX;
 use crate::shard::system::TUNNEL_PREFIX;
@@ -41,8 +45,8 @@ const ALL: &str = "ALL";
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new cluster without an `extension_hint` waits for its hub before it founds a JetStream of its own.
 const HUB_TIMEOUT: Duration = Duration::from_secs(30);
-/// As many as a meta group can have members.
-const EDGES_MAX: usize = 255;
+/// Stands for the hub among the conflicts of the overview.
+const HUB: &str = "the hub";
 
 /// Which JetStream the clients of a server reach.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,8 +93,7 @@ pub(super) struct Extension {
     /// Whether the hub of a remote is extended, as of the last contact.
     hubs: RefCell<Vec<(Remote, bool)>>,
     hub_answered: Notify,
-    /// When the edges of this JetStream have last announced themselves, by their ids.
-    edges: RefCell<BTreeMap<String, Instant>>,
+    edges: RefCell<Edges>,
     tunnels: RefCell<BTreeMap<u64, Tunnel>>,
 }
 
@@ -126,6 +129,14 @@ fn subject_of(server: &str) -> String {
     format!("{TUNNEL_PREFIX}{server}")
 }
 
+fn log_extension(options: &Options, own: &JetStreamId) {
+    tracing::info!("Extending JetStream domain {:?} of the hub", own.domain);
+    let has_remote = |name: &String| options.leafnodes.remotes.iter().any(|it| it.account == *name && !it.is_disabled);
+    for account in options.access.accounts.iter().filter(|it| it.storage.is_some() && !has_remote(&it.name)) {
+        tracing::warn!("Account {:?} cannot create or list streams here: it needs a remote to the hub", account.name);
+    }
+}
+
 impl Extension {
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
         let (hubs, hub_answered, edges, tunnels) = Default::default();
@@ -144,24 +155,23 @@ impl Extension {
     /// Takes what the hub of a remote has said, and returns what may cross there.
     pub(super) fn follow_hub(&self, remote: &Remote, terms: &Terms) -> Crossing {
         let (options, own) = (&self.node.settings().options, JetStreamId::of(&self.node));
-        let Some(own) = own.filter(|_| !terms.is_undecided) else { return Crossing::default() };
+        let knows_store = options.jetstream.is_none() || self.node.overview().admission.is_some();
+        let Some(own) = own.filter(|_| knows_store && !terms.is_undecided && !self.is_refused()) else {
+            return Crossing::default();
+        };
         let requests = terms.crossing.requests && terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
             return Crossing { tunnels: false, requests };
         }
         let obstacle = match &terms.jetstream {
             None => Some("the hub is no JetStream cluster of Leat 0.2 or later"),
-            Some(_) if !terms.crossing.tunnels => Some("the user is not of the hub's system account"),
-            Some(hub) => own.obstacle(hub).or_else(|| {
-                let has_names =
-                    options.server_name.is_some() && (!options.is_clustered() || options.cluster_name().is_some());
-                (!has_names && options.jetstream.is_some()).then_some("`server_name` or `cluster.name` is not set")
-            }),
+            Some(_) if !terms.crossing.tunnels => Some("the user may not use `$NRG.>` in the hub's system account"),
+            Some(hub) => own.obstacle(hub).or_else(|| self.own_obstacle()),
         };
         let tunnels = obstacle.is_none();
         if self.is_extended(remote) != Some(tunnels) {
             match obstacle {
-                None => tracing::info!("Extending JetStream domain {:?} of the hub", own.domain),
+                None => log_extension(options, &own),
                 Some(why) if options.will_extend() => tracing::warn!("JetStream not extended, {why}"),
                 Some(why) => tracing::info!("JetStream not extended, {why}"),
             }
@@ -172,6 +182,23 @@ impl Extension {
             self.hub_answered.notify_one();
         }
         Crossing { tunnels, requests }
+    }
+
+    /// Why this server extends no hub, if it does not.
+    fn own_obstacle(&self) -> Option<&'static str> {
+        let options = &self.node.settings().options;
+        let wants_to_join = options.jetstream.as_ref()?.is_standalone == Some(false);
+        if options.server_name.is_none() || options.is_clustered() && options.cluster_name().is_none() {
+            return Some("`server_name` or `cluster.name` is not set");
+        }
+        // Streams of the hub could hide its own.
+        (self.node.overview().admission?.serves_alone && !wants_to_join)
+            .then_some("this store has served alone; with jetstream { standalone: false } it brings its streams along")
+    }
+
+    /// That lasts until a restart, or it would take over when the other server of its name is cut off.
+    fn is_refused(&self) -> bool {
+        self.node.overview().conflicts.contains_key(HUB)
     }
 
     /// `None` before the hub has answered.
@@ -186,9 +213,10 @@ impl Extension {
     /// Whether it must neither found a JetStream nor serve alone.
     fn awaits_hub(&self) -> bool {
         let options = &self.node.settings().options;
-        (options.will_extend() || self.started.elapsed() < HUB_TIMEOUT)
+        (options.will_extend() || self.is_refused() || self.started.elapsed() < HUB_TIMEOUT)
             && options.extending_remotes().any(|remote| self.is_extended(remote) != Some(false))
             && self.node.overview().meta_group.is_none()
+            && self.own_obstacle().is_none()
     }
 
     fn tell_links(&self) {
@@ -199,7 +227,7 @@ impl Extension {
     /// `None` while its routes may yet lead to a JetStream other than the hub's.
     fn introduction(&self) -> Option<Introduction> {
         let (settings, overview) = (self.node.settings(), self.node.overview());
-        Some(Introduction {
+        (!self.is_refused()).then_some(Introduction {
             jetstream: JetStreamId::of(&self.node).filter(|it| it.meta_group.is_some() || !overview.awaits_routes)?,
             id: settings.info.server_id.clone(),
             name: settings.info.server_name.clone(),
@@ -243,6 +271,9 @@ impl Extension {
     }
 
     fn receive(self: &Rc<Self>, packet: Packet) {
+        if let Some(Body::NameTaken(name)) = &packet.body {
+            return self.leave(name);
+        }
         let id = packet.tunnel;
         let Some(step @ (Body::Announce(json) | Body::Invite(json) | Body::Open(json))) = &packet.body else {
             let mut tunnels = self.tunnels.borrow_mut();
@@ -258,10 +289,13 @@ impl Extension {
         let invites = if self.is_edge() { is_same && own.id < theirs.id } else { has_observers };
         match (step, self.connections(&own, &theirs)) {
             (Body::Announce(_), connections) => {
-                if is_same {
-                    self.note_edge(&theirs.id);
+                if own.jetstream.obstacle(&theirs.jetstream).is_some() {
+                    return;
                 }
-                if invites && connections.is_some() {
+                let claim = self.note_edge(&theirs, is_same);
+                if claim == Claim::Duplicate && !self.is_edge() {
+                    Packet::new(0, Some(Body::NameTaken(theirs.name))).send(&self.node, &theirs.id);
+                } else if claim == Claim::Sole && invites && connections.is_some() {
                     own.packet(0, Body::Invite).send(&self.node, &theirs.id);
                 }
             }
@@ -276,12 +310,26 @@ impl Extension {
         }
     }
 
-    fn note_edge(&self, id: &str) {
-        let mut edges = self.edges.borrow_mut();
-        if edges.insert(id.to_owned(), Instant::now()).is_none() {
-            let oldest = edges.values().min().copied().filter(|_| edges.len() > EDGES_MAX);
-            edges.retain(|_, heard| Some(*heard) != oldest);
-            self.node.update(|overview| overview.edges = Arc::new(edges.keys().cloned().collect()));
+    fn note_edge(&self, Introduction { id, name, .. }: &Introduction, is_member: bool) -> Claim {
+        let (overview, mut edges) = (self.node.overview(), self.edges.borrow_mut());
+        if overview.admission.is_some_and(|it| it.voters.contains(&ServerId::of(name))) {
+            return Claim::Duplicate;
+        }
+        let claim = edges.hear(Instant::now(), (id, name), is_member);
+        if is_member && !overview.edges.contains(id) {
+            self.node.update(|overview| overview.edges = Arc::new(edges.members()));
+        }
+        claim
+    }
+
+    fn leave(&self, name: &str) {
+        if self.is_edge() && !self.is_refused() {
+            let text = format!(
+                "JetStream of the hub has another server named {name:?}; give this one a server_name of its own"
+            );
+            tracing::error!("{text}");
+            self.node.update(|overview| drop(overview.conflicts.insert(HUB.to_owned(), text)));
+            self.tunnels.take();
         }
     }
 

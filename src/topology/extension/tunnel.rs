@@ -34,7 +34,7 @@ pub(super) struct Packet {
     #[prost(uint32, tag = "3")]
     connection: u32,
     /// `None` ends the tunnel.
-    #[prost(oneof = "Body", tags = "4, 5, 6, 7, 8")]
+    #[prost(oneof = "Body", tags = "4, 5, 6, 7, 8, 9")]
     pub(super) body: Option<Body>,
 }
 
@@ -52,6 +52,9 @@ pub(super) enum Body {
     /// So many bytes of the window are free again.
     #[prost(uint32, tag = "8")]
     Credit(u32),
+    /// Another server has this name, which the edge has announced as its own.
+    #[prost(string, tag = "9")]
+    NameTaken(String),
 }
 
 impl Packet {

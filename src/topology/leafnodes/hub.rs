@@ -13,14 +13,16 @@ use super::peer::{Flows, Joined, Peer};
 use super::seats::{Occupant, Seat};
 use super::{Connect, KIND, LOOP, Leafnodes, SAME_CLUSTER, TOO_OLD, own_cluster};
 use crate::auth::{self, Check, Client, Decision, Grant, LoginVerdict, Refusal, Review, UserInfo};
+use crate::base::subject::overlaps;
 use crate::config::access::authorization::ConnectionType;
-use crate::config::access::permissions::SubjectRules;
+use crate::config::access::permissions::{SubjectRule, SubjectRules};
 use crate::config::compression::{Compression, Mode};
 use crate::config::host_and_port;
 use crate::config::leafnodes::Version;
 use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::handover::Event;
+use crate::shard::system::TUNNEL_PREFIX;
 use crate::topology::documents::{Info, Rules};
 use crate::topology::extension::{Crossing, JetStreamId, Terms};
 use crate::topology::greeting::{Failure, Greeting, HANDSHAKE_TIME, after};
@@ -210,7 +212,8 @@ impl Hub {
         // Streams go by the name of their account, so with two names a request would be carried out for each.
         let is_same_account = account.is_system || *account.name == *remote_account;
         let requests = is_same_account && overview.edges.contains(&peer.server_id);
-        peer.crossing = Crossing { tunnels: account.is_system && jetstream.is_some(), requests };
+        let is_permitted = [&peer.permitted.imports, &peer.permitted.exports].into_iter().all(allows_tunnels);
+        peer.crossing = Crossing { tunnels: account.is_system && is_permitted && jetstream.is_some(), requests };
         let lacks_servers =
             settings.options.routing().is_some() && (overview.awaits_routes || !overview.has_had_members);
         Some(Terms { is_undecided: jetstream.is_none() && lacks_servers, jetstream, crossing: peer.crossing })
@@ -435,6 +438,14 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
         may_extend: connect.may_extend,
         crossing: Crossing::default(),
     }
+}
+
+fn allows_tunnels(rules: &SubjectRules) -> bool {
+    let all = format!("{TUNNEL_PREFIX}*");
+    let has = |list: &[SubjectRule]| {
+        list.iter().any(|it| it.queue.is_none() && overlaps(it.subject.as_bytes(), all.as_bytes()))
+    };
+    rules.allow.as_deref().is_none_or(has) && !has(&rules.deny)
 }
 
 /// What the user may publish comes in, and what it may subscribe to goes out.

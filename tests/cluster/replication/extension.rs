@@ -151,6 +151,43 @@ fn an_edge_with_another_domain_or_a_cluster_of_its_own_stays_apart() {
 }
 
 #[test]
+fn an_edge_that_has_served_alone_joins_only_when_it_is_told_to() {
+    skip_on_peer("it joins at once");
+    let mut cluster = layout(&[1]);
+    HUB.for_each(|server| cluster.restart(server));
+    let restart = |cluster: &mut Cluster, keys: &str| {
+        cluster.settings(3).jetstream = Some(keys.to_owned());
+        cluster.restart(3);
+    };
+    restart(&mut cluster, "");
+    create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1}));
+    fill(&mut cluster.caller(3), "S", 1..=2);
+    restart(&mut cluster, "extension_hint: will_extend");
+    cluster[3].await_stderr("JetStream not extended, this store has served alone");
+    assert_eq!(names(&cluster, 3), json!(["S"]));
+    restart(&mut cluster, "extension_hint: will_extend, standalone: false");
+    wait_until("the hub has the stream", ELECTION, || names(&cluster, 1) == json!(["S"]));
+    assert_eq!(contents(&mut cluster.caller(1), "S"), texts(1..=2));
+}
+
+#[test]
+fn an_edge_takes_neither_the_name_of_a_server_of_the_hub_nor_subjects_that_it_is_denied() {
+    skip_on_peer("it takes the name");
+    let mut cluster = layout(&[1, 1]);
+    let limited = r#"users: [{user: watch, password: x, permissions: {subscribe: {deny: "$NRG.>"}}}, {user: SYS"#;
+    cluster.settings(0).top = cluster.settings(0).top.replace("users: [{user: SYS", limited);
+    cluster.settings(4).top = cluster.settings(4).top.replace("SYS:x@", "watch:x@");
+    cluster.settings(3).top += "\nserver_name: n2";
+    HUB.for_each(|server| cluster.restart(server));
+    cluster.await_healthy();
+    cluster.kill(2);
+    (3..5).for_each(|server| cluster.restart(server));
+    cluster[3].await_stderr(r#"JetStream of the hub has another server named "n2""#);
+    cluster[4].await_stderr("JetStream not extended, the user may not use `$NRG.>`");
+    assert_ne!(cluster[3].get("/healthz").status, 200);
+}
+
+#[test]
 fn no_client_writes_into_a_tunnel() {
     skip_on_peer("it has none");
     let cluster = Cluster::start(&[1, 1]);
