@@ -59,12 +59,7 @@ impl Home {
         }
         // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
         if config.subjects != entry.config.subjects {
-            let StreamConfig { retention, sealed, deny_delete, deny_purge, allow_rollup_hdrs, .. } = *entry.config;
-            let mut interim = StreamConfig { retention, sealed, ..config.clone() };
-            if config.sealed {
-                interim = StreamConfig { deny_delete, deny_purge, allow_rollup_hdrs, ..interim };
-            }
-            self.reconfigure(context, account, of, interim, entry.revision);
+            self.reconfigure(context, account, of, interim(&entry.config, &config), entry.revision);
         }
         let intake = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake;
         let askers = intake.update.take().map(|earlier| earlier.askers).unwrap_or_default();
@@ -123,5 +118,23 @@ impl Home {
     pub(super) fn drop_update(&mut self, context: &mut Context<'_>, of: Incarnation, error: &ApiError) {
         let update = self.take_update(of).filter(|update| update.revision.is_none());
         update.iter().flat_map(|it| &it.askers).for_each(|asker| self.leader.answers.refuse(context, asker, error));
+    }
+}
+
+/// The `new` configuration without what has to wait: its retention, its seal, and all that a seal implies.
+fn interim(old: &StreamConfig, new: &StreamConfig) -> StreamConfig {
+    let unsealed = if new.sealed { old } else { new };
+    StreamConfig {
+        retention: old.retention,
+        sealed: old.sealed,
+        max_age: unsealed.max_age,
+        deny_delete: unsealed.deny_delete,
+        deny_purge: unsealed.deny_purge,
+        allow_rollup_hdrs: unsealed.allow_rollup_hdrs,
+        // These three are valid only together.
+        discard: unsealed.discard,
+        discard_new_per_subject: unsealed.discard_new_per_subject,
+        max_msgs_per_subject: unsealed.max_msgs_per_subject,
+        ..new.clone()
     }
 }

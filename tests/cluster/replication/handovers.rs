@@ -302,6 +302,20 @@ fn a_seal_that_waits_may_change_subjects_and_limits_too() {
 }
 
 #[test]
+fn a_full_stream_takes_what_was_sent_before_its_seal() {
+    const SCANS: usize = 200;
+    skip_on_peer("its seal overtakes");
+    let (cluster, _) = start_with_keys();
+    let mut caller = cluster.caller(0);
+    let mut full = config("S", &json!({"num_replicas": 1, "subjects": ["S.*"], "max_msgs": KEYS}));
+    caller.expect("STREAM.UPDATE.S", &full);
+    (full["sealed"], full["subjects"]) = (json!(true), json!(["S.*", "T"]));
+    send_scans(&mut caller, SCANS);
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &full.to_string());
+    (0..=SCANS).map(|_| caller.client.next_msg()).for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
+}
+
+#[test]
 fn what_overflows_a_backlog_is_counted_and_logged() {
     skip_on_peer("it has other bounds");
     let (cluster, _) = start_with_keys();
