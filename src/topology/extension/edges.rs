@@ -7,8 +7,9 @@ use tokio::time::Instant;
 
 /// As many as a meta group can have members.
 pub(super) const EDGES_MAX: usize = 255;
-/// Two processes that are heard side by side for so long are no restart of one.
-const OVERLAP: Duration = Duration::from_secs(3);
+/// A process that is heard so often beside another, with pauses, is alive: what a stalled server has kept of a dead one comes at once.
+const OVERLAPS: u8 = 4;
+const OVERLAP_PAUSE: Duration = Duration::from_millis(800);
 /// An empty store gets the name of a process that has been silent for so long.
 const SILENCE: Duration = Duration::from_secs(5);
 
@@ -21,6 +22,8 @@ struct Heard {
     is_member: bool,
     first: Instant,
     last: Instant,
+    /// How often a better claim was heard since `first`, and when last.
+    overlaps: (u8, Instant),
 }
 
 /// Of an edge's name.
@@ -35,19 +38,22 @@ pub(super) enum Claim {
 impl Edges {
     /// A member has the better claim, and then who was heard first.
     pub(super) fn hear(&mut self, now: Instant, (id, name): (&str, &str), is_member: bool) -> Claim {
-        let first = self.0.remove(id).map_or(now, |known| known.first);
+        let (first, mut overlaps) = self.0.remove(id).map_or((now, (0, now)), |known| (known.first, known.overlaps));
         let better = |it: &&Heard| it.name == name && (!it.is_member, it.first) < (!is_member, first);
-        let mut rivals = self.0.values().filter(better).filter(|it| now < it.last + SILENCE);
-        let claim = if rivals.clone().any(|it| it.last > it.first.max(first) + OVERLAP) {
+        let rival = self.0.values().filter(better).map(|it| it.last).max().filter(|last| now < *last + SILENCE);
+        if let Some(last) = rival.filter(|last| *last >= overlaps.1 + OVERLAP_PAUSE) {
+            overlaps = (overlaps.0.saturating_add(1), last);
+        }
+        let claim = if overlaps.0 >= OVERLAPS {
             Claim::Duplicate
-        } else if !is_member && rivals.next().is_some() {
+        } else if !is_member && rival.is_some() {
             Claim::Early
         } else {
             Claim::Sole
         };
         let oldest = self.0.values().map(|it| it.last).min().filter(|_| self.0.len() >= EDGES_MAX);
         self.0.retain(|_, it| Some(it.last) != oldest);
-        self.0.insert(id.to_owned(), Heard { name: name.to_owned(), is_member, first, last: now });
+        self.0.insert(id.to_owned(), Heard { name: name.to_owned(), is_member, first, last: now, overlaps });
         claim
     }
 
@@ -64,16 +70,16 @@ mod tests {
     #[test]
     fn a_twin_is_told_from_a_restart() {
         let (mut edges, start) = (Edges::default(), Instant::now());
-        for (second, id, is_member, claim) in [
-            (0, "first", true, Sole),
-            (1, "restarted", true, Sole),
-            (2, "twin", false, Early),
-            (6, "restarted", true, Sole),
-            (6, "twin", false, Duplicate),
-            (7, "wiped", false, Early),
-            (12, "wiped", false, Sole),
-        ] {
-            assert_eq!(edges.hear(start + Duration::from_secs(second), (id, "edge"), is_member), claim, "{id}");
+        let mut hear = |second, id, is_member| edges.hear(start + Duration::from_secs(second), (id, "edge"), is_member);
+        for (second, id) in
+            [(0, "killed"), (1, "restarted")].into_iter().chain([(6, "killed"), (6, "restarted")].repeat(5))
+        {
+            assert_eq!(hear(second, id, true), Sole);
         }
+        for second in 7..=11 {
+            assert_eq!(hear(second, "restarted", true), Sole);
+            assert_eq!(hear(second, "twin", false), if second < 11 { Early } else { Duplicate });
+        }
+        assert_eq!([12, 17].map(|second| hear(second, "wiped", false)), [Early, Sole]);
     }
 }
