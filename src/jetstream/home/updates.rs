@@ -121,20 +121,13 @@ impl Home {
     }
 }
 
-/// The `new` configuration without what has to wait: its retention, its seal, and all that a seal implies.
+/// What holds while an update with other subjects waits. A seal implies many limits, so of that only the subjects apply, with
+/// what they were checked against.
 fn interim(old: &StreamConfig, new: &StreamConfig) -> StreamConfig {
-    let unsealed = if new.sealed { old } else { new };
-    StreamConfig {
-        retention: old.retention,
-        sealed: old.sealed,
-        max_age: unsealed.max_age,
-        deny_delete: unsealed.deny_delete,
-        deny_purge: unsealed.deny_purge,
-        allow_rollup_hdrs: unsealed.allow_rollup_hdrs,
-        // These three are valid only together.
-        discard: unsealed.discard,
-        discard_new_per_subject: unsealed.discard_new_per_subject,
-        max_msgs_per_subject: unsealed.max_msgs_per_subject,
-        ..new.clone()
+    if !new.sealed {
+        return StreamConfig { retention: old.retention, ..new.clone() };
     }
+    let StreamConfig { subjects, subject_transform, republish, no_ack, mirror, mirror_direct, sources, .. } =
+        new.clone();
+    StreamConfig { subjects, subject_transform, republish, no_ack, mirror, mirror_direct, sources, ..old.clone() }
 }
