@@ -241,6 +241,10 @@ impl Home {
             self.begin_takeover(context, of, account);
         }
         self.reconcile(context, of);
+        // Nothing is ahead of it then. On a restored volume it may have been answered, and the former limits must not act.
+        if !self.forwarding.has(of) && self.streams[&of].intake.backlog.is_empty() {
+            self.apply_update(context, of);
+        }
     }
 
     /// Updates a stream that is served to the latest revision of its assignment.

@@ -222,3 +222,22 @@ fn a_rescue_gives_the_last_server_a_meta_leader_that_removes_the_others() {
     create(&mut cluster.caller(last), "T", &json!({"num_replicas": 1}));
     assert_eq!(contents(&mut cluster.caller(last), "S"), texts(1..=3));
 }
+
+#[test]
+fn a_restored_stream_is_sealed_before_its_former_age_acts() {
+    skip_on_peer("it removes the messages");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let aging = json!({"num_replicas": 1, "max_age": 4_000_000_000_u64});
+    let home = number_of(&create(&mut cluster.caller(0), "S", &aging)["cluster"]["leader"]).expect("a name");
+    let mut caller = cluster.caller(cluster.others(home)[0]);
+    fill(&mut caller, "S", 1..=1);
+    let snapshot = cluster.snapshot(home);
+    cluster.restart(home);
+    cluster.await_healthy();
+    wait_until("the age has passed", ELECTION, || info(&mut caller, "S")["state"]["messages"] == 0);
+    caller.expect("STREAM.UPDATE.S", &config("S", &json!({"num_replicas": 1, "sealed": true})));
+    cluster.restore(home, &snapshot);
+    cluster.restart(home);
+    cluster.await_healthy();
+    assert_eq!(contents(&mut caller, "S"), texts(1..=1));
+}
