@@ -8,7 +8,9 @@ use tokio::time::Instant;
 /// As many as a meta group can have members.
 pub(super) const EDGES_MAX: usize = 255;
 /// A process that is heard so often beside another, with pauses, is alive: what a stalled server has kept of a dead one comes at once.
+/// An empty store does more harm than a member, and has nothing to lose by a refusal.
 const OVERLAPS: u8 = 4;
+const OVERLAPS_OF_EMPTY: u8 = 2;
 const OVERLAP_PAUSE: Duration = Duration::from_millis(800);
 /// An empty store gets the name of a process that has been silent for so long.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -44,7 +46,7 @@ impl Edges {
         if let Some(last) = rival.filter(|last| *last >= overlaps.1 + OVERLAP_PAUSE) {
             overlaps = (overlaps.0.saturating_add(1), last);
         }
-        let claim = if overlaps.0 >= OVERLAPS {
+        let claim = if overlaps.0 >= if is_member { OVERLAPS } else { OVERLAPS_OF_EMPTY } {
             Claim::Duplicate
         } else if !is_member && rival.is_some() {
             Claim::Early
@@ -78,7 +80,7 @@ mod tests {
         }
         for second in 7..=11 {
             assert_eq!(hear(second, "restarted", true), Sole);
-            assert_eq!(hear(second, "twin", false), if second < 11 { Early } else { Duplicate });
+            assert_eq!(hear(second, "twin", false), if second < 9 { Early } else { Duplicate });
         }
         assert_eq!([12, 17].map(|second| hear(second, "wiped", false)), [Early, Sole]);
     }
