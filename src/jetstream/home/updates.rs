@@ -1,11 +1,12 @@
 //! Updates of a stream that cannot be undone wait in its [backlog](super::backlog): interest retention would remove the messages
 //! of a consumer that is yet to be created, and a seal would refuse what was sent before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::forwarding::FenceWait;
 use super::{Asker, Context, Home};
 use crate::base::clock::Tick;
+use crate::base::subject;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::cluster::Overdue;
@@ -13,6 +14,8 @@ use crate::storage::log::Incarnation;
 
 /// So many clients may wait for an update. Further ones are told to ask again, as after a timeout in a cluster.
 const ASKERS_MAX: usize = 1024;
+/// Of the subjects that a waiting update drops, each with those that it adds.
+const COMPARED_BYTES_MAX: usize = 256 << 10;
 
 /// Later updates take its place.
 #[derive(Debug)]
@@ -57,9 +60,10 @@ impl Home {
         if entry.intake.update.is_none() && !(is_final && is_behind()) {
             return self.reconfigure(context, account, of, config, revision);
         }
-        // Other streams may have its former subjects from now on. The new ones were checked only with the rest of the update.
-        if config.subjects != entry.config.subjects {
-            self.reconfigure(context, account, of, interim(&entry.config, &config), entry.revision);
+        // Other streams may have its former subjects from now on. All else was checked only as a whole, and waits as one.
+        if let Some(subjects) = narrowed(&entry.config.subjects, &config.subjects) {
+            let interim = StreamConfig { subjects, ..StreamConfig::clone(&entry.config) };
+            self.reconfigure(context, account, of, interim, entry.revision);
         }
         let intake = &mut self.streams.get_mut(&of).expect("it was there a moment ago").intake;
         let askers = intake.update.take().map(|earlier| earlier.askers).unwrap_or_default();
@@ -121,13 +125,25 @@ impl Home {
     }
 }
 
-/// What holds while an update with other subjects waits. A seal implies many limits, so of that only the subjects apply, with
-/// what they were checked against.
-fn interim(old: &StreamConfig, new: &StreamConfig) -> StreamConfig {
-    if !new.sealed {
-        return StreamConfig { retention: old.retention, ..new.clone() };
+/// What both lists of subjects match; `None` if the `old` one can stay, or comparing them would hold the core.
+fn narrowed(old: &[String], new: &[String]) -> Option<Vec<String>> {
+    let [old, new] = [old, new].map(BTreeSet::from_iter);
+    let (dropped, added) = (Vec::from_iter(old.difference(&new)), Vec::from_iter(new.difference(&old)));
+    let pairs = dropped.iter().flat_map(|one| added.iter().map(move |other| (one.as_bytes(), other.as_bytes())));
+    let cost =
+        pairs.clone().try_fold(COMPARED_BYTES_MAX, |left, (one, other)| left.checked_sub(one.len() + other.len()));
+    let common = pairs.filter_map(|(one, other)| String::from_utf8(subject::intersection(one, other)?).ok());
+    (cost.is_some() && !dropped.is_empty()).then(|| old.intersection(&new).copied().cloned().chain(common).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_keeps_only_what_it_has_before_and_after() {
+        let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
+        assert_eq!(narrowed(&list("a"), &list("b a")), None);
+        assert_eq!(narrowed(&list("a b c.* d.e.>"), &list("a x *.y d.e.f")), Some(list("a c.y d.e.f")));
     }
-    let StreamConfig { subjects, subject_transform, republish, no_ack, mirror, mirror_direct, sources, .. } =
-        new.clone();
-    StreamConfig { subjects, subject_transform, republish, no_ack, mirror, mirror_direct, sources, ..old.clone() }
 }
