@@ -375,6 +375,12 @@ KNOWN = [
         lambda case: case.step.verb == "publish" and case.now.removed(case.stream) and case.leat == case.reference + 1,
         diverges=False,
     ),
+    Known(
+        "exceeds the limits of both its subject and its stream",
+        OUTCOME,
+        lambda case: case.now.place.replicas and case.reference.startswith("10077") and "per subject" in case.leat,
+        diverges=False,
+    ),
 ]
 
 

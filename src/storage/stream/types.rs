@@ -87,7 +87,7 @@ pub struct Checks<'a> {
     pub(crate) last_seq: Option<u64>,
     /// The last message of the stream must have been published with the id of this hash.
     pub(crate) last_id: Option<u128>,
-    /// The order of nats-server's replicated streams: a duplicate first, and then what is about the stream before what is about a subject.
+    /// The order of nats-server's replicated streams: a duplicate first, and then the last number of the stream before that of a subject.
     pub(crate) is_replicated: bool,
 }
 

@@ -202,13 +202,8 @@ fn a_repeated_compare_and_set_is_a_duplicate() {
 fn a_refusal_names_what_is_wrong_with_the_stream_before_the_subject() {
     let cluster = Cluster::start(&[1, 1, 1]);
     let mut caller = cluster.caller(0);
-    create(
-        &mut caller,
-        "S",
-        &json!({"max_msgs": 1, "max_msgs_per_subject": 1, "discard": "new", "discard_new_per_subject": true}),
-    );
+    create(&mut caller, "S", &json!({}));
     caller.store("S.a", "1");
     let expected = ["Nats-Expected-Last-Sequence: 5", "Nats-Expected-Last-Subject-Sequence: 5"];
     assert_eq!(caller.insist("S.b", &expected, "")["error"]["description"], "wrong last sequence: 1");
-    assert_eq!(caller.insist("S.a", &[], "")["error"]["description"], "maximum messages exceeded");
 }

@@ -288,7 +288,7 @@ impl Decider<'_> {
         }
         let is_barred = replaces && config.discard_new_per_subject && message.rollup == Rollup::Nothing;
         // In a batch nats-server names the limits of the whole stream first.
-        if is_barred && ahead.is_none() && !message.checks.is_replicated {
+        if is_barred && ahead.is_none() {
             return Err(RefusalReason::MaxPerSubject);
         }
         let replaces = replaces && !is_barred;
