@@ -14,6 +14,7 @@ use super::{Asker, Context, Home, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{self, Assignment, Fence, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
@@ -240,21 +241,25 @@ impl Home {
         if is_first {
             self.begin_takeover(context, of, account);
         }
-        self.reconcile(context, of);
-        // Nothing is ahead of it then. On a restored volume it may have been answered, and the former limits must not act.
-        if !self.forwarding.has(of) && self.streams[&of].intake.backlog.is_empty() {
-            self.apply_update(context, of);
+        if self.forwarding.has(of) || !self.streams[&of].intake.backlog.is_empty() {
+            self.reconcile(context, of);
+        } else if let Some((config, revision)) = self.newer_config(of) {
+            // Nothing is ahead of it. On a restored volume it may have been answered, and the former limits must not act.
+            self.reconfigure(context, account, of, config, Some(revision));
         }
     }
 
     /// Updates a stream that is served to the latest revision of its assignment.
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let entry = &self.streams[&of];
-        let assignment = self.assigned.get(&of).and_then(|assigned| assigned.assignment.as_ref());
-        let newer = assignment.filter(|assignment| Some(assignment.revision) > entry.revision);
-        if let Some(assignment) = newer.filter(|_| entry.account.is_some()) {
-            self.update(context, of, assignment.config.clone(), Some(assignment.revision));
+        if let Some((config, revision)) = self.newer_config(of) {
+            self.update(context, of, config, Some(revision));
         }
+    }
+
+    fn newer_config(&self, of: Incarnation) -> Option<(StreamConfig, u64)> {
+        let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
+        let is_newer = entry.account.is_some() && Some(assignment.revision) > entry.revision;
+        is_newer.then(|| (assignment.config.clone(), assignment.revision))
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.

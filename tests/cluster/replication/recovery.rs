@@ -235,7 +235,7 @@ fn a_restored_stream_is_sealed_before_its_former_age_acts() {
     cluster.restart(home);
     cluster.await_healthy();
     wait_until("the age has passed", ELECTION, || info(&mut caller, "S")["state"]["messages"] == 0);
-    caller.expect("STREAM.UPDATE.S", &config("S", &json!({"num_replicas": 1, "sealed": true})));
+    caller.expect("STREAM.UPDATE.S", &config("S", &json!({"num_replicas": 1, "sealed": true, "subjects": ["S"]})));
     cluster.restore(home, &snapshot);
     cluster.restart(home);
     cluster.await_healthy();
