@@ -89,7 +89,11 @@ impl Home {
             context.store.set_compression(of, assignment.config.is_compressed());
             *known = Some(assignment);
         }
-        context.store.release_aging(of);
+        // Otherwise that waits until the stream is served, and has the update that its store has missed.
+        let latest = known.as_ref().map(|known| (known.config.max_age, known.config.sealed));
+        if context.store.stream(of).map(|it| (it.config().max_age.unwrap_or(0), it.config().sealed)) == latest {
+            context.store.release_aging(of);
+        }
         self.follow_relocation(context, of);
         self.check_members(context, of);
         if !self.streams.contains_key(&of) {

@@ -272,7 +272,8 @@ impl Store {
             stopped_below: 0,
             values: copy.values,
         }));
-        (slot.consumers, slot.audience, slot.draft) = (open.consumers, open.audience, Draft::new(&slot.stream));
+        (slot.consumers, slot.audience) = (open.consumers, open.audience);
+        slot.draft.replace(Draft::new(&slot.stream));
         (slot.next_consumer, slot.doubtful) = (copy.next_consumer, copy.doubtful);
         slot.doubtful.review_acknowledged();
         if copy.may_owe_less {
@@ -298,7 +299,7 @@ impl Store {
         let replica = slot.replica.as_mut().expect("a leader is a replica");
         replica.role = Role::Follower;
         slot.meta.clone_from(&replica.committed.meta);
-        slot.draft = Draft::without_limits(&slot.stream);
+        slot.draft.replace(Draft::without_limits(&slot.stream));
         (slot.doubtful, slot.gathering, slot.matches) = Default::default();
         (slot.purged_below, slot.passed_below) = (0, 0);
     }

@@ -10,6 +10,11 @@ impl Draft {
         std::mem::replace(&mut self.is_aging_held, is_held) != is_held
     }
 
+    /// Becomes the draft of another role. A hold outlasts that.
+    pub(crate) fn replace(&mut self, next: Self) {
+        *self = Self { is_aging_held: self.is_aging_held, ..next };
+    }
+
     /// Whether the age limit has something to remove, or has to read before it knows.
     pub(crate) fn may_have_aged(&mut self, stream: &Stream, now: &Clock) -> bool {
         let decider = self.on(stream);
