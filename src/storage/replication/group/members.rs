@@ -173,7 +173,9 @@ impl Group {
         if !is_recorded || goal.number < members.goal && !broken(Rule::EarlierGoalPursued) {
             return Move::Wait;
         }
-        let keeps_up = |id| id == me || self.is_within(cx.now, &cx.common.links, id, DISTANT_HEARTBEATS);
+        // The voters of a goal are near each other, so only a leader that is to leave may be far from them.
+        let heartbeats = if goal.voters.contains(&me) { 1 } else { DISTANT_HEARTBEATS };
+        let keeps_up = |id| id == me || self.is_within(cx.now, &cx.common.links, id, heartbeats);
         let changed = |server, standing| {
             let others = |servers: &[ServerId]| Vec::from_iter(servers.iter().copied().filter(|id| *id != server));
             let (mut voters, mut learners) = (others(&members.voters), others(&members.learners));
