@@ -50,7 +50,7 @@ impl Store {
         slot.replica = Some(replica);
         let ending = slot.end_of_transfer(EndingIds::All);
         assert!(slot.end_transfer(FIRST, &ending, &mut Unobserved).is_ok(), "{of:?} has its own messages");
-        slot.draft = Draft::without_limits(&slot.stream);
+        slot.draft.replace(Draft::without_limits(&slot.stream));
         (slot.audience, slot.gathering, slot.matches, slot.purged_below, slot.passed_below) = Default::default();
         let record = match &slot.replica {
             Some(replica) if slot.stream.config().is_memory() => records::creation(state, &replica.base),

@@ -391,7 +391,8 @@ impl Store {
             self.replica_mut(of).role = Role::Receiver;
             let slot = self.streams.get_mut(&of).expect("a group has its replica");
             slot.stream.end_stretch();
-            (slot.draft, slot.awaited) = (Draft::without_limits(&slot.stream), Pending::NONE);
+            slot.draft.replace(Draft::without_limits(&slot.stream));
+            slot.awaited = Pending::NONE;
         }
         if last_erasure > self.replica_mut(of).applied.index && !broken(Rule::ErasureNotTransferred) {
             self.overwrite_gone(now, of, &gone);
