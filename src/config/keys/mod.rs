@@ -526,7 +526,7 @@ impl KeyReader {
                 format!("{feature} is not available in this version; \"{}\" has no effect", item.key)
             }
         };
-        self.notices.push(Diagnostic { at: item.at.clone(), what });
+        self.notice(item.at, what);
     }
 }
 

@@ -74,7 +74,7 @@ impl Cluster {
     /// directory.
     pub(super) fn asked_to_recover(&mut self, desk: &mut Desk<'_>, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
-        let status = self.replica.and_then(|of| desk.log.groups.status(desk.now, &desk.log.store, of));
+        let status = self.status(desk.now, desk.log);
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
         let request = document::read(body, &requests::RECOVER, true);
         // A leader that is lost still counts as online for a moment, and the others have to say so.

@@ -47,7 +47,7 @@ impl Cluster {
         }
         let request: RescueRequest =
             document::read(body, &requests::RESCUE, !desk.server.options.is_lenient).map_err(ApiError::json)?;
-        let status = self.replica.and_then(|of| desk.log.groups.status(desk.now, &desk.log.store, of));
+        let status = self.status(desk.now, desk.log);
         let (status, me) = (status.ok_or(errors::UNAVAILABLE)?, self.peers.me);
         let mut voters = Vec::from_iter(status.members.iter().filter(|it| it.is_voter).map(|it| it.id));
         let (before, quorum) = (voters.len() / 2 + 1, usize::try_from(request.quorum_needed).unwrap_or(0));

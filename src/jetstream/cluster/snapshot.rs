@@ -56,7 +56,7 @@ impl Cluster {
         foreign.map(|(_, hello)| super::peers::describe_foreign(&hello.record.name)).chain(self.calendar.warning())
     }
 
-    fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
+    pub(super) fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
         log.groups.status(now, &log.store, self.replica?)
     }
 

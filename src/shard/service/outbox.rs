@@ -93,14 +93,12 @@ pub(crate) enum ServiceAction<'a> {
         said: &'a [u8],
     },
     /// Send a frame to a peer.
-    Frame {
-        to: ServerId,
-        frame: &'a [u8],
-    },
+    Frame { to: ServerId, frame: &'a [u8] },
     /// Send a PING on each route of this shard.
     PingRoutes(u64),
     /// Tell other servers that this one is in the meta group with this id, and of this version.
     AnnounceMetaGroup(u32, ClusterVersion),
+    /// Tell the topology what decides whether leafnodes share this server's JetStream.
     SetAdmission(&'a Admission),
     /// Have the service's clock go by another calendar.
     SteerClock(Steering),
@@ -112,10 +110,7 @@ pub(crate) enum ServiceAction<'a> {
         millis: u8,
     },
     /// Stop reading a connection, or undo that.
-    SetSuspended {
-        source: Source,
-        is_on: bool,
-    },
+    SetSuspended { source: Source, is_on: bool },
     /// Have the clients of this shard wait that publish to these subjects.
     PauseClients(u64, &'a PausedSubjects),
     /// End the pause with this number.
@@ -125,32 +120,13 @@ pub(crate) enum ServiceAction<'a> {
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
-    Unsubscribe {
-        account: AccountNo,
-        tag: u64,
-        pattern: &'a [u8],
-    },
+    Unsubscribe { account: AccountNo, tag: u64, pattern: &'a [u8] },
     /// Begin, or cease, to tell the service who listens to a subject.
-    Watch {
-        account: AccountNo,
-        subject: &'a [u8],
-        is_on: bool,
-    },
+    Watch { account: AccountNo, subject: &'a [u8], is_on: bool },
     /// Answer a request as if nobody listened to its subject.
-    Refuse {
-        account: AccountNo,
-        source: Source,
-        subject: &'a [u8],
-        reply: &'a [u8],
-    },
+    Refuse { account: AccountNo, source: Source, subject: &'a [u8], reply: &'a [u8] },
     /// Publish what is said of a connection of this shard, with a text before and one behind.
-    PublishAbout {
-        account: AccountNo,
-        source: Source,
-        subject: &'a [u8],
-        before: &'a [u8],
-        behind: &'a [u8],
-    },
+    PublishAbout { account: AccountNo, source: Source, subject: &'a [u8], before: &'a [u8], behind: &'a [u8] },
 }
 
 /// A message that is to be published.
