@@ -16,7 +16,7 @@ use super::accounts::{Account, tier_name};
 use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierInfo};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::{STREAM, StreamConfig};
-use super::api::document;
+use super::api::document::{self, Inner, Members};
 use super::api::errors::{self, ApiError};
 use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use super::api::requests::{self, PageRequest, RestoreRequest};
@@ -27,6 +27,7 @@ use super::config_growth::ConfigGrowth;
 use super::home::{Asker, post};
 use super::relay::RelayMessage;
 use super::uncommitted::{Change, Uncommitted, tells_of_streams};
+use super::update_barriers::BarrierId;
 use super::{API_LEVEL, Server};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -87,6 +88,13 @@ pub(super) enum Command {
     Update {
         asker: Asker,
         config: StreamConfig,
+    },
+    /// An [update](super::update_barriers) waits for what was sent before it.
+    Barrier {
+        id: BarrierId,
+        name: String,
+        /// It may have been sent before the stream got its present leader.
+        is_older: bool,
     },
     Delete {
         asker: Asker,
@@ -199,6 +207,7 @@ impl Command {
             Self::Create { asker, config, .. }
             | Self::Restore { asker, config, .. }
             | Self::Update { asker, config } => (asker.account, &config.name),
+            Self::Barrier { id, name, .. } => (id.account, name),
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
@@ -651,6 +660,16 @@ impl Catalog {
 
     fn read(office: &dyn Executive<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
         document::read(body, &STREAM, !office.server().options.is_lenient).map_err(ApiError::json)
+    }
+
+    /// Whether the update with this body [could not be undone](StreamConfig::is_irreversible_after). Other updates `may_intervene`.
+    pub(super) fn is_irreversible(&self, account: &str, name: &str, body: &[u8], may_intervene: bool) -> bool {
+        const DECISIVE: Members = Members(&[("retention", Inner::Any), ("sealed", Inner::Any)]);
+        let Some(known) = self.accounts.get(account).and_then(|streams| streams.by_name.get(name)) else {
+            return false;
+        };
+        let earlier = if may_intervene { &StreamConfig::default() } else { known };
+        document::read(body, &DECISIVE, false).is_ok_and(|config: StreamConfig| config.is_irreversible_after(earlier))
     }
 
     /// Whether account and server have room for a stream, instead of `old` if that is given.

@@ -77,6 +77,7 @@ mod service;
 mod start;
 mod twins;
 mod uncommitted;
+mod update_barriers;
 
 use std::sync::Arc;
 

@@ -10,8 +10,10 @@ use std::collections::BTreeMap;
 use super::Server;
 use super::api::subjects::Call;
 use super::home::{Request, WaitingRequest};
+use super::update_barriers::{BarrierId, UpdateBarriers};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
+use crate::base::clock::Tick;
 use crate::base::work::{self, STEP, WorkQueue};
 use crate::shard::service::{Backpressure, Outbox};
 use crate::storage::log::Incarnation;
@@ -55,6 +57,7 @@ pub(super) struct QueuedRequest {
     pub(super) waiting: WaitingRequest,
     pub(super) target: Target,
     work: u64,
+    pub(super) has_failed_barrier: bool,
 }
 
 /// What becomes of a new request.
@@ -62,6 +65,8 @@ pub(super) struct QueuedRequest {
 pub(super) enum Verdict {
     Serve,
     Queued,
+    /// It waits for this, which is to be sent.
+    Barrier(BarrierId),
     Refuse,
 }
 
@@ -78,6 +83,8 @@ struct Waiting {
 pub(super) struct RequestQueue {
     /// An account has a second lane for the catalog, since a handover of the meta leader waits for that.
     queue: WorkQueue<(AccountNo, bool), QueuedRequest>,
+    /// These enter the queue later, and count as waiting already.
+    barriers: UpdateBarriers,
     waiting: BTreeMap<AccountNo, Waiting>,
     /// The work of the requests that were served at once in this turn.
     spent: BTreeMap<AccountNo, u64>,
@@ -93,21 +100,28 @@ impl RequestQueue {
         self.for_catalog > 0
     }
 
+    pub(super) fn has_any_of(&self, account: AccountNo) -> bool {
+        self.waiting.contains_key(&account)
+    }
+
     /// For a request that was served at once.
     pub(super) fn charge(&mut self, account: AccountNo, work: u64) {
         *self.spent.entry(account).or_default() += work;
     }
 
+    /// With a `barrier_deadline` the request waits for a barrier first.
     pub(super) fn admit(
         &mut self,
         server: &Server,
         request: Request<'_>,
         work: u64,
         target: Target,
+        barrier_deadline: Option<Tick>,
         out: &mut Outbox,
     ) -> Verdict {
         let account = request.passed.account;
-        if self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.waiting.contains_key(&account) {
+        let is_held = barrier_deadline.is_some() || target == Target::Catalog && self.barriers.blocks(&request);
+        if !is_held && self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.has_any_of(account) {
             return Verdict::Serve;
         }
         let waiting = self.waiting.entry(account).or_default();
@@ -117,16 +131,30 @@ impl RequestQueue {
             }
             waiting.pressure.suspend(request.source, 0, out);
         }
-        let request = QueuedRequest { waiting: WaitingRequest::new(request), target, work };
+        let request = QueuedRequest { waiting: WaitingRequest::new(request), target, work, has_failed_barrier: false };
         waiting.bytes += request.waiting.bytes();
         waiting.charge.set(waiting.bytes, || server.accounts.load(account));
         self.for_catalog += usize::from(target == Target::Catalog);
+        if is_held {
+            return self.barriers.hold(request, barrier_deadline).map_or(Verdict::Queued, Verdict::Barrier);
+        }
         self.queue.push((account, target == Target::Catalog), request);
         Verdict::Queued
     }
 
+    pub(super) fn end_barrier(&mut self, number: u64, has_passed: bool) {
+        self.barriers.end(number, has_passed, |account, request| self.queue.push((account, true), request));
+    }
+
+    pub(super) fn deadline(&self) -> Option<Tick> {
+        self.barriers.first().map(|(_, deadline)| deadline)
+    }
+
     /// Renews the budget. [`RequestQueue::pop`] follows.
-    pub(super) fn begin_turn(&mut self) {
+    pub(super) fn begin_turn(&mut self, now: Tick) {
+        while let Some((number, _)) = self.barriers.first().filter(|(_, deadline)| *deadline <= now) {
+            self.end_barrier(number, false);
+        }
         self.spent.clear();
         self.queue.begin_turn();
     }

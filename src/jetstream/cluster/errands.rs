@@ -20,6 +20,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::audit;
 use crate::jetstream::home::{Asker, post, shown_config};
+use crate::jetstream::update_barriers::{BarrierId, PASSED};
 
 /// How long a stream may be without a leader before its creation or update is answered with an error.
 const CHANGE_NS: i64 = 10_000_000_000;
@@ -48,6 +49,11 @@ pub(super) enum Purpose {
     CancelMove(Asker),
     Restore(Asker),
     Delete(Asker),
+    /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
+    Barrier {
+        id: BarrierId,
+        is_older: bool,
+    },
     /// A part of one of the catalog's lists.
     Describe {
         gather: u64,
@@ -64,7 +70,7 @@ impl Purpose {
             | Self::CancelMove(asker)
             | Self::Restore(asker)
             | Self::Delete(asker) => Some(asker),
-            Self::Describe { .. } => None,
+            Self::Barrier { .. } | Self::Describe { .. } => None,
         }
     }
 
@@ -77,6 +83,7 @@ impl Purpose {
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
+            Self::Barrier { is_older, .. } => Some(Question::Barrier { is_older: *is_older }),
             Self::Delete(_) => None,
         }
     }
@@ -172,8 +179,15 @@ impl Errands {
     }
 
     /// A server has begun to answer for a stream.
-    pub(super) fn led(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, number: u64) {
-        self.tickets(number).into_iter().for_each(|ticket| self.ask(desk, peers, leader, ticket));
+    pub(super) fn led(&mut self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, number: u64) {
+        for ticket in self.tickets(number) {
+            if let Some(Purpose::Barrier { is_older, .. }) =
+                self.running.get_mut(&ticket).map(|it| &mut it.errand.purpose)
+            {
+                *is_older = true;
+            }
+            self.ask(desk, peers, leader, ticket);
+        }
     }
 
     fn end(&mut self, ticket: u64) -> Option<Errand> {
@@ -198,6 +212,7 @@ impl Errands {
         }
         match self.end(ticket).map(|errand| errand.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
+            Some(Purpose::Barrier { id, .. }) => id.answer(desk.out, answer.as_bytes() == PASSED),
             purpose => match purpose.and_then(Purpose::into_asker) {
                 Some(asker) if is_sent => _ = audit::destination(desk.out, &asker.reply, answer.as_bytes()),
                 Some(asker) => post(desk.out, asker.account, &asker.reply, 0, answer.as_bytes()),
@@ -241,6 +256,7 @@ impl Errands {
                 post(desk.out, asker.account, &asker.reply, 0, &answer);
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
+            Purpose::Barrier { id, .. } => id.answer(desk.out, false),
             other => other.into_asker().iter().for_each(|asker| desk.refuse(asker, error)),
         }
     }
@@ -270,6 +286,7 @@ impl Errands {
                 };
                 post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &info));
             }
+            (Purpose::Barrier { id, .. }, _) => id.answer(desk.out, true),
             (other, _) => other.into_asker().iter().for_each(|asker| desk.refuse(asker, &errors::STREAM_NOT_FOUND)),
         }
     }

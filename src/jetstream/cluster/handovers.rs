@@ -36,6 +36,9 @@ const ANSWER_TIMEOUT_NS: i64 = 250_000_000;
 /// The longest wait of a meta leader for the requests that it has queued.
 const QUEUE_TIMEOUT_NS: i64 = 2_000_000_000;
 
+/// What paused clients have sent arrives within so long of the next leader's news.
+const RECENT_NS: i64 = 1_000_000_000;
+
 /// What a leader asks of all shards of all servers. Behind their answers and a fence it has all that they sent before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(in crate::jetstream) enum Round {
@@ -65,6 +68,8 @@ struct Pause {
     /// The leader that waits for them.
     requester: Option<ServerId>,
     is_planned: bool,
+    /// Also if that leader was lost since.
+    was_planned: bool,
     /// Raised when the next leader was heard of, and how long that is waited for.
     fence: Option<(Fence, Tick)>,
     deadline: Tick,
@@ -77,6 +82,8 @@ pub(super) struct Handovers {
     planned: Vec<(u64, Round)>,
     own: BTreeMap<u64, Handover>,
     pauses: BTreeMap<u64, Pause>,
+    /// Until when each is [recent](Self::is_recent).
+    ended: BTreeMap<u64, Tick>,
     overdue: Overdue,
     /// Servers that have not paused in time, and are not waited for again until they have.
     silent: BTreeSet<ServerId>,
@@ -111,11 +118,13 @@ impl Handovers {
                 shards: desk.places.shards(),
                 requester,
                 is_planned: false,
+                was_planned: false,
                 fence: None,
                 deadline: desk.now.tick() + timeout_ns,
             }
         });
         (pause.requester, pause.is_planned, pause.fence) = (requester, requester.is_some(), None);
+        pause.was_planned |= pause.is_planned;
     }
 
     /// Confirms a pause once more, when each shard has had a turn.
@@ -130,6 +139,11 @@ impl Handovers {
     /// Whether the former leader of a stream forwards requests to the next.
     pub(super) fn is_planned(&self, number: u64) -> bool {
         self.pauses.get(&number).is_some_and(|pause| pause.is_planned)
+    }
+
+    /// Whether a request that comes now may have been paused for a handover that has ended, or was cut short.
+    pub(super) fn is_recent(&self, now: Tick, number: u64) -> bool {
+        self.ended.get(&number).is_some_and(|until| now < *until)
     }
 
     /// Pauses the clients of those groups of a lost server that can elect another leader.
@@ -162,10 +176,12 @@ impl Handovers {
     /// A server has begun to lead these groups.
     pub(super) fn led(&mut self, desk: &mut Desk<'_>, numbers: &[u64]) {
         let mut fence = None;
+        self.ended.retain(|_, until| desk.now.tick() < *until);
         for number in numbers {
             if let Some(pause) = self.pauses.get_mut(number) {
                 let fence = *fence.get_or_insert_with(|| desk.server.fences.raise(desk.out));
                 pause.fence = Some((fence, desk.now.tick() + ANSWER_TIMEOUT_NS));
+                self.ended.extend(pause.was_planned.then_some((*number, desk.now.tick() + RECENT_NS)));
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::jetstream::audit;
 use crate::jetstream::catalog::{CATALOG, Command, Departure};
 use crate::jetstream::home::Asker;
 use crate::jetstream::uncommitted::Change;
+use crate::jetstream::update_barriers::BarrierId;
 use crate::shard::service::{Interest, Outbox};
 use crate::storage::replication::Birth;
 
@@ -326,8 +327,8 @@ impl Replicas {
         assignment: Box<Assignment>,
         question: Question,
     ) {
-        let is_of_list = matches!(question, Question::Describe);
-        let fence = if is_of_list { Fence::default() } else { desk.server.fences.raise(desk.out) };
+        let has_no_client = matches!(question, Question::Describe | Question::Barrier { .. });
+        let fence = if has_no_client { Fence::default() } else { desk.server.fences.raise(desk.out) };
         self.asked.push_back(Asked { by, assignment, question, fence, due: desk.now.tick() + FENCE_NS });
     }
 
@@ -368,6 +369,11 @@ impl Replicas {
             Question::Update(reply) => (Call::UpdateStream(name), reply),
             Question::Restore(reply) => (Call::RestoreStream(name), reply),
             Question::CancelMove => (Call::Peers { action: PeerAction::CancelMove, stream: name }, Vec::new()),
+            Question::Barrier { is_older } => {
+                self.questions.insert(number, (by, false));
+                let (id, name) = (BarrierId { account, number }, name.to_owned());
+                return desk.command(None, Command::Barrier { id, name, is_older });
+            }
             Question::Describe => {
                 self.questions.insert(number, (by, false));
                 return desk

@@ -15,18 +15,20 @@
 
 use std::collections::BTreeMap;
 
-use super::errands::unreachable;
+use super::errands::{Errand, Purpose, unreachable};
 use super::founding::Standing;
 use super::leader::Leader;
 use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
-use crate::jetstream::catalog::{CATALOG, Executive as _, barred};
+use crate::jetstream::catalog::{CATALOG, Catalog, Executive as _, barred};
 use crate::jetstream::home::Asker;
 use crate::jetstream::relay::{Passed, RelayMessage};
+use crate::jetstream::update_barriers::BarrierId;
 use crate::shard::service::Source;
 
 /// How long a refusal for want of a leader waits. The news of a leader may still be on its way, and then that one's
@@ -199,6 +201,26 @@ impl Cluster {
             }
             _ => catalog.request(&mut session, call, asker, passed.payload),
         }
+    }
+
+    /// That of the meta leader.
+    pub(in crate::jetstream) fn catalog(&self) -> Option<&Catalog> {
+        self.leader.as_ref().map(|leader| &leader.catalog)
+    }
+
+    /// To the leader of a stream that the catalog has.
+    pub(in crate::jetstream) fn send_barrier(&mut self, desk: &mut Desk<'_>, id: BarrierId, name: &str) {
+        let draft = &self.leader.as_ref().expect("it has a catalog").draft;
+        let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
+        let stream @ &Assignment { number, .. } = stream.expect("the directory has the streams of the catalog");
+        // A new stream has nothing to lose, and the update of one that is offline has its own refusal.
+        let is_needless = draft.unborn.contains(&number) || unreachable(&self.peers, stream).is_some();
+        if is_needless || desk.server.membership.version < ClusterVersion::UPDATE_BARRIERS {
+            return id.answer(desk.out, true);
+        }
+        let record = draft.directory.record(number).expect("it was just found").clone();
+        let purpose = Purpose::Barrier { id, is_older: self.handovers.is_recent(desk.now.tick(), number) };
+        self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 
     /// Whether a request may have been sent before this server was elected in the meta group.

@@ -113,9 +113,9 @@ impl Answers {
         self.changes_of(account, name).map_or(Pending::NONE, |changes| changes.stream)
     }
 
-    /// What an answer waits for that tells which consumers the stream of a request has.
-    pub(super) fn consumers_pending(&self, asker: &Asker) -> Pending {
-        self.changes_of(asker.account, &asker.stream).map_or(Pending::NONE, |changes| changes.consumers)
+    /// What an answer waits for that tells which consumers a stream has.
+    pub(super) fn consumers_pending(&self, account: AccountNo, stream: &str) -> Pending {
+        self.changes_of(account, stream).map_or(Pending::NONE, |changes| changes.consumers)
     }
 
     /// Answers a request with these fields when `pending` is committed.

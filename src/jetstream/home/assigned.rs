@@ -10,8 +10,10 @@ use super::quota::Held;
 use super::relocation::group_of;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
+use super::update_barriers::Waiter;
 use super::{Asker, Context, Home, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
+use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -108,6 +110,7 @@ impl Home {
             self.report_lag(context, of);
         }
         match asker {
+            Some(_) if self.newer_config(of).is_some() => self.raise_barrier(context, of, Waiter::Assignment(asker)),
             Some(asker) => self.answer_assigned(context, asker, of, number),
             None => self.tell_lead(context, of),
         }
@@ -245,25 +248,31 @@ impl Home {
         if is_first {
             self.begin_takeover(context, of, account);
         }
-        if self.forwarding.has(of) || !self.streams[&of].intake.backlog.is_empty() {
-            self.reconcile(context, of);
-        } else if let Some((config, revision)) = self.newer_config(of) {
-            // Nothing is ahead of it. On a restored volume it may have been answered, and the former limits must not act.
-            self.reconfigure(context, account, of, config, Some(revision));
-        }
+        self.reconcile(context, of);
     }
 
-    /// Updates a stream that is served to the latest revision of its assignment.
+    /// Updates a stream that is served to the latest revision of its assignment, now or in its turn.
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        if let Some((config, revision)) = self.newer_config(of) {
-            self.update(context, of, config, Some(revision));
+        let entry = &self.streams[&of];
+        let lacks_barrier = context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
+            && self.newer_config(of).is_some_and(|(config, _)| config.is_irreversible_after(&entry.config));
+        if lacks_barrier && (!entry.intake.backlog.is_empty() || self.has_creations(of)) {
+            self.raise_barrier(context, of, Waiter::Assignment(None));
+        } else {
+            self.apply_assignment(context, of);
         }
     }
 
-    fn newer_config(&self, of: Incarnation) -> Option<(StreamConfig, u64)> {
+    pub(super) fn apply_assignment(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
+            self.reconfigure(context, account, of, config.clone(), Some(revision));
+        }
+    }
+
+    fn newer_config(&self, of: Incarnation) -> Option<(&StreamConfig, u64)> {
         let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
         let is_newer = entry.account.is_some() && Some(assignment.revision) > entry.revision;
-        is_newer.then(|| (assignment.config.clone(), assignment.revision))
+        is_newer.then_some((&assignment.config, assignment.revision))
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
+use super::update_barriers::UpdateBarrier;
 use super::{Context, Home, Kept};
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::Tick;
@@ -36,8 +37,7 @@ pub(super) enum Waiting {
     /// From a stream that this one copies. If it is dropped, its number is missed, and the copy begins again there.
     Copy(WaitingPublish),
     Request(WaitingRequest),
-    /// The turn of the stream's [update](super::updates).
-    Update,
+    Barrier(Box<UpdateBarrier>),
 }
 
 impl Waiting {
@@ -45,12 +45,12 @@ impl Waiting {
         match self {
             Self::Publish(publish) | Self::Copy(publish) => publish.bytes(),
             Self::Request(request) => request.bytes(),
-            Self::Update => 0,
+            Self::Barrier(_) => size_of::<UpdateBarrier>(),
         }
     }
 
     fn is_request(&self) -> bool {
-        matches!(self, Self::Request(_) | Self::Update)
+        matches!(self, Self::Request(_) | Self::Barrier(_))
     }
 }
 
@@ -134,11 +134,6 @@ impl Backlog {
         purges
     }
 
-    /// An update that waits may be recorded and outlast a crash, so the consumers should exist as soon as they can.
-    pub(super) fn put_consumers_first(&mut self) {
-        self.waiting.make_contiguous().sort_by_key(|it| !matches!(it, Waiting::Request(it) if it.is_about_consumer));
-    }
-
     fn pop(&mut self) -> Option<Waiting> {
         let waiting = self.waiting.pop_front()?;
         self.set_bytes(self.bytes - waiting.bytes());
@@ -192,7 +187,7 @@ impl BacklogBudget {
     fn defers_again(&self, of: Incarnation, waiting: &Waiting) -> bool {
         match waiting {
             Waiting::Publish(waiting) | Waiting::Copy(waiting) => self.defers(of, &waiting.publish()),
-            Waiting::Request(_) | Waiting::Update => self.is_spent(),
+            Waiting::Request(_) | Waiting::Barrier(_) => self.is_spent(),
         }
     }
 
@@ -217,13 +212,10 @@ impl Home {
         self.leader.backlog_budget.is_stopping = true;
     }
 
-    /// Gives the update of a stream its turn behind all that waits.
-    pub(super) fn queue_update(&mut self, of: Incarnation) {
-        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
-        self.leader.undecided.extend(backlog.is_empty().then_some(of));
-        backlog.waiting.retain(|it| !matches!(it, Waiting::Update));
-        backlog.put_consumers_first();
-        backlog.waiting.push_back(Waiting::Update);
+    /// It needs no room, since the catalog's shard limits the updates that wait.
+    pub(super) fn append_barrier(&mut self, context: &Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
+        let end = self.streams[&of].intake.backlog.waiting.len();
+        self.insert_waiting(context, of, end, Waiting::Barrier(Box::new(barrier)));
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.
@@ -285,7 +277,7 @@ impl Home {
     pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
         let (mut unreached, mut spender) = (Vec::new(), None);
         self.leader.backlog_budget.renew();
-        self.release_updates(context);
+        self.release_barriers(context);
         for of in std::mem::take(&mut self.leader.undecided) {
             for purge in self.streams.get_mut(&of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
                 self.overflow(context, of, &purge);
@@ -322,12 +314,8 @@ impl Home {
                     self.refuse_waiting(context, of, &waiting, &errors::UNAVAILABLE);
                     Ok(())
                 }
-                Waiting::Update if self.leader.held_updates.has(of) => Ok(()),
-                Waiting::Update if self.has_creations(of) => Err(Undecided),
-                Waiting::Update => {
-                    self.leader.backlog_budget.has_served = true;
-                    self.apply_update(context, of);
-                    Ok(())
+                Waiting::Barrier(barrier) => {
+                    self.pass_barrier(context, of, barrier).inspect(|()| self.leader.backlog_budget.has_served = true)
                 }
                 Waiting::Request(request) => {
                     self.leader.backlog_budget.has_served = true;
@@ -375,7 +363,7 @@ impl Home {
         match waiting {
             Waiting::Publish(publish) => self.refuse_publish(context, of, &publish.publish(), Pending::NONE, error),
             Waiting::Copy(_) => {}
-            Waiting::Update => self.drop_update(context, of, error),
+            Waiting::Barrier(barrier) => self.fail_barrier(context, of, barrier),
             Waiting::Request(request) => request.refuse(context, error),
         }
     }
@@ -389,27 +377,25 @@ mod tests {
     use crate::jetstream::home::Request;
     use crate::jetstream::relay::Passed;
 
-    fn request(bytes: usize) -> Waiting {
-        let (account, subject, payload) = (AccountNo::DEFAULT, b"$JS.API.STREAM.PURGE.S", &vec![b' '; bytes]);
+    const PURGE: &[u8] = b"$JS.API.STREAM.PURGE.S";
+
+    fn request(subject: &[u8], bytes: usize) -> Waiting {
+        let (account, call, payload) = (AccountNo::DEFAULT, Call::parse(subject).unwrap(), &vec![b' '; bytes]);
         let passed = Passed { account, subject, reply: b"", path: b"", cluster: b"", headers: b"", payload };
-        Waiting::Request(WaitingRequest::new(Request {
-            source: Source::of_service(0),
-            call: Call::PurgeStream("S"),
-            passed,
-        }))
+        Waiting::Request(WaitingRequest::new(Request { source: Source::of_service(0), call, passed }))
     }
 
     #[test]
     fn publishes_overtake_requests_only_when_room_runs_out() {
         let (mut backlog, kept) = (Backlog::default(), Kept::default());
         let publish = Publish::from(&kept.as_message(AccountNo::DEFAULT, 0, Source::of_service(0)));
-        [request(0), Waiting::Update].into_iter().for_each(|waiting| backlog.insert(0, waiting));
+        [PURGE, b"$JS.API.CONSUMER.CREATE.S"].into_iter().for_each(|subject| backlog.insert(0, request(subject, 0)));
         for index in 2..=WAITING_MAX / 2 {
             assert!(backlog.relieve().is_empty() && backlog.waiting[0].is_request());
             backlog.insert(index, Waiting::Publish(WaitingPublish::new(&publish)));
         }
         assert_eq!(backlog.relieve().len(), 1, "the purge is refused");
-        assert!(matches!(backlog.waiting.back(), Some(Waiting::Update)));
+        assert!(matches!(backlog.waiting.back(), Some(Waiting::Request(_))));
     }
 
     #[test]
@@ -418,7 +404,7 @@ mod tests {
         let backlog = |account: &str, bytes: usize| {
             let mut backlog = Backlog::default();
             backlog.usage.replace(accounts.usage_of(&account.into()));
-            backlog.insert(0, request(bytes));
+            backlog.insert(0, request(PURGE, bytes));
             backlog
         };
         let [first, second, foreign] = ["A", "A", "B"].map(|account| backlog(account, LONG_BYTES / 2));

@@ -70,7 +70,7 @@ pub(super) mod sourcing;
 mod streams;
 mod summaries;
 mod tenures;
-mod updates;
+mod update_barriers;
 mod widenings;
 
 use std::borrow::Cow;
@@ -229,6 +229,8 @@ struct StreamEntry {
     has_yielded: bool,
     /// No client could come before.
     served_since: Tick,
+    /// The former leader has handed over all that it had, and the stream has been served ever since.
+    has_taken_over: bool,
     widenings: Widenings,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
@@ -251,7 +253,6 @@ struct StreamEntry {
 #[derive(Debug, Default)]
 struct Intake {
     backlog: Backlog,
-    update: Option<Box<updates::WaitingUpdate>>,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,
@@ -433,7 +434,7 @@ struct Leader {
     /// Streams with a backlog.
     undecided: Vec<Incarnation>,
     backlog_budget: BacklogBudget,
-    held_updates: updates::HeldUpdates,
+    fenced_barriers: update_barriers::FencedBarriers,
     /// Streams that are handed over when their backlog and their tasks are done.
     yielding: Vec<Incarnation>,
     /// See [`Home::has_new_groups`].
@@ -612,7 +613,7 @@ impl Home {
         self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
         self.leader.answers.turn(context);
         self.charge(context);
-        self.leader.timers.first().map(|(due, _)| *due).into_iter().chain(self.leader.held_updates.deadline()).min()
+        self.leader.timers.first().map(|(due, _)| *due).into_iter().chain(self.leader.fenced_barriers.deadline()).min()
     }
 
     /// The intakes of those streams that are still there.

@@ -12,7 +12,6 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::config::DEFAULT_ACCOUNT;
-use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
@@ -158,11 +157,6 @@ impl Home {
     /// Ceases to serve a stream that stays.
     pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
         self.abandon_opening(context, of);
-        // Outside a cluster nothing else has it.
-        if self.streams[&of].number.is_none() {
-            self.apply_update(context, of);
-        }
-        self.drop_update(context, of, &errors::UNAVAILABLE);
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };
         let config = config.clone();
         self.resubscribe(context, account, of, Some(&config), None);
@@ -186,7 +180,7 @@ impl Home {
     /// Serves a stream that the store has, and its consumers.
     pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, occasion: Occasion) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        (entry.account, entry.served_since) = (Some(number), context.now.tick());
+        (entry.account, entry.served_since, entry.has_taken_over) = (Some(number), context.now.tick(), false);
         entry.charge.assign_to(number);
         entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         let config = entry.config.clone();

@@ -134,6 +134,7 @@ impl StreamEntry {
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
+            has_taken_over: false,
             widenings: Widenings::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),
@@ -259,6 +260,7 @@ impl Home {
             }
             Command::Create { asker, config, .. } => self.create_stream(context, asker, config),
             Command::Update { asker, config } => self.update_stream(context, asker, config),
+            Command::Barrier { id, is_older, .. } => self.asked_for_barrier(context, id, &name, is_older),
             Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
             Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
             Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
@@ -292,7 +294,7 @@ impl Home {
     }
 
     /// Answers a request to create or update a stream that is as it was asked for.
-    pub(super) fn show_as_it_is(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
+    pub(super) fn show(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
         let did_create = asker.answer_type == "stream_create_response";
         self.stream_info(context, asker, of, Box::new(InfoWish { did_create, ..Default::default() }));
     }
@@ -375,11 +377,11 @@ impl Home {
         let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
-        self.update(context, of, config, None);
+        self.reconfigure(context, asker.account, of, config, None);
         self.show(context, asker, of);
     }
 
-    /// Gives a stream that is served another configuration, at once.
+    /// Gives a stream that is served another configuration.
     pub(super) fn reconfigure(
         &mut self,
         context: &mut Context<'_>,
@@ -511,7 +513,7 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
         };
         wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
-        wish.after = wish.after.max(self.leader.answers.consumers_pending(&asker));
+        wish.after = wish.after.max(self.leader.answers.consumers_pending(asker.account, &asker.stream));
         let stream = context.store.stream(of).expect("it has just told its state");
         wish.state = wish.state.or(state.filter(|_| !wish.lists_subjects() || stream.has_exact_subjects()));
         let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(asker, of, wish)) };

@@ -15,6 +15,7 @@ use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::request_queue::RequestQueue;
 use super::start::{KnownChannel, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
+use super::update_barriers;
 use crate::auth::{AccountMap, AccountNo};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
@@ -462,6 +463,9 @@ impl JetStream {
             ) if cluster::is_question(number) => {
                 self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, out));
             }
+            Some(RelayMessage::Answered { number, answer }) if update_barriers::is_barrier(number) => {
+                self.requests.end_barrier(number, answer == update_barriers::PASSED);
+            }
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
@@ -816,7 +820,8 @@ impl JetStream {
             || !self.requests.is_empty()
             || forwarding.is_some_and(|due| due <= now)
             || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
-        let deadline = self.homes.iter().filter_map(Home::pulls_due).chain(due.deadline).chain(forwarding).min();
+        let deadlines = [due.deadline, forwarding, self.requests.deadline()];
+        let deadline = self.homes.iter().map(Home::pulls_due).chain(deadlines).flatten().min();
         let mut homes = self.homes.iter().zip(logs);
         Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), deadline }
     }

@@ -282,19 +282,59 @@ fn interest_retention_stays_behind_the_creations_of_consumers_in_a_handover() {
     });
 }
 
-#[test]
-fn consumers_wait_for_no_publishes_once_interest_retention_is_recorded() {
-    const SCANS: usize = 5000;
-    skip_on_peer("it keeps no such order");
-    let (_cluster, mut caller) = start_with_replicated_keys();
-    send_scans(&mut caller, SCANS);
-    let inbox = ask_for_consumer(&mut caller, "keys", "S.*", "all");
-    caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to("interest").to_string());
-    assert!((0..SCANS - 100).any(|_| caller.client.next_msg().subject == inbox));
+/// Leaves the creation of a consumer, and behind it the update to interest retention, waiting for a leader until `fault` hits that.
+fn interrupt_creation(fault: impl FnOnce(&mut Cluster, usize)) {
+    skip_on_peer("its creations wait for no publishes");
+    let (mut cluster, _) = start_with_replicated_keys();
+    let meta_leader = cluster.await_meta_leader();
+    let leader = cluster.others(meta_leader)[0];
+    cluster.make_leader("S", leader);
+    let mut caller = cluster.caller(meta_leader);
+    send_scans(&mut caller, 6000);
+    ask_for_consumer(&mut caller, "keys", "S.*", "all");
+    let inbox = caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to("interest").to_string());
+    // Its answer shows that the meta leader has read the update.
+    let probe = caller.send("$JS.API.STREAM.INFO.absent", &[], "");
+    while caller.client.next_msg().subject != probe {}
+    fault(&mut cluster, leader);
+    let answer = std::iter::repeat_with(|| caller.client.next_msg()).find(|it| it.subject == inbox).expect("it comes");
+    assert!(answer.text().contains(":10008"), "{}", answer.text());
+    let shown = info(&mut cluster.caller(meta_leader), "S");
+    assert!(shown["config"]["retention"] == "limits" && shown["state"]["num_subjects"] == KEYS, "{shown}");
 }
 
 #[test]
-fn a_seal_that_waits_may_change_subjects_and_limits_too() {
+fn interest_retention_is_refused_if_a_crash_takes_the_consumer_before_it() {
+    interrupt_creation(Cluster::kill);
+}
+
+#[test]
+fn interest_retention_is_refused_if_a_reload_takes_the_consumer_before_it() {
+    interrupt_creation(|cluster, leader| {
+        let enabled = cluster.settings(leader).top.clone();
+        for top in [enabled.replace("jetstream: enabled", "jetstream: disabled"), enabled] {
+            cluster.settings(leader).top = top;
+            cluster.reload(leader);
+        }
+    });
+}
+
+#[test]
+fn changes_of_other_streams_stay_behind_a_seal_that_waits() {
+    const SCANS: usize = 50;
+    skip_on_peer("it keeps no such order");
+    let (cluster, _) = start_with_keys();
+    let mut caller = cluster.caller(0);
+    send_scans(&mut caller, SCANS);
+    let sealed = config("S", &json!({"num_replicas": 1, "subjects": ["past"], "sealed": true}));
+    caller.send("$JS.API.STREAM.UPDATE.S", &[], &sealed.to_string());
+    caller.send("$JS.API.STREAM.CREATE.T", &[], &config("T", &json!({"subjects": ["S.*"]})).to_string());
+    caller.client.next_msgs(SCANS + 2).iter().for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
+    assert_eq!(["S", "T"].map(|it| info(&mut caller, it)["state"]["messages"].clone()), [KEYS + SCANS, 0]);
+}
+
+#[test]
+fn a_seal_may_change_subjects_and_limits_too() {
     let cluster = start("");
     let more = json!({"subjects": ["T"], "sealed": true, "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});
     assert_eq!(cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &more))["config"]["sealed"], true);
@@ -303,7 +343,7 @@ fn a_seal_that_waits_may_change_subjects_and_limits_too() {
 
 #[test]
 fn a_full_stream_takes_what_was_sent_before_its_seal() {
-    const SCANS: usize = 200;
+    const SCANS: usize = 50;
     skip_on_peer("its seal overtakes");
     let (cluster, _) = start_with_keys();
     let mut caller = cluster.caller(0);

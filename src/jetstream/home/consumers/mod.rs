@@ -752,7 +752,7 @@ impl Home {
         }
         let (page, listed) = self.consumer_page(of, request.offset, NAMES_PER_PAGE);
         let consumers = listed.into_iter().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect();
-        let pending = self.leader.answers.consumers_pending(&asker);
+        let pending = self.leader.answers.consumers_pending(asker.account, &asker.stream);
         self.leader.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
     }
 
@@ -786,7 +786,7 @@ impl Home {
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.get(key)?)));
         let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
-        let pending = self.leader.answers.consumers_pending(&asker);
+        let pending = self.leader.answers.consumers_pending(asker.account, &asker.stream);
         self.leader.answers.answer(context, of, pending, &asker, &ConsumerList { page, consumers });
     }
 

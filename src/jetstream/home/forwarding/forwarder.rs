@@ -142,11 +142,16 @@ impl Forwarder {
             Phase::Stopping(wait) if wait.is_over(context, self.account, overdue) => Phase::Stopped,
             same => same,
         };
+        self.is_done()
+    }
+
+    fn is_done(&self) -> bool {
         matches!(self.phase, Phase::Stopped) && self.queue.is_empty()
     }
 
     pub(super) fn close(self, context: &mut Context<'_>) {
-        self.successor.into_iter().for_each(|to| self.id.send(context.out, to, Step::Stopped));
+        let step = if self.is_done() { Step::Stopped } else { Step::Aborted };
+        self.successor.into_iter().for_each(|to| self.id.send(context.out, to, step));
         self.queue.close(context.server, &self.config.name);
     }
 

@@ -18,10 +18,12 @@ pub(super) enum Step {
     Overlapping,
     Stop,
     Stopped,
+    Aborted,
 }
 
 impl Step {
-    const ALL: [Self; 6] = [Self::Offer, Self::Listening, Self::Messages, Self::Overlapping, Self::Stop, Self::Stopped];
+    const ALL: [Self; 7] =
+        [Self::Offer, Self::Listening, Self::Messages, Self::Overlapping, Self::Stop, Self::Stopped, Self::Aborted];
 }
 
 /// Names a handover.

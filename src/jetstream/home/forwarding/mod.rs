@@ -11,6 +11,7 @@
 //! | `Overlapping` | former | behind a fence | all that it gets from now on reaches the next leader too |
 //! | `Stop` | next | behind a fence | all that it has got so far reaches the former leader too |
 //! | `Stopped` | former | behind a fence, or for `Overlapping` if nothing has come | it has forwarded all, and listens no longer |
+//! | `Aborted` | former | instead of that | it has dropped the rest |
 //!
 //! So of each message that both get, one of them is certain that it has a copy, and only then is one dropped. Where equal messages
 //! follow each other, some can be taken twice, but none is mistaken for a copy.
@@ -100,11 +101,6 @@ impl Forwarding {
 
     pub(super) fn is_taking_over(&self, of: Incarnation) -> bool {
         self.takeovers.contains_key(&of)
-    }
-
-    /// Whether a stream is between two leaders.
-    pub(super) fn has(&self, of: Incarnation) -> bool {
-        self.is_forwarding(of) || self.is_taking_over(of)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -262,9 +258,9 @@ impl Home {
             }
             Step::Listening | Step::Stop => match self.forwarding.numbered(id.group.number) {
                 Some(forwarder) if forwarder.id == id => forwarder.hear(context, from, frame.step),
-                _ => id.send(context.out, from, Step::Stopped),
+                _ => id.send(context.out, from, Step::Aborted),
             },
-            Step::Messages | Step::Overlapping | Step::Stopped => {
+            Step::Messages | Step::Overlapping | Step::Stopped | Step::Aborted => {
                 if let Some(takeover) = of.and_then(|of| self.forwarding.takeovers.get_mut(of)) {
                     takeover.hear(context, shard, from, frame);
                 }
@@ -330,6 +326,7 @@ impl Home {
             forwarder.fence = forwarder.fence.max(takeover.fence());
         } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
             entry.fence = entry.fence.max(takeover.fence());
+            entry.has_taken_over = takeover.is_complete;
             self.tell_lead(context, of);
         }
         takeover.close(context);

@@ -48,6 +48,8 @@ pub(super) struct Takeover {
     pub(super) stream: String,
     /// The former leader, while it may forward.
     predecessor: Option<ServerId>,
+    /// It has got all that the former leader had.
+    pub(super) is_complete: bool,
     phase: Phase,
     /// What may be older than this has reached the former leader.
     fence: Fence,
@@ -72,6 +74,7 @@ impl Takeover {
             account,
             stream: stream.to_owned(),
             predecessor: None,
+            is_complete: false,
             phase: Phase::Closing(FenceWait::of(now, fence)),
             fence,
             stop_fence: None,
@@ -91,7 +94,7 @@ impl Takeover {
 
     /// This server has led before, behind `fence`, and has kept these.
     pub(super) fn continuing(self, fence: Fence, direct: Queue) -> Self {
-        Self { fence, direct, ..self }
+        Self { fence, direct, is_complete: true, ..self }
     }
 
     pub(super) fn fence(&self) -> Fence {
@@ -127,7 +130,10 @@ impl Takeover {
         match frame.step {
             Step::Messages => self.receive(context, shard, frame.body),
             Step::Overlapping => self.phase = Phase::Before(Step::Stop, FenceWait::raise(context)),
-            _ => self.stop_waiting(context),
+            last => {
+                self.is_complete = last == Step::Stopped;
+                self.stop_waiting(context);
+            }
         }
     }
 

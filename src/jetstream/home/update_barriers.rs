@@ -1,0 +1,122 @@
+//! The way of an [update's barrier](crate::jetstream::update_barriers) at the leader of its stream: it waits for what is on the
+//! routes, then in the [backlog](super::backlog), then for the consumers that are being created, and at last for their commit.
+
+use super::forwarding::FenceWait;
+use super::publish::Undecided;
+use super::{Asker, Context, Home};
+use crate::base::clock::Tick;
+use crate::jetstream::cluster::Overdue;
+use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
+use crate::storage::log::Incarnation;
+
+/// What goes on when a barrier has passed.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    Catalog(BarrierId),
+    /// An update that was recorded without a barrier, in a cluster that is too old for them.
+    Assignment(Option<Asker>),
+}
+
+#[derive(Debug)]
+pub(super) struct UpdateBarrier {
+    waiter: Waiter,
+    /// Of its stream. Requests are refused or dropped while that is not served.
+    served_since: Tick,
+    deadline: Tick,
+}
+
+/// Barriers of a cluster. What was sent before them may still be on a route, or between two leaders.
+#[derive(Debug, Default)]
+pub(super) struct FencedBarriers {
+    /// The wait is `None` once the routes have passed the fence.
+    waits: Vec<(Incarnation, Option<FenceWait>, UpdateBarrier)>,
+    overdue: Overdue,
+}
+
+impl FencedBarriers {
+    pub(super) fn deadline(&self) -> Option<Tick> {
+        self.waits.iter().find_map(|(_, wait, _)| Some(wait.as_ref()?.deadline))
+    }
+}
+
+impl Home {
+    /// If its update may be older than this leadership, the former leader must have handed over all that it had.
+    pub(super) fn asked_for_barrier(&mut self, context: &mut Context<'_>, id: BarrierId, name: &str, is_older: bool) {
+        match self.find(id.account, name.as_bytes()) {
+            Some(of) if !is_older || self.streams[&of].has_taken_over => {
+                self.raise_barrier(context, of, Waiter::Catalog(id));
+            }
+            _ => id.answer(context.out, false),
+        }
+    }
+
+    pub(super) fn raise_barrier(&mut self, context: &mut Context<'_>, of: Incarnation, waiter: Waiter) {
+        let entry = &self.streams[&of];
+        let barrier =
+            UpdateBarrier { waiter, served_since: entry.served_since, deadline: context.now.tick() + TIMEOUT_NS };
+        if entry.number.is_some() {
+            self.leader.fenced_barriers.waits.push((of, Some(FenceWait::raise(context)), barrier));
+        } else {
+            self.queue_barrier(context, of, barrier);
+        }
+    }
+
+    /// Queues the barriers that nothing earlier can follow any more.
+    pub(super) fn release_barriers(&mut self, context: &mut Context<'_>) {
+        let FencedBarriers { waits, overdue } = &mut self.leader.fenced_barriers;
+        let released = waits.extract_if(.., |(of, wait, _)| {
+            let Some(account) = self.streams.get(of).and_then(|entry| entry.account) else { return true };
+            wait.take_if(|wait| wait.is_over(context, account, overdue));
+            self.forwarding.is_forwarding(*of) || wait.is_none() && !self.forwarding.is_taking_over(*of)
+        });
+        Vec::from_iter(released).into_iter().for_each(|(of, _, barrier)| self.queue_barrier(context, of, barrier));
+    }
+
+    fn queue_barrier(&mut self, context: &mut Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
+        if self.is_broken(of, &barrier) || self.forwarding.is_forwarding(of) {
+            return self.fail_barrier(context, of, &barrier);
+        }
+        self.append_barrier(context, of, barrier);
+    }
+
+    fn is_broken(&self, of: Incarnation, barrier: &UpdateBarrier) -> bool {
+        self.streams.get(&of).is_none_or(|entry| entry.account.is_none() || entry.served_since != barrier.served_since)
+    }
+
+    /// Whether a consumer of a stream waits for a scan or a read before it exists.
+    pub(super) fn has_creations(&self, of: Incarnation) -> bool {
+        self.leader.tasks.iter().chain(self.leader.scans.tasks()).any(|task| task.creates_consumer_of(of))
+    }
+
+    /// A barrier is the first in its backlog.
+    pub(super) fn pass_barrier(
+        &mut self,
+        context: &mut Context<'_>,
+        of: Incarnation,
+        barrier: &UpdateBarrier,
+    ) -> Result<(), Undecided> {
+        match &barrier.waiter {
+            _ if self.is_broken(of, barrier) => self.fail_barrier(context, of, barrier),
+            Waiter::Catalog(id) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
+            _ if self.has_creations(of) => return Err(Undecided),
+            Waiter::Catalog(id) => {
+                let pending = self.leader.answers.consumers_pending(id.account, &self.streams[&of].config.name);
+                self.leader.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
+            }
+            Waiter::Assignment(asker) => {
+                self.apply_assignment(context, of);
+                asker.iter().for_each(|asker| self.show(context, asker.clone(), of));
+            }
+        }
+        Ok(())
+    }
+
+    /// In a handover the next leader is asked instead. An assignment is applied by whoever serves the stream next.
+    pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: Incarnation, barrier: &UpdateBarrier) {
+        if let Waiter::Catalog(id) = barrier.waiter
+            && !self.forwarding.is_forwarding(of)
+        {
+            id.answer(context.out, false);
+        }
+    }
+}
