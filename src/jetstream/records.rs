@@ -1,5 +1,7 @@
 //! What is kept of streams and consumers beside what the engines keep: their configuration as clients see it.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 use super::api::config::consumer::ConsumerConfig;
@@ -40,6 +42,9 @@ pub(crate) struct StreamRecord<'a> {
     /// The revision of its assignment that `config` is of; none until its first leader has announced it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) revision: Option<u64>,
+    /// Messages that may have a TTL, and were stored before the stream allowed those.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
 }
 
 /// The same, read.
@@ -57,6 +62,7 @@ pub(crate) struct KnownStream {
     pub(crate) is_candidate: bool,
     pub(crate) number: Option<u64>,
     pub(crate) revision: Option<u64>,
+    pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
     /// It is a channel of NATS Streaming, see [`super::channels`].
     #[serde(skip)]
     pub(crate) is_channel: bool,
@@ -94,6 +100,7 @@ impl<'a> StreamRecord<'a> {
             is_candidate: false,
             number: None,
             revision: None,
+            earlier_ttls: None,
         }
     }
 

@@ -20,6 +20,8 @@ shard_suite!(one_shard = 1, two_shards = 2 => {
     a_mirror_gives_no_number_that_its_origin_gave,
     a_mirror_keeps_times_behind_a_gap,
     a_sealed_copy_rests,
+    copied_ttls_count_once_they_are_allowed,
+    a_copy_without_ttls_keeps_what_never_expires,
     who_copies_what_cannot_be_copied_is_told_why,
     a_stream_of_another_account_is_copied,
     a_work_queue_of_another_account_is_emptied,
@@ -314,6 +316,42 @@ fn a_sealed_copy_rests(shards: usize) {
     api.store("O", 1);
     await_messages(&mut api, "T", 2);
     assert_eq!(state(&mut api, "S")["messages"], 1);
+}
+
+/// Makes the stream `S`, which allows no TTLs, with copies of messages that have these. Returns its configuration.
+fn copy_ttls(api: &mut JsApi, ttls: &[&str]) -> Value {
+    let copy = json!({ "name": "S", "sources": [{ "name": "O" }] });
+    api.expect("STREAM.CREATE.O", &json!({ "name": "O", "allow_msg_ttl": true }));
+    api.expect("STREAM.CREATE.S", &copy);
+    api.store("O", 2000);
+    await_messages(api, "S", 2000);
+    ttls.iter().for_each(|ttl| _ = api.ask_with("O", &[&format!("Nats-TTL: {ttl}")], ""));
+    wait_until("they are copied", PATIENCE, || state(api, "S")["messages"] == 2000 + ttls.len());
+    copy
+}
+
+fn copied_ttls_count_once_they_are_allowed(shards: usize) {
+    let mut server = server(shards);
+    let mut api = JsApi::new(server.requester());
+    let mut copy = copy_ttls(&mut api, &["2s", "never", "1h", "4s"]);
+    copy["allow_msg_ttl"] = json!(true);
+    api.expect("STREAM.UPDATE.S", &copy);
+    wait_until("the first has expired", PATIENCE, || api.messages("S") < 2004);
+    server.kill();
+    server.restart_same_port();
+    let mut api = JsApi::new(server.client());
+    await_messages(&mut api, "S", 2002);
+    assert_eq!(api.expect("STREAM.INFO.S", &json!({"deleted_details": true}))["state"]["deleted"], json!([2001, 2004]));
+}
+
+fn a_copy_without_ttls_keeps_what_never_expires(shards: usize) {
+    let server = server(shards);
+    let mut api = JsApi::new(server.requester());
+    let mut copy = copy_ttls(&mut api, &["never", "1h"]);
+    copy["max_age"] = json!(100_000_000);
+    api.expect("STREAM.UPDATE.S", &copy);
+    await_messages(&mut api, "S", 1);
+    assert_eq!(state(&mut api, "S")["first_seq"], 2001);
 }
 
 fn who_copies_what_cannot_be_copied_is_told_why(shards: usize) {

@@ -23,6 +23,11 @@ pub(crate) enum Ttl {
 }
 
 impl Ttl {
+    /// Whether it holds for a copied or restored message. Every stream keeps what is never to expire.
+    pub(crate) fn applies(self, allows_ttl: bool) -> bool {
+        allows_ttl || self == Self::Never
+    }
+
     /// When a message that is stored then is to be removed.
     pub(crate) fn after(self, stored: Time) -> Time {
         match self {

@@ -48,6 +48,7 @@ mod batches;
 mod channels;
 mod consumers;
 mod definitions;
+mod earlier_ttls;
 mod forwarding;
 mod inheritance;
 mod leadership;
@@ -75,6 +76,7 @@ mod widenings;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
@@ -244,6 +246,8 @@ struct StreamEntry {
     /// What becomes of the subjects of messages; `None` if they stay.
     mappings: Option<Box<Mappings>>,
     republisher: Option<Box<Republisher>>,
+    /// See [`earlier_ttls`].
+    earlier_ttls: Option<RangeInclusive<u64>>,
     schedules: Schedules,
     definitions: Option<Box<Definitions>>,
     intake: Intake,
@@ -253,6 +257,7 @@ struct StreamEntry {
 #[derive(Debug, Default)]
 struct Intake {
     backlog: Backlog,
+    ttl_scan: Option<Box<earlier_ttls::TtlScan>>,
     /// Batches that are not complete.
     batches: Batches,
     fast_batches: FastBatches,
@@ -306,6 +311,8 @@ enum Task {
     Convert(Incarnation),
     /// A candidate that is chosen has to be read.
     Prepare(Incarnation),
+    /// See [`earlier_ttls`]. No handover waits for it.
+    ScanTtls(AccountNo, Incarnation),
 }
 
 /// When something is due.
@@ -327,6 +334,7 @@ enum Timer {
     Batches(Incarnation),
     /// A schedule is due.
     Schedules(Incarnation),
+    ScanTtls(Incarnation),
     /// The client that gets all messages may have been silent for too long.
     Pin(ConsumerKey),
     /// It is looked whether somebody listens who wants a snapshot.
@@ -375,7 +383,12 @@ impl Task {
             Self::CreateConsumer(creation) => creation.of,
             Self::ConsumerInfo(_, key, ..) | Self::LetDeliver(key, _) => key.stream,
             Self::Reset(reset) => reset.key.stream,
-            Self::SendBatch(_) | Self::Pull(_) | Self::ReportRestore(..) | Self::Convert(_) | Self::Prepare(_) => {
+            Self::SendBatch(_)
+            | Self::Pull(_)
+            | Self::ReportRestore(..)
+            | Self::Convert(_)
+            | Self::Prepare(_)
+            | Self::ScanTtls(..) => {
                 return None;
             }
         })
@@ -576,6 +589,7 @@ impl Home {
                 Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
                 Timer::Batches(of) => self.abandon_batches(context, of),
                 Timer::Schedules(of) => self.run_schedules(context, of),
+                Timer::ScanTtls(of) => self.queue_ttl_scan(of),
                 Timer::Pin(key) => self.check_pin(context, key),
                 // Looked at in every turn.
                 Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
@@ -654,6 +668,7 @@ impl Home {
         match task {
             Task::StreamInfo(asker, of, wish) => self.stream_info(context, asker, of, wish),
             Task::Purge(asker, of, wish) => self.purge(context, asker, of, wish),
+            Task::ScanTtls(_, of) => self.scan_ttls(context, of),
             Task::Get(get) => self.get(context, get),
             Task::Batch(batch) => self.batch(context, batch),
             Task::SendBatch(client) => self.leader.pacing.unblock(client),

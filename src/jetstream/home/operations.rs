@@ -275,6 +275,7 @@ forward! {
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
     fn advance_searches(of: Incarnation) -> bool;
     fn forget_old_searches(of: Incarnation);
+    fn learn_deadline(of: Incarnation, seq: u64, deadline: Time);
     fn wake_stream(of: Incarnation);
     fn confirmation(now: &Clock, of: Incarnation, pending: Pending) -> Pending;
 }

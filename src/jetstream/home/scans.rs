@@ -26,6 +26,7 @@ pub(super) enum Lane {
     Listings(AccountNo),
     Batches(AccountNo),
     Purges(AccountNo),
+    Ttls(AccountNo),
 }
 
 /// Those of one home that wait for nothing but the budget.
@@ -84,6 +85,7 @@ impl Task {
         match self {
             Self::StreamInfo(asker, _, wish) => wish.is_listing().then_some(Lane::Listings(asker.account)),
             Self::Purge(asker, _, wish) => wish.is_scanning().then_some(Lane::Purges(asker.account)),
+            Self::ScanTtls(account, _) => Some(Lane::Ttls(*account)),
             Self::Get(get) => get.lane(),
             Self::Batch(batch) => Some(batch.lane()),
             Self::CreateConsumer(creation) => creation.lane(),

@@ -131,6 +131,7 @@ impl StreamEntry {
             is_candidate: false,
             number: None,
             revision: None,
+            earlier_ttls: None,
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
@@ -169,6 +170,7 @@ impl StreamEntry {
         let mut entry = Self::new(None, account.into(), config, created, domain);
         (entry.salt, entry.restored, entry.began, entry.is_candidate) = (salt, restored, began, is_candidate);
         (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
+        entry.earlier_ttls = known.earlier_ttls;
         entry
     }
 
@@ -194,6 +196,7 @@ impl StreamEntry {
             is_candidate,
             number,
             revision,
+            earlier_ttls: self.earlier_ttls.clone(),
         }
     }
 
@@ -398,6 +401,10 @@ impl Home {
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         entry.revision = revision;
+        let gets_ttls = config.allow_msg_ttl && !entry.config.allow_msg_ttl && context.draft(of).messages() > 0;
+        if gets_ttls {
+            entry.earlier_ttls = Some(1..=context.draft(of).last_seq());
+        }
         let record = StreamRecord { config: &config, ..entry.record() };
         let engine = config.engine(first_seq);
         assert!(engine.validate().is_ok(), "no replica and no restart could read {engine:?}");
@@ -427,6 +434,9 @@ impl Home {
             self.configure_sourcing(context, of, Occasion::Configured(pending));
         }
         self.note_growth(of);
+        if gets_ttls {
+            self.begin_ttl_scan(context, of);
+        }
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
             self.clear(context, of);

@@ -32,6 +32,12 @@ impl Store {
         }
     }
 
+    /// See [`Stream::learn_deadline`](crate::storage::stream::Stream::learn_deadline).
+    pub(crate) fn learn_deadline(&mut self, of: Incarnation, seq: u64, deadline: Time) {
+        self.streams.get_mut(&of).expect("its message was read").stream.learn_deadline(seq, deadline);
+        self.wake(Wake::Stream(of));
+    }
+
     /// Ends a hold, and has consumers and gets wait until the messages that have expired by now are gone.
     pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: Incarnation) {
         self.hold_aging(of, false);

@@ -16,6 +16,11 @@ pub(super) struct Reading {
 }
 
 impl Stream {
+    /// A living message that was stored without a time of its own is to expire. That may be known already.
+    pub(crate) fn learn_deadline(&mut self, seq: u64, deadline: Time) {
+        self.expiry.insert_earlier(seq, deadline);
+    }
+
     /// Holds the details of a block, which are ascending, against what the stream needs of it.
     pub(super) fn reading<'a>(&self, block: Block, details: impl IntoIterator<Item = Detail<'a>>) -> Reading {
         let mut reading = Reading { block, found: Vec::new(), missing: Vec::new() };

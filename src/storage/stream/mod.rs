@@ -293,6 +293,11 @@ impl Stream {
         seq >= self.first && seq <= self.last && !self.deleted.contains(seq)
     }
 
+    /// The first number from `from` on that has a message, or is not given yet.
+    pub(crate) fn next_live(&self, from: u64) -> u64 {
+        self.deleted.next_absent(from.max(self.first))
+    }
+
     /// Whether the message must stay in the log: it lives, or is still to be accounted for. Cleaning copies what this
     /// says of, and readers for [`Draft::supply`] take it.
     #[must_use]

@@ -230,7 +230,7 @@ impl Decider<'_> {
         if config.max_message_bytes.is_some_and(|max| message.headers.len() + message.payload.len() > max as usize) {
             return Err(RefusalReason::MessageTooLarge);
         }
-        if message.expires.is_some() && !config.allow_expiry {
+        if message.expires.is_some_and(|time| time != NEVER) && !config.allow_expiry {
             return Err(RefusalReason::ExpiryNotAllowed);
         }
         if last + 1 >= config::SEQ_MAX {

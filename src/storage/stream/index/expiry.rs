@@ -23,7 +23,7 @@ const SWEEP_MIN: usize = 1024;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Expiry {
-    /// By step.
+    /// By step, ascending.
     due: BTreeMap<i64, Vec<u64>>,
     len: usize,
 }
@@ -32,6 +32,15 @@ impl Expiry {
     pub(crate) fn insert(&mut self, seq: u64, deadline: Time) {
         self.due.entry(deadline >> STEP_BITS).or_default().push(seq);
         self.len += 1;
+    }
+
+    /// For a message that is not the latest, and may be listed already.
+    pub(crate) fn insert_earlier(&mut self, seq: u64, deadline: Time) {
+        let seqs = self.due.entry(deadline >> STEP_BITS).or_default();
+        if let Err(place) = seqs.binary_search(&seq) {
+            seqs.insert(place, seq);
+            self.len += 1;
+        }
     }
 
     /// An estimate.
