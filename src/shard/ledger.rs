@@ -34,6 +34,14 @@ impl Ledger {
         self.carried.retain(|account, _| !access.is_retired(account));
     }
 
+    /// Enters a slow consumer that stays open.
+    pub(super) fn retry_write(&mut self, conn: &Conn) {
+        self.closed.retried.count(conn.role());
+        if conn.role().has_account() {
+            self.accounts.entry(conn.account).or_default().slow_consumers += 1;
+        }
+    }
+
     /// Enters a connection that is being closed.
     pub(super) fn close(&mut self, conn: &Conn, reason: CloseReason) {
         let kind = conn.role();

@@ -147,6 +147,8 @@ fn a_subscriber_that_makes_progress_may_get_more_time() {
     wait_until("the other is cut off", PATIENCE, || {
         close_reason(&server, stuck.cid()) == "Slow Consumer (Write Deadline)"
     });
+    let varz = server.get_json("/varz");
+    assert!(slow_consumers(&server) > 1 && varz["slow_consumer_stats"]["clients"] == varz["slow_consumers"], "{varz}");
 }
 
 /// Bytes that wait for a connection.

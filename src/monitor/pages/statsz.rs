@@ -79,7 +79,7 @@ pub(crate) fn statsz(facts: &Facts, shards: &[ShardSnapshot], around: &Surroundi
         received: Amount::received(sum.flow()),
         received_from_clients: Amount::received(of_clients),
         slow_consumers: sum.slow_consumers,
-        slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
+        slow_consumer_stats: shards.iter().flat_map(|shard| [shard.closed.slow, shard.closed.retried]).sum(),
         stale_connections: sum.stale_connections,
         stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
         stalled_clients: sum.stalled_clients,

@@ -400,7 +400,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
             let trusted = Vec::from_iter(keys.iter().map(|key| serde_json::json!({"key": key})));
             serde_json::json!({"trusted": trusted})
         }),
-        slow_consumer_stats: shards.iter().map(|shard| shard.closed.slow).sum(),
+        slow_consumer_stats: shards.iter().flat_map(|shard| [shard.closed.slow, shard.closed.retried]).sum(),
         stale_connection_stats: shards.iter().map(|shard| shard.closed.stale).sum(),
         disk_io_wait_stats: DiskWaits { waiters: 0, waits: 0, wait_time: 0, max_wait_time: 0 },
         tls_cert_not_after: facts.certificate_not_after.map(timestamp),

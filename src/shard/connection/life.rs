@@ -196,6 +196,8 @@ impl Shard {
         if goes_on {
             conn.write_due = self.now + self.config.write_deadline(conn);
             self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+            self.local.counters.slow_consumers += 1;
+            self.ledger.retry_write(conn);
         }
         goes_on
     }

@@ -38,6 +38,8 @@ pub(crate) struct Closed {
     /// Traffic of those to other servers.
     pub(crate) of_links: Flow,
     pub(crate) slow: PerKind,
+    /// Writes that have passed their deadline and got another one, also of open connections.
+    pub(crate) retried: PerKind,
     pub(crate) stale: PerKind,
 }
 
