@@ -110,8 +110,9 @@ impl Callout {
 }
 
 fn client_tls(tls: &TlsFacts) -> Value {
-    let path = tls.peer_chain.as_ref().and_then(|chain| chain.verified());
-    let chains = path.map(|path| [Vec::from_iter(path.into_iter().map(pem))]);
+    let paths = tls.peer_chain.as_ref().and_then(|chain| chain.verified());
+    let chains =
+        paths.map(|paths| Vec::from_iter(paths.into_iter().map(|path| Vec::from_iter(path.into_iter().map(pem)))));
     json!({"version": tls.version, "cipher": tls.cipher_suite, "verified_chains": chains})
 }
 

@@ -9,7 +9,7 @@
 //! - Who signs is an authority, and may sign certificates if its key usage says anything.
 //! - Policies, and the kinds of name constraints that webpki cannot judge.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::{fmt, ptr};
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -75,8 +75,20 @@ impl Verifier {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<Vec<&'a [u8]>, CertificateError> {
+        self.paths(own, intermediates, purpose, now, 1).map(|mut paths| paths.swap_remove(0))
+    }
+
+    /// At least one such path, and at most `count_max`.
+    pub(super) fn paths<'a>(
+        &'a self,
+        own: &'a [u8],
+        intermediates: &'a [CertificateDer<'a>],
+        purpose: Purpose,
+        now: UnixTime,
+        count_max: usize,
+    ) -> Result<Vec<Vec<&'a [u8]>>, CertificateError> {
         if self.trusted.iter().any(|trusted| **trusted == *own) {
-            return check_trusted(own, 0, purpose, now).map(|_| vec![own]);
+            return check_trusted(own, 0, purpose, now).map(|_| vec![vec![own]]);
         }
         let chain = candidates(own, intermediates)?;
         let shown: Vec<CertificateDer<'_>> = chain.iter().map(|one| (*one.der).into()).collect();
@@ -84,17 +96,23 @@ impl Verifier {
             self.algorithms.all.iter().map(|&algorithm| OverOriginals { algorithm, chain: &chain }).collect();
         let algorithms: Vec<_> = algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm).collect();
         let usage = if purpose == Purpose::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
-        // Of the last path that webpki has found good. It looks for another one as long as this is an error.
-        let verdict = Cell::new(None);
+        // Of the paths that webpki finds good. It looks for another one as long as it gets an error.
+        let (paths, last_flaw) = (RefCell::new(indexmap::IndexSet::new()), Cell::new(None));
         let judge = |path: &VerifiedPath<'_>| {
-            let outcome = self.check_path(&chain, path, purpose, now);
-            let is_good = outcome.is_ok();
-            verdict.set(Some(outcome));
-            if is_good { Ok(()) } else { Err(webpki::Error::UnknownIssuer) }
+            match self.check_path(&chain, path, purpose, now) {
+                Ok(path) => _ = paths.borrow_mut().insert(path),
+                Err(flaw) => last_flaw.set(Some(flaw)),
+            }
+            if paths.borrow().len() < count_max { Err(webpki::Error::UnknownIssuer) } else { Ok(()) }
         };
         let own = EndEntityCert::try_from(&shown[0]).map_err(refused_by_webpki)?;
         let found = own.verify_for_usage(&algorithms, &self.anchors, &shown[1..], now, usage, None, Some(&judge));
-        verdict.take().unwrap_or_else(|| Err(found.err().map_or(CertificateError::UnknownIssuer, refused_by_webpki)))
+        match found {
+            Err(error) if paths.borrow().is_empty() => {
+                Err(last_flaw.take().unwrap_or_else(|| refused_by_webpki(error)))
+            }
+            _ => Ok(Vec::from_iter(paths.take())),
+        }
     }
 
     /// Applies the rules that webpki does not have to a path that it has found among `chain`.

@@ -304,3 +304,14 @@ fn the_search_for_a_path() {
         assert_eq!(outcome(&[&ca], &path), expected);
     }
 }
+
+#[test]
+fn each_path_is_listed_once() {
+    let top = root(authority("top"));
+    let between = below(&top, authority("between"));
+    let client = below(&between, params("client"));
+    let trusted = [&top, &between, &top].map(|one| one.der().clone());
+    let verifier = Verifier::new(trusted.to_vec(), provider().signature_verification_algorithms);
+    let paths = verifier.paths(client.der(), &trusted[1..2], Purpose::Client, UnixTime::now(), 8).unwrap();
+    assert_eq!(Vec::from_iter(paths.iter().map(Vec::len)), [2, 3]);
+}

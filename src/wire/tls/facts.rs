@@ -39,10 +39,11 @@ pub(crate) struct PeerChain {
 }
 
 impl PeerChain {
-    /// From the client's certificate to a trusted one, with both, and without whatever else the client has sent.
-    pub(crate) fn verified(&self) -> Option<Vec<&[u8]>> {
+    /// Each path from the client's certificate to a trusted one, with both, and without whatever else the client has sent.
+    pub(crate) fn verified(&self) -> Option<Vec<Vec<&[u8]>>> {
+        const PATHS_MAX: usize = 8;
         let (own, others) = self.presented.split_first()?;
-        self.verifier.check(own, others, Purpose::Client, self.checked_at).ok()
+        self.verifier.paths(own, others, Purpose::Client, self.checked_at, PATHS_MAX).ok()
     }
 }
 
