@@ -48,6 +48,9 @@ pub(crate) struct Group<'a> {
     /// Term and index of the last entry.
     pterm: u64,
     pindex: u64,
+    /// As nats-server shows them by default.
+    system_account: bool,
+    traffic_account: &'a str,
     peers: BTreeMap<String, Peer<'a>>,
 }
 
@@ -74,7 +77,7 @@ impl RaftzParams {
 }
 
 impl<'a> Group<'a> {
-    fn new(membership: &'a Membership, status: &Status) -> Self {
+    fn new(membership: &'a Membership, system: &'a str, status: &Status) -> Self {
         let is_leader = status.role == Role::Leader;
         let peer = |member: &MemberStatus| Peer {
             name: membership.name_of(member.id).unwrap_or_default(),
@@ -101,6 +104,8 @@ impl<'a> Group<'a> {
             voted_for: status.vote.map(|vote| vote.to_string()),
             pterm: status.last_term,
             pindex: status.last,
+            system_account: true,
+            traffic_account: system,
             peers: status.others().map(|member| (member.id.to_string(), peer(member))).collect(),
         }
     }
@@ -115,6 +120,7 @@ pub(crate) fn raftz<'a>(facts: &'a Facts, params: &'a RaftzParams, all: &'a Ever
     let streams = all.streams().filter(|stream| *stream.account == *account);
     let groups = meta.chain(streams.filter_map(|stream| stream.group_name().zip(stream.status.as_ref())));
     let chosen = groups.filter(|(name, _)| params.group.is_empty() || *name == params.group);
-    let groups: BTreeMap<_, _> = chosen.map(|(name, status)| (name, Group::new(&cluster.membership, status))).collect();
+    let groups: BTreeMap<_, _> =
+        chosen.map(|(name, status)| (name, Group::new(&cluster.membership, system, status))).collect();
     Some(Raftz::from_iter((!groups.is_empty()).then_some((account, groups))))
 }

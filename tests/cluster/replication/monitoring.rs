@@ -102,6 +102,7 @@ fn each_server_reports_its_replicas() {
         assert!(meta["state"] == state(meta_leader) && meta["size"] == 3 && meta["quorum_needed"] == 2, "{meta}");
         let raft = cluster[server].get_json("/raftz?acc=A")["A"][group].take();
         assert!(raft["state"] == state(leader) && raft["committed"].as_u64() > Some(0), "{raft}");
+        assert!(raft["system_account"] == true && raft["traffic_account"] == "SYS", "{raft}");
         for query in ["", "?js-meta-only=true", "?js-enabled-only=true", "?js-server-only=true", "?account=A&stream=S"]
         {
             assert_eq!(cluster[server].get(&format!("/healthz{query}")).status, 200, "{query}");
