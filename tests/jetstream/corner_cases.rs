@@ -47,3 +47,23 @@ fn a_nak_of_what_came_before_a_reset_is_confirmed() {
     worker.reply(&subject, "-NAK");
     worker.reply(&subject, "+WPI");
 }
+
+#[test]
+fn an_acknowledgement_of_a_purged_message_is_confirmed_after_a_reset() {
+    let mut worker = Worker::start(1, "limits");
+    worker.consumer("c", &json!({}));
+    worker.api.store("s.a", 1);
+    let subject = worker.fetch("c");
+    worker.api.expect("STREAM.PURGE.S", &Value::Null);
+    worker.api.expect("CONSUMER.RESET.S.c", &json!({"seq": 1}));
+    worker.pull("c", &json!({"batch": 1, "expires": 1_000_000}));
+    worker.reply(&subject, "+ACK");
+}
+
+#[test]
+fn what_no_update_may_change_is_refused_before_the_rules_of_a_work_queue() {
+    let mut worker = Worker::start(1, "workqueue");
+    worker.consumer("c", &json!({}));
+    let request = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "all"}});
+    assert_eq!(worker.api.refusal("CONSUMER.CREATE.S.c", &request).0, 10012);
+}

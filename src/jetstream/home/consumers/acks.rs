@@ -131,11 +131,12 @@ impl Home {
                 _ => {}
             }
         }
+        let is_removed = || context.store.stream(key.stream).is_some_and(|it| seq <= it.last_seq() && !it.is_live(seq));
         match verdict {
             Verdict::Next(body) => self.next_after(context, account, source, ack, passed, body),
             _ if reply.is_empty() => {}
             // Such a message may still come, so that a confirmation would promise too much.
-            Verdict::Ack | Verdict::Term(_) if outcome == Reply::Ignored => {}
+            Verdict::Ack | Verdict::Term(_) if outcome == Reply::Ignored && !is_removed() => {}
             _ => self.confirm(context, account, key, reply),
         }
     }

@@ -332,16 +332,17 @@ impl Home {
         if known.is_none() && *action == Action::Update {
             return Err(errors::CONSUMER_MISSING);
         }
+        // What no update may change has an error of its own.
+        if !config.copies() && known.is_some_and(|key| self.consumers[&key].config.check_update(config).is_err()) {
+            return Ok(known);
+        }
         if known.is_none_or(|key| self.consumers[&key].replicas != config.replicas(entry.config.replicas())) {
             let count = (entry.consumers.len() - entry.copiers) as i64 - i64::from(known.is_some());
             if !config.copies() && !admits_consumer(server, asker.account, &entry.config, config, (count, others())) {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
-        // What no update may change has an error of its own.
-        let is_refused =
-            !config.copies() && known.is_some_and(|key| self.consumers[&key].config.check_update(config).is_err());
-        if entry.config.retention == RetentionPolicy::WorkQueue && !is_refused {
+        if entry.config.retention == RetentionPolicy::WorkQueue {
             work::count_undivided(4 * entry.consumers.len() * config.filter_subjects.len().max(1));
             config.check_work_queue(others())?;
         }
