@@ -27,6 +27,8 @@ impl ClusterVersion {
     pub(crate) const OBSERVERS: Self = Self(2);
     /// Updates that cannot be undone wait for a barrier at the leader of their stream.
     pub(crate) const UPDATE_BARRIERS: Self = Self(2);
+    /// Servers describe their clients for the audits of others.
+    pub(crate) const REQUESTERS: Self = Self(2);
     pub(crate) const LATEST: Self = Self::DEFINITIONS;
 
     /// The one that this server tells the others.

@@ -5,11 +5,11 @@ use serde::Serialize;
 use super::Server;
 use super::api::answers::{PeerInfo, StreamState};
 use super::api::time::WireTime;
-use super::audit::{Audit, SUBJECT};
+use super::audit::Audit;
 use super::home::Context;
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Time};
-use crate::shard::service::{Letter, Outbox, Source};
+use crate::shard::service::{Letter, Outbox};
 use crate::storage::consumer::Touched;
 
 /// Characters of an advisory's id.
@@ -232,43 +232,28 @@ fn event(
 
 /// What an audit says beside the request: the description of the client comes between the two parts.
 #[derive(Serialize)]
-struct AuditHead<'a> {
+struct AuditAdvisory<'a> {
     r#type: &'static str,
     id: String,
     timestamp: WireTime,
     server: &'a str,
-}
-
-#[derive(Serialize)]
-struct AuditTail<'a> {
     #[serde(flatten)]
     audit: &'a Audit<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     domain: Option<&'a str>,
 }
 
-/// A request has been answered.
-pub(super) fn audit(
-    now: &Clock,
-    server: &Server,
-    out: &mut Outbox,
-    account: AccountNo,
-    source: Source,
-    audit: &Audit<'_>,
-) {
-    let head = AuditHead {
+/// That of a request which has been answered, without its client.
+pub(super) fn audit(now: &Clock, server: &Server, audit: &Audit<'_>) -> String {
+    let advisory = AuditAdvisory {
         r#type: "io.nats.jetstream.advisory.v1.api_audit",
         id: new_id(),
         timestamp: WireTime(Some(now.time())),
         server: &server.name,
+        audit,
+        domain: server.options.domain.as_deref(),
     };
-    let tail = AuditTail { audit, domain: server.options.domain.as_deref() };
-    let [mut head, tail] = [serde_json::to_vec(&head), serde_json::to_vec(&tail)]
-        .map(|json| json.expect("plain strings and numbers always serialise"));
-    head.pop();
-    head.extend_from_slice(b",\"client\":");
-    let tail = [b",", &tail[1..]].concat();
-    out.post_about(account, SUBJECT, source, &head, &tail);
+    serde_json::to_string(&advisory).expect("plain strings and numbers always serialise")
 }
 
 /// A stream has come, changed or gone.

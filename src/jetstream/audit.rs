@@ -6,14 +6,17 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::Server;
 use super::advisories;
-use super::relay::RelayMessage;
+use super::catalog::CATALOG;
+use super::cluster::{Fingerprint, Mode};
+use super::relay::{Passed, RelayMessage};
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
-use crate::shard::service::{Interest, Outbox, Source};
+use crate::base::cluster_version::ClusterVersion;
+use crate::shard::service::{Interest, Letter, Outbox, Source};
 
 /// Where audits are published.
 pub(super) const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";
@@ -35,11 +38,43 @@ struct AuditedRequest {
     body: Box<[u8]>,
     /// Only a refusal is told of.
     refusal_only: bool,
+    /// If another server may describe its client.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl AuditedRequest {
     fn bytes(&self) -> usize {
         self.subject.len() + self.body.len()
+    }
+}
+
+/// What a shard has completed with the description of one of its connections.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Described {
+    pub(super) account: AccountNo,
+    /// If the request concerns another server.
+    pub(super) request: Option<Fingerprint>,
+    /// A JSON object; empty before the answer.
+    pub(super) audit: String,
+    /// Another one, which follows the rest in a relay.
+    #[serde(skip)]
+    pub(super) client: String,
+}
+
+impl Described {
+    fn ask_for(out: &mut Outbox, account: AccountNo, source: Source, request: Option<Fingerprint>, audit: String) {
+        let mut said = Vec::new();
+        RelayMessage::Audit(Self { account, request, audit, client: String::new() }).encode(&mut said);
+        out.relay_about(if request.is_some() { CATALOG } else { source.shard }, account, source, &said);
+    }
+
+    pub(super) fn publish(self, server: &Server, out: &mut Outbox) {
+        if server.accounts.get(self.account).is_some() {
+            let fields = self.audit.strip_suffix('}').expect("it is an object");
+            let payload = format!("{fields},\"client\":{}}}", self.client);
+            let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(self.account, SUBJECT) };
+            out.post(&letter, |bytes| bytes.extend_from_slice(payload.as_bytes()));
+        }
     }
 }
 
@@ -88,25 +123,43 @@ impl Audits {
     /// Notes a request if somebody wants to know of it. Returns the reply subject that it has from now on.
     pub(super) fn note(
         &mut self,
+        server: &Server,
         source: Source,
-        (account, subject, body): (AccountNo, &[u8], &[u8]),
+        passed: Passed<'_>,
         refusal_only: bool,
-        reply: &[u8],
+        out: &mut Outbox,
     ) -> Option<Vec<u8>> {
+        let Passed { account, subject, reply, payload, .. } = passed;
         // A request that has waited for the server's mode comes a second time.
         if !self.listened.contains(&account) || reply.first() == Some(&ADDRESSED) {
             return None;
         }
+        let is_shared =
+            server.membership.mode == Mode::Clustered && server.membership.version >= ClusterVersion::REQUESTERS;
+        let mut fingerprint = is_shared.then(|| Fingerprint::of_content(server, passed)).flatten();
+        if fingerprint.is_some() && !server.fences.is_route(source) {
+            Described::ask_for(out, account, source, fingerprint.take(), String::new());
+        }
+        self.insert(AuditedRequest {
+            account,
+            source,
+            subject: subject.into(),
+            body: payload.into(),
+            refusal_only,
+            fingerprint,
+        });
+        Some(addressed(source.shard, self.last, reply))
+    }
+
+    fn insert(&mut self, request: AuditedRequest) {
         while (self.awaited.len() >= AWAITED_MAX || self.awaited_bytes > AWAITED_BYTES_MAX)
             && let Some((_, oldest)) = self.awaited.pop_first()
         {
             self.awaited_bytes -= oldest.bytes();
         }
         self.last += 1;
-        let request = AuditedRequest { account, source, subject: subject.into(), body: body.into(), refusal_only };
         self.awaited_bytes += request.bytes();
         self.awaited.insert(self.last, request);
-        Some(addressed(source.shard, self.last, reply))
     }
 
     /// A request has been answered so.
@@ -119,7 +172,8 @@ impl Audits {
         }
         let [subject, body] = [&request.subject, &request.body].map(|text| String::from_utf8_lossy(text));
         let audit = Audit { subject: &subject, request: &body, response: &answer };
-        advisories::audit(now, server, out, request.account, request.source, &audit);
+        let audit = advisories::audit(now, server, &audit);
+        Described::ask_for(out, request.account, request.source, request.fingerprint, audit);
     }
 }
 
@@ -151,10 +205,10 @@ mod tests {
 
     #[test]
     fn unanswered_requests_do_not_pile_up() {
-        let mut audits = Audits { listened: [AccountNo::DEFAULT].into(), ..Audits::default() };
-        let body = vec![0; 1 << 20];
+        let (mut audits, account, source) = (Audits::default(), AccountNo::DEFAULT, Source::of_service(0));
         for _ in 0..100 {
-            audits.note(Source::of_service(0), (AccountNo::DEFAULT, b"a", &body), false, b"");
+            let (subject, body) = ([b'a'].into(), vec![0; 1 << 20].into());
+            audits.insert(AuditedRequest { account, source, subject, body, refusal_only: false, fingerprint: None });
         }
         assert_eq!(audits.awaited.len(), 64);
     }

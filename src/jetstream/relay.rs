@@ -1,5 +1,6 @@
 //! Messages between the instances of JetStream, which the shards relay.
 
+use super::audit::Described;
 use super::catalog::{Abandoned, CATALOG, ChannelNews, Command};
 use super::cluster::{Claim, HomeReport, Membership, Mirror, RouteProgress};
 use super::uncommitted::Change;
@@ -33,6 +34,7 @@ const CLAIMS: u8 = KINDS + 20;
 const HANDOVER: u8 = KINDS + 21;
 const FOR_FOLLOWER: u8 = KINDS + 22;
 const RESUME_PULLS: u8 = KINDS + 23;
+const AUDIT: u8 = KINDS + 24;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -86,6 +88,8 @@ pub(super) enum RelayMessage<'a> {
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
     Answered { number: u64, answer: &'a [u8] },
+    /// To the same shard, or in a cluster to that of the catalog.
+    Audit(Described),
     /// To the catalog: a request to purge an account.
     PurgeRequest(Passed<'a>),
     /// To all: delete the streams of that account.
@@ -182,6 +186,10 @@ impl<'a> RelayMessage<'a> {
                 out.extend_from_slice(&from.get().to_le_bytes());
                 out.extend_from_slice(frame);
             }
+            Self::Audit(described) => {
+                out.push(AUDIT);
+                serde_json::to_writer(out, described).expect("plain strings and numbers always serialise");
+            }
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::Home(report) => {
                 out.push(HOME);
@@ -260,6 +268,14 @@ impl<'a> RelayMessage<'a> {
             FRAME => {
                 let (from, frame) = rest.split_first_chunk()?;
                 Self::Frame { from: ServerId::new(u64::from_le_bytes(*from))?, frame }
+            }
+            AUDIT => {
+                let mut values = serde_json::Deserializer::from_slice(rest).into_iter();
+                let described = values.next()?.ok()?;
+                Self::Audit(Described {
+                    client: str::from_utf8(&rest[values.byte_offset()..]).ok()?.to_owned(),
+                    ..described
+                })
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),

@@ -47,6 +47,10 @@ impl Fingerprint {
         if !is_clustered || !call.is_change() || !may_be_held_up() {
             return None;
         }
+        Self::of_content(server, passed)
+    }
+
+    pub(in crate::jetstream) fn of_content(server: &Server, passed: Passed<'_>) -> Option<Self> {
         let account = server.accounts.get(passed.account)?.name.as_bytes();
         // An import has given the request a reply subject of this server.
         let path = passed.return_path();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::calendar::TimeMessage;
+use super::claims::Fingerprint;
 use super::directory::ServerRecord;
 use super::founding::Standing;
 use super::recovery::Verdict;
@@ -44,6 +45,8 @@ pub(super) enum Message {
     Claim(Claim),
     /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),
+    /// To all: this client of the sender has sent a request that is audited.
+    Requester { request: Fingerprint, client: String },
     /// To all: the sender is about to [hand over](super::handovers) the group with this number.
     Pause(u64),
     /// To all: the same sender wants a [`Round::Sync`](super::handovers::Round::Sync).

@@ -31,6 +31,7 @@
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
+//! | `requesters.rs` | whom audits name as the client |
 
 mod alternates;
 mod assignment;
@@ -55,6 +56,7 @@ mod pulls;
 mod recovery;
 mod relocation;
 mod replicas;
+mod requesters;
 mod requests;
 mod rescue;
 mod servers;
@@ -92,6 +94,7 @@ use self::pulls::WaitingPulls;
 pub(super) use self::pulls::{PullChange, PullChanges, WaitingPull};
 pub(super) use self::replicas::is_question;
 use self::replicas::{Replicas, Trust};
+use self::requesters::Requesters;
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
 use self::succession::Succession;
@@ -332,6 +335,7 @@ pub(super) struct Cluster {
     handovers: Handovers,
     pulls: WaitingPulls,
     failovers: Failovers,
+    requesters: Requesters,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -398,6 +402,7 @@ impl Cluster {
             handovers: Handovers::default(),
             pulls: WaitingPulls::default(),
             failovers: Failovers::default(),
+            requesters: Requesters::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -601,6 +606,7 @@ impl Cluster {
                 }
             }
             _ if !self.peers.is_online(from) => {}
+            Message::Requester { request, client } => self.requesters.learn(desk, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(desk.now.tick(), &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
                 self.replicas.asked(desk, (from, ticket), assignment, question);
@@ -843,7 +849,8 @@ impl Cluster {
         }
         self.mirrors.review(desk, &self.directory, &self.peers);
         self.report_unknown_streams(desk);
-        let deadlines = [errands, self.delayed.release(desk), self.reporter.turn(desk, &self.peers)];
+        let deadlines =
+            [errands, self.delayed.release(desk), self.requesters.turn(desk), self.reporter.turn(desk, &self.peers)];
         let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
         let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
         deadlines

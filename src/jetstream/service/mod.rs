@@ -466,6 +466,12 @@ impl JetStream {
             Some(RelayMessage::Answered { number, answer }) if update_barriers::is_barrier(number) => {
                 self.requests.end_barrier(number, answer == update_barriers::PASSED);
             }
+            Some(RelayMessage::Audit(described)) => match described.request {
+                Some(request) => {
+                    _ = self.with_cluster(now, logs, out, |it, desk| it.described(desk, request, described))
+                }
+                None => described.publish(&self.server, out),
+            },
             Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
             Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
@@ -665,7 +671,7 @@ impl JetStream {
         hop: Hop,
         out: &mut Outbox,
     ) {
-        let Passed { account, subject, reply, payload, .. } = passed;
+        let Passed { account, subject, reply, .. } = passed;
         let Some(call) = Call::parse(subject) else { return };
         if self.server.accounts.is_answered_elsewhere(account, subject) {
             return;
@@ -680,7 +686,7 @@ impl JetStream {
         // It comes here first, if it has come from a client of this shard or from the former leader.
         let is_first = hop != Hop::Last && source.shard == self.shard && !is_for_messages;
         let refusal_only = matches!(call, Call::GetMessage(_));
-        let note = || self.audits.note(source, (account, subject, payload), refusal_only, reply);
+        let note = || self.audits.note(&self.server, source, passed, refusal_only, out);
         let noted = is_first.then(note).flatten();
         let passed = Passed { reply: noted.as_deref().unwrap_or(reply), ..passed };
         let reply = passed.reply;

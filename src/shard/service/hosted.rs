@@ -17,7 +17,7 @@ use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
 use super::{
-    Due, Letter, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES, each_pattern,
+    Due, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES, each_pattern,
 };
 use crate::auth::{AccountHold, AccountNo};
 use crate::base::clock::{Clock, Tick};
@@ -455,10 +455,11 @@ impl Shard {
                 ServiceAction::Watch { account, subject, is_on: false } => {
                     hosted.watches.remove(&mut self.accounts, &(account, subject.into()));
                 }
-                ServiceAction::PublishAbout { account, source, subject, before, behind } => {
-                    let payload = [before, &self.described(account, source), behind].concat();
-                    let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
-                    hosted.outbox.post(&letter, |bytes| bytes.extend_from_slice(&payload));
+                ServiceAction::RelayAbout { to, account, source, said } => {
+                    let said = [said, &self.described(account, source)].concat();
+                    hosted
+                        .outbox
+                        .relay(Some(to), Source::of_service(self.id()), |bytes| bytes.extend_from_slice(&said));
                 }
                 ServiceAction::Refuse { account, source, subject, reply } => {
                     self.refuse_for_service(io, account, source, subject, reply);

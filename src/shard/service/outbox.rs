@@ -58,7 +58,7 @@ enum RecordedAction {
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
     Refuse { account: AccountNo, source: Source, subject_bytes: u32, reply_bytes: u32 },
-    PublishAbout { account: AccountNo, source: Source, subject_bytes: u32, before_bytes: u32, behind_bytes: u32 },
+    RelayAbout { to: u16, account: AccountNo, source: Source, said_bytes: u32 },
 }
 
 #[derive(Debug)]
@@ -125,8 +125,8 @@ pub(crate) enum ServiceAction<'a> {
     Watch { account: AccountNo, subject: &'a [u8], is_on: bool },
     /// Answer a request as if nobody listened to its subject.
     Refuse { account: AccountNo, source: Source, subject: &'a [u8], reply: &'a [u8] },
-    /// Publish what is said of a connection of this shard, with a text before and one behind.
-    PublishAbout { account: AccountNo, source: Source, subject: &'a [u8], before: &'a [u8], behind: &'a [u8] },
+    /// Say this to the instance of a shard, followed by the description of a connection of this one.
+    RelayAbout { to: u16, account: AccountNo, source: Source, said: &'a [u8] },
 }
 
 /// A message that is to be published.
@@ -399,18 +399,10 @@ impl Outbox {
         self.entries.push(RecordedAction::Refuse { account, source, subject_bytes, reply_bytes });
     }
 
-    /// Publishes a JSON object that describes a connection of this shard, with a text before and one behind.
-    pub(crate) fn post_about(
-        &mut self,
-        account: AccountNo,
-        subject: &[u8],
-        source: Source,
-        before: &[u8],
-        behind: &[u8],
-    ) {
-        let [subject_bytes, before_bytes, behind_bytes] = [subject, before, behind].map(|text| self.text(text));
-        let about = RecordedAction::PublishAbout { account, source, subject_bytes, before_bytes, behind_bytes };
-        self.entries.push(about);
+    /// Relays `said`, followed by a JSON object that describes a connection of this shard.
+    pub(crate) fn relay_about(&mut self, to: u16, account: AccountNo, source: Source, said: &[u8]) {
+        let said_bytes = self.text(said);
+        self.entries.push(RecordedAction::RelayAbout { to, account, source, said_bytes });
     }
 
     /// Sends a peer the frame that `write` appends. It is dropped if this shard's link to the peer is down.
@@ -492,9 +484,8 @@ impl Outbox {
                 let (subject, reply) = (part(subject_bytes), part(reply_bytes));
                 ServiceAction::Refuse { account, source, subject, reply }
             }
-            RecordedAction::PublishAbout { account, source, subject_bytes, before_bytes, behind_bytes } => {
-                let (subject, before, behind) = (part(subject_bytes), part(before_bytes), part(behind_bytes));
-                ServiceAction::PublishAbout { account, source, subject, before, behind }
+            RecordedAction::RelayAbout { to, account, source, said_bytes } => {
+                ServiceAction::RelayAbout { to, account, source, said: part(said_bytes) }
             }
         })
     }

@@ -202,3 +202,24 @@ fn a_server_is_healthy_only_with_current_replicas() {
     let raft = cluster[away].get_json("/raftz?acc=A")["A"][group].take();
     assert!(raft["pindex"].as_u64() >= Some(committed), "{committed} entries were committed: {raft}");
 }
+
+#[test]
+fn audits_name_the_client_whichever_server_answers() {
+    let cluster = Cluster::start(&[2, 1, 2]);
+    create(&mut cluster.caller(0), "S", &json!({}));
+    for server in 0..3 {
+        let [mut auditor, mut caller] = [server; 2].map(|server| cluster.caller(server));
+        auditor.client.subscribe("$JS.EVENT.ADVISORY.API", "1");
+        auditor.client.fence();
+        // All servers know of the subscription when these are answered.
+        caller.expect("STREAM.INFO.S", &json!({}));
+        caller.expect("INFO", &json!({}));
+        for call in [format!("CONSUMER.INFO.S.c{server}"), format!("STREAM.DELETE.s{server}")] {
+            caller.request(&call, &json!({}));
+            let mut audits =
+                std::iter::repeat_with(|| auditor.client.next_msg().text().parse::<Value>().expect("JSON"));
+            let client = &audits.find(|it| it["subject"] == format!("$JS.API.{call}")).expect("it comes")["client"];
+            assert!(client["user"] == "A" && client["id"] == caller.client.cid(), "{client}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Who has sent the requests that are [audited](crate::jetstream::audit).
+//!
+//! A route does not tell, so the server of the client describes it to all others. That travels on a link, and may come before or after
+//! the answer. A server outside the JetStream cluster describes nobody: the audit then names the connection to that server.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::messages::Message;
+use super::{Cluster, Desk, Fingerprint};
+use crate::base::clock::Tick;
+use crate::jetstream::audit::Described;
+
+/// How long an audit waits for its client, and a client for its audit.
+const AUDIT_NS: i64 = 250_000_000;
+const CLIENT_NS: i64 = 15_000_000_000;
+/// Of each of the two kinds. The oldest wait no longer then.
+const BYTES_MAX: usize = 8 << 20;
+const ENTRY_BYTES: usize = 128;
+
+/// Values by request, until their deadlines.
+#[derive(Debug)]
+struct Expiring<T> {
+    values: BTreeMap<(Fingerprint, u64), T>,
+    /// Deadline, key and size of each, also if it has been taken.
+    by_age: VecDeque<(Tick, (Fingerprint, u64), usize)>,
+    count: u64,
+    bytes: usize,
+}
+
+impl<T> Default for Expiring<T> {
+    fn default() -> Self {
+        Self { values: BTreeMap::new(), by_age: VecDeque::new(), count: 0, bytes: 0 }
+    }
+}
+
+impl<T> Expiring<T> {
+    fn insert(&mut self, deadline: Tick, request: Fingerprint, bytes: usize, value: T) {
+        self.count += 1;
+        self.bytes += ENTRY_BYTES + bytes;
+        self.by_age.push_back((deadline, (request, self.count), ENTRY_BYTES + bytes));
+        self.values.insert((request, self.count), value);
+    }
+
+    fn take_latest(&mut self, request: Fingerprint) -> Option<T> {
+        let key = *self.values.range((request, 0)..=(request, u64::MAX)).next_back()?.0;
+        self.values.remove(&key)
+    }
+
+    /// Returns the next deadline.
+    fn expire(&mut self, now: Tick, mut expired: impl FnMut(T)) -> Option<Tick> {
+        loop {
+            let &(deadline, key, bytes) = self.by_age.front()?;
+            if now < deadline && self.bytes <= BYTES_MAX && self.values.contains_key(&key) {
+                return Some(deadline);
+            }
+            self.by_age.pop_front();
+            self.bytes -= bytes;
+            self.values.remove(&key).into_iter().for_each(&mut expired);
+        }
+    }
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct Requesters {
+    clients: Expiring<String>,
+    audits: Expiring<Described>,
+}
+
+impl Requesters {
+    pub(super) fn learn(&mut self, desk: &mut Desk<'_>, request: Fingerprint, client: String) {
+        match self.audits.take_latest(request) {
+            Some(audit) => Described { client, ..audit }.publish(desk.server, desk.out),
+            None => self.clients.insert(desk.now.tick() + CLIENT_NS, request, client.len(), client),
+        }
+    }
+
+    /// Returns when the next turn is due.
+    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+        let audit = self.audits.expire(desk.now.tick(), |audit| audit.publish(desk.server, desk.out));
+        audit.into_iter().chain(self.clients.expire(desk.now.tick(), drop)).min()
+    }
+}
+
+impl Cluster {
+    /// Takes the sender of a request here, or the audit of one that has come from another server.
+    pub(in crate::jetstream) fn described(&mut self, desk: &mut Desk<'_>, request: Fingerprint, described: Described) {
+        let Requesters { clients, audits } = &mut self.requesters;
+        if described.audit.is_empty() {
+            self.peers.broadcast(&Message::Requester { request, client: described.client }, desk.out);
+        } else if let Some(client) = clients.take_latest(request) {
+            Described { client, ..described }.publish(desk.server, desk.out);
+        } else {
+            audits.insert(
+                desk.now.tick() + AUDIT_NS,
+                request,
+                described.audit.len() + described.client.len(),
+                described,
+            );
+        }
+    }
+}
