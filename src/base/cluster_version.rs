@@ -25,7 +25,7 @@ impl ClusterVersion {
     pub(crate) const WAITS: Self = Self(2);
     /// Servers behind leafnodes follow the meta group without a vote.
     pub(crate) const OBSERVERS: Self = Self(2);
-    /// Updates that cannot be undone wait for a barrier at the leader of their stream.
+    /// Updates to interest retention wait for a barrier at the leader of their stream.
     pub(crate) const UPDATE_BARRIERS: Self = Self(2);
     /// Servers describe their clients for the audits of others.
     pub(crate) const REQUESTERS: Self = Self(2);

@@ -89,7 +89,7 @@ pub(super) enum Command {
         asker: Asker,
         config: StreamConfig,
     },
-    /// An [update](super::update_barriers) waits for what was sent before it.
+    /// An [update](super::update_barriers) waits for the consumers that were asked for before it.
     Barrier {
         id: BarrierId,
         name: String,
@@ -662,14 +662,11 @@ impl Catalog {
         document::read(body, &STREAM, !office.server().options.is_lenient).map_err(ApiError::json)
     }
 
-    /// Whether the update with this body [could not be undone](StreamConfig::is_irreversible_after). Other updates `may_intervene`.
-    pub(super) fn is_irreversible(&self, account: &str, name: &str, body: &[u8], may_intervene: bool) -> bool {
-        const DECISIVE: Members = Members(&[("retention", Inner::Any), ("sealed", Inner::Any)]);
-        let Some(known) = self.accounts.get(account).and_then(|streams| streams.by_name.get(name)) else {
-            return false;
-        };
-        let earlier = if may_intervene { &StreamConfig::default() } else { known };
-        document::read(body, &DECISIVE, false).is_ok_and(|config: StreamConfig| config.is_irreversible_after(earlier))
+    /// Whether the update with this body would give a stream interest retention.
+    pub(super) fn gets_interest(&self, account: &str, name: &str, body: &[u8]) -> bool {
+        let known = self.accounts.get(account).and_then(|streams| streams.by_name.get(name));
+        let config = document::read::<StreamConfig>(body, &Members(&[("retention", Inner::Any)]), false);
+        known.zip(config.ok()).is_some_and(|(known, config)| config.gets_interest_after(known))
     }
 
     /// Whether account and server have room for a stream, instead of `old` if that is given.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::Server;
 use super::api::subjects::Call;
 use super::home::{Request, WaitingRequest};
-use super::update_barriers::{BarrierId, UpdateBarriers};
+use super::update_barriers::{BarrierId, Clearance, UpdateBarriers};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::Tick;
@@ -56,8 +56,8 @@ pub(super) enum Target {
 pub(super) struct QueuedRequest {
     pub(super) waiting: WaitingRequest,
     pub(super) target: Target,
+    pub(super) clearance: Clearance,
     work: u64,
-    pub(super) has_failed_barrier: bool,
 }
 
 /// What becomes of a new request.
@@ -65,8 +65,6 @@ pub(super) struct QueuedRequest {
 pub(super) enum Verdict {
     Serve,
     Queued,
-    /// It waits for this, which is to be sent.
-    Barrier(BarrierId),
     Refuse,
 }
 
@@ -83,7 +81,7 @@ struct Waiting {
 pub(super) struct RequestQueue {
     /// An account has a second lane for the catalog, since a handover of the meta leader waits for that.
     queue: WorkQueue<(AccountNo, bool), QueuedRequest>,
-    /// These enter the queue later, and count as waiting already.
+    /// These have left the queue and will enter it again. They count as waiting, so later ones of their account are queued too.
     barriers: UpdateBarriers,
     waiting: BTreeMap<AccountNo, Waiting>,
     /// The work of the requests that were served at once in this turn.
@@ -100,28 +98,21 @@ impl RequestQueue {
         self.for_catalog > 0
     }
 
-    pub(super) fn has_any_of(&self, account: AccountNo) -> bool {
-        self.waiting.contains_key(&account)
-    }
-
     /// For a request that was served at once.
     pub(super) fn charge(&mut self, account: AccountNo, work: u64) {
         *self.spent.entry(account).or_default() += work;
     }
 
-    /// With a `barrier_deadline` the request waits for a barrier first.
     pub(super) fn admit(
         &mut self,
         server: &Server,
         request: Request<'_>,
         work: u64,
         target: Target,
-        barrier_deadline: Option<Tick>,
         out: &mut Outbox,
     ) -> Verdict {
         let account = request.passed.account;
-        let is_held = barrier_deadline.is_some() || target == Target::Catalog && self.barriers.blocks(&request);
-        if !is_held && self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.has_any_of(account) {
+        if self.spent.get(&account).is_none_or(|spent| *spent <= STEP) && !self.waiting.contains_key(&account) {
             return Verdict::Serve;
         }
         let waiting = self.waiting.entry(account).or_default();
@@ -131,19 +122,45 @@ impl RequestQueue {
             }
             waiting.pressure.suspend(request.source, 0, out);
         }
-        let request = QueuedRequest { waiting: WaitingRequest::new(request), target, work, has_failed_barrier: false };
-        waiting.bytes += request.waiting.bytes();
-        waiting.charge.set(waiting.bytes, || server.accounts.load(account));
-        self.for_catalog += usize::from(target == Target::Catalog);
-        if is_held {
-            return self.barriers.hold(request, barrier_deadline).map_or(Verdict::Queued, Verdict::Barrier);
-        }
-        self.queue.push((account, target == Target::Catalog), request);
+        let request = self.count(server, request, target, work, Clearance::New);
+        self.push(request);
         Verdict::Queued
     }
 
+    fn count(
+        &mut self,
+        server: &Server,
+        request: Request<'_>,
+        target: Target,
+        work: u64,
+        clearance: Clearance,
+    ) -> QueuedRequest {
+        let (account, request) = (request.passed.account, WaitingRequest::new(request));
+        let waiting = self.waiting.entry(account).or_default();
+        waiting.bytes += request.bytes();
+        waiting.charge.set(waiting.bytes, || server.accounts.load(account));
+        self.for_catalog += usize::from(target == Target::Catalog);
+        QueuedRequest { waiting: request, target, clearance, work }
+    }
+
+    fn push(&mut self, request: QueuedRequest) {
+        self.queue.push((request.waiting.request().passed.account, request.target == Target::Catalog), request);
+    }
+
+    /// Takes an update back whose turn has come. Returns the barrier that it waits for.
+    pub(super) fn begin_barrier(&mut self, now: Tick, server: &Server, update: Request<'_>) -> BarrierId {
+        let work = work_of(&update.call, update.passed.payload.len());
+        let update = self.count(server, update, Target::Catalog, work, Clearance::First);
+        self.barriers.begin(now, update)
+    }
+
     pub(super) fn end_barrier(&mut self, number: u64, has_passed: bool) {
-        self.barriers.end(number, has_passed, |account, request| self.queue.push((account, true), request));
+        self.barriers.end(number, has_passed).into_iter().for_each(|update| self.push(update));
+    }
+
+    /// For a request that had been held.
+    pub(super) fn release_after(&mut self, served: &Request<'_>) {
+        self.barriers.next_after(served).into_iter().for_each(|next| self.push(next));
     }
 
     pub(super) fn deadline(&self) -> Option<Tick> {
@@ -161,7 +178,11 @@ impl RequestQueue {
 
     /// The next request, while the budget lasts.
     pub(super) fn pop(&mut self, out: &mut Outbox) -> Option<QueuedRequest> {
-        let request = self.queue.pop()?;
+        let mut request = self.queue.pop()?;
+        while request.clearance == Clearance::New && self.barriers.blocks(&request.waiting.request()) {
+            self.barriers.hold(QueuedRequest { clearance: Clearance::First, ..request });
+            request = self.queue.pop()?;
+        }
         work::count(request.work);
         self.uncount(&request, out);
         Some(request)

@@ -1,23 +1,21 @@
-//! Updates that cannot be undone are decided only when their stream has committed what was sent before them.
+//! An update to interest retention is decided only when its stream has committed the consumers that were asked for before it.
 //!
-//! Interest retention would remove the messages of a consumer that is yet to be created, and a seal would refuse earlier publishes.
-//! Those may wait at the stream's leader, and are lost if it fails, whereas an update that is decided outlasts every failure. So the
-//! catalog's shard holds the request and sends a *barrier* through the stream's backlog. If that does not come out at the other
-//! end, the update is refused, and nothing has changed.
-//!
-//! Later requests for the catalog stay behind the update: all changes of its account, and the reads of their senders.
+//! It removes what no consumer wants. A creation may wait at the stream's leader, and is lost if that fails, whereas an update that is
+//! decided outlasts every failure. So the catalog's shard holds the update and sends a *barrier* after the creations. If that does not
+//! pass, the update is refused, and nothing has changed. Later requests to the catalog about the same stream keep their order.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::api::subjects::Call;
 use super::audit;
 use super::catalog::CATALOG;
 use super::home::{Request, post};
 use super::request_queue::QueuedRequest;
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
-use crate::shard::service::{Outbox, Source};
+use crate::shard::service::Outbox;
 
 /// How long a barrier may take.
 pub(super) const TIMEOUT_NS: i64 = 10_000_000_000;
@@ -47,59 +45,81 @@ impl BarrierId {
     }
 }
 
-/// Of one account, oldest first, each with the number of its barrier.
-#[derive(Debug, Default)]
-struct HeldRequests {
-    requests: VecDeque<(Option<u64>, QueuedRequest)>,
-    senders: HashSet<Source>,
+/// How far a request for the catalog has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Clearance {
+    New,
+    /// It was held, and those before it are served.
+    First,
+    Passed,
+    /// Its own barrier has, or one that it has waited for.
+    Failed,
+}
+
+type StreamKey = (AccountNo, String);
+
+fn key_of(request: &Request<'_>) -> Option<StreamKey> {
+    match request.call {
+        Call::CreateStream(name)
+        | Call::UpdateStream(name)
+        | Call::DeleteStream(name)
+        | Call::RestoreStream(name)
+        | Call::Peers { stream: name, .. } => Some((request.passed.account, name.to_owned())),
+        _ => None,
+    }
 }
 
 /// The requests that wait for barriers.
 #[derive(Debug, Default)]
 pub(super) struct UpdateBarriers {
-    held: BTreeMap<AccountNo, HeldRequests>,
+    /// Oldest first. Each stream has either one barrier under way, or one request that is released and not yet served.
+    held: BTreeMap<StreamKey, VecDeque<QueuedRequest>>,
     /// By number, and so in the order of their deadlines.
-    awaited: BTreeMap<u64, (AccountNo, Tick)>,
-    /// Until their updates are released.
-    failed: BTreeSet<u64>,
+    awaited: BTreeMap<u64, (StreamKey, Tick)>,
     count: u64,
 }
 
 impl UpdateBarriers {
-    /// Whether a request for the catalog has to stay behind those that wait.
+    /// Whether a new request has to stay behind others.
     pub(super) fn blocks(&self, request: &Request<'_>) -> bool {
-        let held = self.held.get(&request.passed.account);
-        held.is_some_and(|held| request.call.is_change() || held.senders.contains(&request.source))
+        !self.held.is_empty() && key_of(request).is_some_and(|key| self.held.contains_key(&key))
     }
 
-    /// Returns the barrier to send, if the request gets one that is due by `deadline`.
-    pub(super) fn hold(&mut self, request: QueuedRequest, deadline: Option<Tick>) -> Option<BarrierId> {
-        let Request { source, passed, .. } = request.waiting.request();
-        let account = passed.account;
-        let number = deadline.map(|deadline| {
-            self.count += 1;
-            self.awaited.insert(BARRIER | self.count, (account, deadline));
-            BARRIER | self.count
-        });
-        let held = self.held.entry(account).or_default();
-        held.senders.insert(source);
-        held.requests.push_back((number, request));
-        number.map(|number| BarrierId { account, number })
+    /// For a request that it [blocks](Self::blocks).
+    pub(super) fn hold(&mut self, request: QueuedRequest) {
+        let held = key_of(&request.waiting.request()).and_then(|key| self.held.get_mut(&key));
+        held.expect("others wait on its stream").push_back(request);
     }
 
-    /// Takes the outcome of a barrier, and releases the requests that wait for no other.
-    pub(super) fn end(&mut self, number: u64, has_passed: bool, mut release: impl FnMut(AccountNo, QueuedRequest)) {
-        let Some((account, _)) = self.awaited.remove(&number) else { return };
-        self.failed.extend((!has_passed).then_some(number));
-        let requests = &mut self.held.get_mut(&account).expect("an update waits for it").requests;
-        let free = requests.iter().take_while(|(number, _)| number.is_none_or(|it| !self.awaited.contains_key(&it)));
-        for (number, mut request) in requests.drain(..free.count()) {
-            request.has_failed_barrier = number.is_some_and(|number| self.failed.remove(&number));
-            release(account, request);
+    /// Holds an update that nothing is ahead of. Returns the barrier to send.
+    pub(super) fn begin(&mut self, now: Tick, update: QueuedRequest) -> BarrierId {
+        let key = key_of(&update.waiting.request()).expect("an update names its stream");
+        self.count += 1;
+        let id = BarrierId { account: key.0, number: BARRIER | self.count };
+        self.held.entry(key.clone()).or_default().push_front(update);
+        self.awaited.insert(id.number, (key, now + TIMEOUT_NS));
+        id
+    }
+
+    /// Takes the outcome of a barrier, and releases its update.
+    pub(super) fn end(&mut self, number: u64, has_passed: bool) -> Option<QueuedRequest> {
+        let held = self.held.get_mut(&self.awaited.remove(&number)?.0).expect("an update waits for it");
+        if has_passed {
+            held[0].clearance = Clearance::Passed;
+        } else {
+            held.iter_mut().for_each(|request| request.clearance = Clearance::Failed);
         }
-        if requests.is_empty() {
-            self.held.remove(&account);
+        held.pop_front()
+    }
+
+    /// A request that was released is served. Releases the next.
+    pub(super) fn next_after(&mut self, served: &Request<'_>) -> Option<QueuedRequest> {
+        let key = key_of(served).expect("it was held");
+        let next = self.held.get_mut(&key).and_then(VecDeque::pop_front);
+        if next.is_none() {
+            self.held.remove(&key);
         }
+        next
     }
 
     /// The number and the deadline of the barrier that is due first.

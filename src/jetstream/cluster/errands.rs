@@ -291,11 +291,14 @@ impl Errands {
         }
     }
 
-    /// The catalog has gone, and its lists with it.
-    pub(super) fn drop_lists(&mut self) {
-        let lists = self.running.iter().filter(|(_, it)| matches!(it.errand.purpose, Purpose::Describe { .. }));
-        for ticket in lists.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
-            self.end(ticket);
+    /// The catalog has gone, and its lists and barriers with it.
+    pub(super) fn catalog_lost(&mut self, desk: &mut Desk<'_>) {
+        let is_for_catalog =
+            |it: &Running| matches!(it.errand.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. });
+        for ticket in
+            Vec::from_iter(self.running.iter().filter(|(_, it)| is_for_catalog(it)).map(|(ticket, _)| *ticket))
+        {
+            self.give_up(desk, ticket, &errors::UNAVAILABLE);
         }
         self.parts.clear();
     }

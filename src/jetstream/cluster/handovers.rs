@@ -68,8 +68,6 @@ struct Pause {
     /// The leader that waits for them.
     requester: Option<ServerId>,
     is_planned: bool,
-    /// Also if that leader was lost since.
-    was_planned: bool,
     /// Raised when the next leader was heard of, and how long that is waited for.
     fence: Option<(Fence, Tick)>,
     deadline: Tick,
@@ -118,13 +116,11 @@ impl Handovers {
                 shards: desk.places.shards(),
                 requester,
                 is_planned: false,
-                was_planned: false,
                 fence: None,
                 deadline: desk.now.tick() + timeout_ns,
             }
         });
         (pause.requester, pause.is_planned, pause.fence) = (requester, requester.is_some(), None);
-        pause.was_planned |= pause.is_planned;
     }
 
     /// Confirms a pause once more, when each shard has had a turn.
@@ -141,7 +137,7 @@ impl Handovers {
         self.pauses.get(&number).is_some_and(|pause| pause.is_planned)
     }
 
-    /// Whether a request that comes now may have been paused for a handover that has ended, or was cut short.
+    /// Whether a request that comes now may have been paused for a change of the leader.
     pub(super) fn is_recent(&self, now: Tick, number: u64) -> bool {
         self.ended.get(&number).is_some_and(|until| now < *until)
     }
@@ -181,7 +177,7 @@ impl Handovers {
             if let Some(pause) = self.pauses.get_mut(number) {
                 let fence = *fence.get_or_insert_with(|| desk.server.fences.raise(desk.out));
                 pause.fence = Some((fence, desk.now.tick() + ANSWER_TIMEOUT_NS));
-                self.ended.extend(pause.was_planned.then_some((*number, desk.now.tick() + RECENT_NS)));
+                self.ended.insert(*number, desk.now.tick() + RECENT_NS);
             }
         }
     }

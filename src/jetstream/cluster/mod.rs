@@ -536,7 +536,7 @@ impl Cluster {
     }
 
     fn cease_to_lead(&mut self, desk: &mut Desk<'_>) {
-        self.errands.drop_lists();
+        self.errands.catalog_lost(desk);
         self.leader.take().into_iter().for_each(|leader| leader.end(desk));
     }
 

@@ -23,6 +23,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, Catalog, Executive as _, barred};
@@ -203,21 +204,24 @@ impl Cluster {
         }
     }
 
-    /// That of the meta leader.
-    pub(in crate::jetstream) fn catalog(&self) -> Option<&Catalog> {
-        self.leader.as_ref().map(|leader| &leader.catalog)
+    /// That of the meta leader, if a stream takes barriers. A new one has nothing to lose, and one that is offline takes no update.
+    pub(in crate::jetstream) fn catalog_for_barrier(
+        &self,
+        server: &Server,
+        account: &str,
+        name: &str,
+    ) -> Option<&Catalog> {
+        let leader = self.leader.as_ref().filter(|_| server.membership.version >= ClusterVersion::UPDATE_BARRIERS)?;
+        let stream = leader.draft.directory.find(account, name)?;
+        let is_needless = leader.draft.unborn.contains(&stream.number) || unreachable(&self.peers, stream).is_some();
+        (!is_needless).then_some(&leader.catalog)
     }
 
     /// To the leader of a stream that the catalog has.
     pub(in crate::jetstream) fn send_barrier(&mut self, desk: &mut Desk<'_>, id: BarrierId, name: &str) {
         let draft = &self.leader.as_ref().expect("it has a catalog").draft;
         let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
-        let stream @ &Assignment { number, .. } = stream.expect("the directory has the streams of the catalog");
-        // A new stream has nothing to lose, and the update of one that is offline has its own refusal.
-        let is_needless = draft.unborn.contains(&number) || unreachable(&self.peers, stream).is_some();
-        if is_needless || desk.server.membership.version < ClusterVersion::UPDATE_BARRIERS {
-            return id.answer(desk.out, true);
-        }
+        let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
         let purpose = Purpose::Barrier { id, is_older: self.handovers.is_recent(desk.now.tick(), number) };
         self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());

@@ -255,7 +255,7 @@ impl Home {
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
         let entry = &self.streams[&of];
         let lacks_barrier = context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
-            && self.newer_config(of).is_some_and(|(config, _)| config.is_irreversible_after(&entry.config));
+            && self.newer_config(of).is_some_and(|(config, _)| config.gets_interest_after(&entry.config));
         if lacks_barrier && (!entry.intake.backlog.is_empty() || self.has_creations(of)) {
             self.raise_barrier(context, of, Waiter::Assignment(None));
         } else {

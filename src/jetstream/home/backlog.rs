@@ -212,10 +212,20 @@ impl Home {
         self.leader.backlog_budget.is_stopping = true;
     }
 
-    /// It needs no room, since the catalog's shard limits the updates that wait.
-    pub(super) fn append_barrier(&mut self, context: &Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
-        let end = self.streams[&of].intake.backlog.waiting.len();
-        self.insert_waiting(context, of, end, Waiting::Barrier(Box::new(barrier)));
+    /// Lets the requests about consumers go first, since an update waits for them. Returns how many they are.
+    pub(super) fn put_consumers_first(&mut self, of: Incarnation) -> usize {
+        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
+        let is_urgent = |it: &Waiting| {
+            matches!(it, Waiting::Barrier(_) | Waiting::Request(WaitingRequest { is_about_consumer: true, .. }))
+        };
+        backlog.waiting.make_contiguous().sort_by_key(|it| !is_urgent(it));
+        backlog.waiting.partition_point(is_urgent)
+    }
+
+    /// Right behind those. It needs no room, since a stream gets one at a time.
+    pub(super) fn insert_barrier(&mut self, context: &Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
+        let index = self.put_consumers_first(of);
+        self.insert_waiting(context, of, index, Waiting::Barrier(Box::new(barrier)));
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.

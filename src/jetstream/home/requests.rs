@@ -25,6 +25,7 @@ pub(in crate::jetstream) struct Request<'a> {
 #[derive(Debug)]
 pub(in crate::jetstream) struct WaitingRequest {
     pub(super) source: Source,
+    pub(super) is_about_consumer: bool,
     /// As it is relayed.
     encoded: Vec<u8>,
 }
@@ -33,7 +34,9 @@ impl WaitingRequest {
     pub(in crate::jetstream) fn new(request: Request<'_>) -> Self {
         let mut encoded = Vec::new();
         RelayMessage::Request(request.passed).encode(&mut encoded);
-        Self { source: request.source, encoded }
+        let is_about_consumer =
+            request.call.consumer().is_some() || matches!(request.call, Call::CreateConsumer { .. });
+        Self { source: request.source, is_about_consumer, encoded }
     }
 
     pub(in crate::jetstream) fn request(&self) -> Request<'_> {

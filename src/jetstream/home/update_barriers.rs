@@ -1,5 +1,5 @@
 //! The way of an [update's barrier](crate::jetstream::update_barriers) at the leader of its stream: it waits for what is on the
-//! routes, then in the [backlog](super::backlog), then for the consumers that are being created, and at last for their commit.
+//! routes, for the requests about consumers in the [backlog](super::backlog), for their scans, and at last for their commit.
 
 use super::forwarding::FenceWait;
 use super::publish::Undecided;
@@ -55,6 +55,7 @@ impl Home {
         let barrier =
             UpdateBarrier { waiter, served_since: entry.served_since, deadline: context.now.tick() + TIMEOUT_NS };
         if entry.number.is_some() {
+            self.put_consumers_first(of);
             self.leader.fenced_barriers.waits.push((of, Some(FenceWait::raise(context)), barrier));
         } else {
             self.queue_barrier(context, of, barrier);
@@ -76,7 +77,7 @@ impl Home {
         if self.is_broken(of, &barrier) || self.forwarding.is_forwarding(of) {
             return self.fail_barrier(context, of, &barrier);
         }
-        self.append_barrier(context, of, barrier);
+        self.insert_barrier(context, of, barrier);
     }
 
     fn is_broken(&self, of: Incarnation, barrier: &UpdateBarrier) -> bool {

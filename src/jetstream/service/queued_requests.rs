@@ -9,7 +9,7 @@ use crate::jetstream::catalog::Command;
 use crate::jetstream::cluster::Mode;
 use crate::jetstream::home::{Asker, Context, Kept, Request, StoreView, refuse};
 use crate::jetstream::request_queue::{Target, Verdict, is_queued};
-use crate::jetstream::update_barriers::{self, BarrierId};
+use crate::jetstream::update_barriers::Clearance;
 use crate::shard::service::Outbox;
 use crate::storage::shared::SharedLog;
 
@@ -29,37 +29,14 @@ impl JetStream {
         };
         let work = home.work_of(&logs[place].store, &request);
         let target = call.at_home_of().map_or(Target::Catalog, |_| Target::Home(place, home.stream_of(&request)));
-        let updated = self.irreversibly_updated(&request, self.requests.has_any_of(passed.account));
-        let barrier_deadline = updated.map(|_| now.tick() + update_barriers::TIMEOUT_NS);
-        match self.requests.admit(&self.server, request, work, target, barrier_deadline, out) {
+        match self.requests.admit(&self.server, request, work, target, out) {
             Verdict::Serve => {
                 let meter = WorkMeter::start();
-                self.serve(now, logs, place, request, out);
+                self.serve_or_hold(now, logs, place, request, Clearance::New, out);
                 self.requests.charge(passed.account, work + meter.spent());
             }
             Verdict::Queued => {}
-            Verdict::Barrier(id) => self.send_barrier(now, logs, id, updated.expect("it has asked for one"), out),
             Verdict::Refuse => self.refuse(now, logs, place, request, &errors::TOO_MANY_REQUESTS, out),
-        }
-    }
-
-    /// The stream of an update that needs a [barrier](update_barriers). Other updates `may_intervene`.
-    fn irreversibly_updated<'a>(&self, request: &Request<'a>, may_intervene: bool) -> Option<&'a str> {
-        let Call::UpdateStream(name) = request.call else { return None };
-        let account = &self.server.accounts.get(request.passed.account)?.name;
-        let catalog = match self.server.membership.mode {
-            Mode::Standalone => self.catalog.as_ref()?,
-            _ => self.cluster.as_ref()?.catalog()?,
-        };
-        catalog.is_irreversible(account, name, request.passed.payload, may_intervene).then_some(name)
-    }
-
-    fn send_barrier(&mut self, now: &Clock, logs: &mut [SharedLog], id: BarrierId, name: &str, out: &mut Outbox) {
-        if self.server.membership.mode == Mode::Standalone {
-            let command = Command::Barrier { id, name: name.to_owned(), is_older: false };
-            command.send(now.tick(), &self.server, &self.places, None, out);
-        } else {
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name));
         }
     }
 
@@ -70,16 +47,57 @@ impl JetStream {
             let request @ Request { call, passed, .. } = queued.waiting.request();
             let (place, of) = if let Target::Home(place, of) = queued.target { (place, of) } else { (0, None) };
             let is_led = |stream| self.homes[place].leads(passed.account, stream);
-            let is_answered_here =
-                self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led);
-            let is_unsafe = queued.has_failed_barrier && self.irreversibly_updated(&request, false).is_some();
             if of.is_some_and(|of| logs[place].store.stream(of).is_none()) {
                 self.refuse(now, logs, place, request, &errors::STREAM_NOT_FOUND, out);
-            } else if is_answered_here && !is_unsafe {
-                self.serve(now, logs, place, request, out);
+            } else if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
+                self.serve_or_hold(now, logs, place, request, queued.clearance, out);
             } else {
                 self.refuse(now, logs, place, request, &errors::UNAVAILABLE, out);
             }
+        }
+    }
+
+    /// Serves a request whose turn has come, unless it needs a [barrier](crate::jetstream::update_barriers) first.
+    fn serve_or_hold(
+        &mut self,
+        now: &Clock,
+        logs: &mut [SharedLog],
+        place: usize,
+        request: Request<'_>,
+        clearance: Clearance,
+        out: &mut Outbox,
+    ) {
+        match request.call {
+            Call::UpdateStream(name) if clearance != Clearance::Passed && self.needs_barrier(name, &request) => {
+                if clearance != Clearance::Failed {
+                    return self.send_barrier(now, logs, name, request, out);
+                }
+                self.refuse(now, logs, place, request, &errors::UNAVAILABLE, out);
+            }
+            _ => self.serve(now, logs, place, request, out),
+        }
+        if clearance != Clearance::New {
+            self.requests.release_after(&request);
+        }
+    }
+
+    fn needs_barrier(&self, name: &str, update: &Request<'_>) -> bool {
+        let account = self.server.accounts.get(update.passed.account).filter(|account| account.limits.is_some());
+        let Some(account) = account.map(|account| &*account.name) else { return false };
+        let catalog = match self.server.membership.mode {
+            Mode::Standalone => self.catalog.as_ref(),
+            _ => self.cluster.as_ref().and_then(|cluster| cluster.catalog_for_barrier(&self.server, account, name)),
+        };
+        catalog.is_some_and(|catalog| catalog.gets_interest(account, name, update.passed.payload))
+    }
+
+    fn send_barrier(&mut self, now: &Clock, logs: &mut [SharedLog], name: &str, update: Request<'_>, out: &mut Outbox) {
+        let id = self.requests.begin_barrier(now.tick(), &self.server, update);
+        if self.server.membership.mode == Mode::Standalone {
+            let command = Command::Barrier { id, name: name.to_owned(), is_older: false };
+            command.send(now.tick(), &self.server, &self.places, None, out);
+        } else {
+            self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name));
         }
     }
 

@@ -284,14 +284,16 @@ fn interest_retention_stays_behind_the_creations_of_consumers_in_a_handover() {
 
 /// Leaves the creation of a consumer, and behind it the update to interest retention, waiting for a leader until `fault` hits that.
 fn interrupt_creation(fault: impl FnOnce(&mut Cluster, usize)) {
-    skip_on_peer("its creations wait for no publishes");
+    skip_on_peer("its meta group records consumers");
     let (mut cluster, _) = start_with_replicated_keys();
     let meta_leader = cluster.await_meta_leader();
     let leader = cluster.others(meta_leader)[0];
     cluster.make_leader("S", leader);
     let mut caller = cluster.caller(meta_leader);
-    send_scans(&mut caller, 6000);
-    ask_for_consumer(&mut caller, "keys", "S.*", "all");
+    (0..3000).for_each(|it| {
+        _ = ask_for_consumer(&mut caller, &format!("c{it}"), &format!("*.none{it}"), "last_per_subject")
+    });
+    ask_for_consumer(&mut caller, "keys", "S.*", "last_per_subject");
     let inbox = caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to("interest").to_string());
     // Its answer shows that the meta leader has read the update.
     let probe = caller.send("$JS.API.STREAM.INFO.absent", &[], "");
@@ -320,17 +322,18 @@ fn interest_retention_is_refused_if_a_reload_takes_the_consumer_before_it() {
 }
 
 #[test]
-fn changes_of_other_streams_stay_behind_a_seal_that_waits() {
-    const SCANS: usize = 50;
+fn interest_retention_waits_for_no_publishes_and_later_updates_wait_for_it() {
+    const SCANS: usize = 5000;
     skip_on_peer("it keeps no such order");
-    let (cluster, _) = start_with_keys();
-    let mut caller = cluster.caller(0);
+    let (cluster, mut caller) = start_with_replicated_keys();
     send_scans(&mut caller, SCANS);
-    let sealed = config("S", &json!({"num_replicas": 1, "subjects": ["past"], "sealed": true}));
-    caller.send("$JS.API.STREAM.UPDATE.S", &[], &sealed.to_string());
-    caller.send("$JS.API.STREAM.CREATE.T", &[], &config("T", &json!({"subjects": ["S.*"]})).to_string());
-    caller.client.next_msgs(SCANS + 2).iter().for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
-    assert_eq!(["S", "T"].map(|it| info(&mut caller, it)["state"]["messages"].clone()), [KEYS + SCANS, 0]);
+    ask_for_consumer(&mut caller, "keys", "S.*", "all");
+    let retentions = ["interest", "limits", "interest", "limits"];
+    let [.., last] = retentions.map(|it| caller.send("$JS.API.STREAM.UPDATE.S", &[], &update_to(it).to_string()));
+    let mut answers = (0..SCANS - 100).map(|_| caller.client.next_msg());
+    assert!(answers.any(|it| it.subject == last));
+    let shown = info(&mut cluster.caller(0), "S");
+    assert!(shown["config"]["retention"] == "limits" && shown["state"]["num_subjects"] == KEYS, "{shown}");
 }
 
 #[test]
@@ -339,20 +342,6 @@ fn a_seal_may_change_subjects_and_limits_too() {
     let more = json!({"subjects": ["T"], "sealed": true, "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});
     assert_eq!(cluster.caller(0).expect("STREAM.UPDATE.S", &config("S", &more))["config"]["sealed"], true);
     cluster.await_current("S");
-}
-
-#[test]
-fn a_full_stream_takes_what_was_sent_before_its_seal() {
-    const SCANS: usize = 50;
-    skip_on_peer("its seal overtakes");
-    let (cluster, _) = start_with_keys();
-    let mut caller = cluster.caller(0);
-    let mut full = config("S", &json!({"num_replicas": 1, "subjects": ["S.*"], "max_msgs": KEYS}));
-    caller.expect("STREAM.UPDATE.S", &full);
-    (full["sealed"], full["subjects"]) = (json!(true), json!(["S.*", "T"]));
-    send_scans(&mut caller, SCANS);
-    caller.send("$JS.API.STREAM.UPDATE.S", &[], &full.to_string());
-    (0..=SCANS).map(|_| caller.client.next_msg()).for_each(|it| assert!(!it.text().contains("error"), "{}", it.text()));
 }
 
 #[test]

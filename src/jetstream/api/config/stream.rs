@@ -258,11 +258,6 @@ impl StreamConfig {
         self.retention == RetentionPolicy::Interest && earlier.retention != RetentionPolicy::Interest
     }
 
-    /// Whether the update to this one removes or refuses messages for good.
-    pub(crate) fn is_irreversible_after(&self, earlier: &Self) -> bool {
-        self.gets_interest_after(earlier) || self.sealed && !earlier.sealed
-    }
-
     pub(crate) fn is_compressed(&self) -> bool {
         self.compression == Compression::S2
     }
