@@ -34,6 +34,12 @@ class Case:
         """To nats-server, a rollup is one too."""
         return self.after("STREAM.PURGE") or any(past.has_header("Nats-Rollup") for past in self.history)
 
+    def after_nak(self) -> bool:
+        return any(past.step.body.get("word") == "-NAK" and past.step.target == self.name for past in self.history)
+
+    def may_have_given_up(self) -> bool:
+        return self.after_nak() and any(past.config(self.name).get("max_deliver", 0) > 0 for past in self.history)
+
     def leat_has_more(self) -> bool:
         return bool(len(self.leat) > len(self.reference) if isinstance(self.leat, list) else self.leat > self.reference)
 
@@ -132,6 +138,16 @@ KNOWN = [
         "a consumer with new filters gets what they match behind the last message",
         DELIVERIES + "|/delivered/stream_seq$",
         lambda case: case.now.changes_filters() and ("stream_seq" in case.path or case.leat_has_more()),
+    ),
+    Known(
+        "or that were given up at `max_deliver`",
+        r"/reset_seq$",
+        lambda case: not case.step.body and case.reference > case.leat and case.may_have_given_up(),
+    ),
+    Known(
+        "it may go back before the consumer's start",
+        r"/reset_seq$",
+        lambda case: not case.step.body and case.reference == 1 and case.config.get("deliver_policy", "all") != "all",
     ),
     Known(
         "may answer with a higher `reset_seq`",
@@ -315,7 +331,7 @@ KNOWN = [
         r"/ack_floor/stream_seq$",
         lambda case: (
             case.reference > case.leat
-            and case.after("STREAM.MSG.DELETE")
+            and (case.after("STREAM.MSG.DELETE") or case.after_purge())
             and case.now.state[case.name]["num_ack_pending"]
         ),
         diverges=False,
@@ -380,6 +396,29 @@ KNOWN = [
         OUTCOME,
         lambda case: case.now.place.replicas and case.reference.startswith("10077") and "per subject" in case.leat,
         diverges=False,
+    ),
+    Known(
+        "it may also leave it before acknowledged ones",
+        r"/ack_floor/",
+        lambda case: (
+            case.leat_has_more()
+            and (case.may_have_given_up() or any(past.removed(case.stream) for past in case.history))
+        ),
+        diverges=False,
+    ),
+    Known(
+        "nats-server goes by the delivery that is acknowledged",
+        r"/(ack_floor|delivered)/consumer_seq$",
+        lambda case: (
+            case.step.verb == "ack"
+            and case.config.get("ack_policy") == "all"
+            and (case.after_nak() or case.after("CONSUMER.RESET"))
+        ),
+    ),
+    Known(
+        "a purge beyond the last message forgets its id",
+        OUTCOME,
+        lambda case: case.leat.startswith("10070 wrong last msg ID:  ") and case.after("STREAM.PURGE", "seq"),
     ),
 ]
 
