@@ -318,7 +318,11 @@ KNOWN = [
     Known(
         "goes on counting purged messages in `num_pending`",
         r"/num_pending$",
-        lambda case: case.reference > case.leat and case.after_purge() and case.now.filters(case.name) != [">"],
+        lambda case: (
+            case.reference > case.leat
+            and case.after_purge()
+            and (case.now.filters(case.name) != [">"] or case.has_new_filters())
+        ),
         diverges=False,
     ),
     Known(
@@ -419,6 +423,16 @@ KNOWN = [
         "a purge beyond the last message forgets its id",
         OUTCOME,
         lambda case: case.leat.startswith("10070 wrong last msg ID:  ") and case.after("STREAM.PURGE", "seq"),
+    ),
+    Known(
+        "new filters then bring earlier messages",
+        DELIVERIES,
+        lambda case: (
+            case.now.place.replicas
+            and case.config.get("deliver_policy") == "last_per_subject"
+            and case.has_new_filters()
+            and not case.leat_has_more()
+        ),
     ),
 ]
 
