@@ -82,7 +82,8 @@ impl Cluster {
         }
         let online = self.peers.hellos().filter(|(id, _)| self.peers.is_online(*id)).count();
         if online > *members && owner.is_none() {
-            let is_majority = 2 * online > self.directory.voters().len() && !self.directory.is_observer(self.peers.me);
+            let is_majority = 2 * self.peers.voters().count() > self.directory.voters().len()
+                && !self.directory.is_observer(self.peers.me);
             let timeout_ns = if is_majority { MAJORITY_TIMEOUT_NS } else { TIMEOUT_NS };
             (*until, *members, self.is_stirred) = (now + timeout_ns, online, true);
         }
