@@ -17,7 +17,8 @@ const VARYING: &str = "id server_id remote_id cid rid gwid seq time timestamp no
     cache_hit_rate max_fanout avg_fanout active_accounts pending_bytes store_dir sync_interval";
 
 /// Ends of paths that only one of the two has, with all that is below them.
-const ONE_SIDED: &str = "leat shard git_commit feature_flags http_req_stats sync_always connections.version";
+const ONE_SIDED: &str =
+    "leat shard git_commit feature_flags http_req_stats sync_always connections.version api.inflight";
 
 /// Documents by what they are.
 type Scene = Vec<(String, Value)>;
