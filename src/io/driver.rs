@@ -69,6 +69,12 @@ pub(crate) enum Order {
     CloseLink(u64),
     /// Take a service in; answered when it is subscribed.
     Host(Box<ServicePlan>, Sender<()>),
+    /// Give the service no more messages.
+    WithdrawService,
+    /// Answered with 1 while the service has not answered all that it has taken, else with 0.
+    CountUnanswered(Sender<usize>),
+    /// Stop the service and take it out. The sender is dropped when the shard has let go of the store.
+    RemoveService(Sender<()>),
     /// Tell the service of its peers.
     SetRoster(Arc<Roster>),
     /// Answered with 1 while the service hands work over to peers, else with 0.
@@ -142,7 +148,7 @@ pub struct ServicePlan {
     pub clock: Clock,
     /// The logs that it asks for, and where their files are.
     pub logs: Vec<(LogId, LogDirectory)>,
-    /// Their store, which stays locked until the shard has left.
+    /// Their store, which stays locked as long as a shard has files of it.
     pub directory: Option<Arc<StoreDirectory>>,
 }
 
@@ -156,6 +162,7 @@ impl ServicePlan {
     /// Puts the service into a shard. Gives the store, which has to be kept.
     fn install(self, shard: &mut Shard, sockets: &mut Sockets) -> std::io::Result<Option<Arc<StoreDirectory>>> {
         sockets.keep_files(self.logs)?;
+        shard.close_all_links(sockets);
         shard.install(self.service, self.clock);
         // Whoever asks from now on finds the service, from every shard.
         shard.turn(sockets, &mut Vec::new());
@@ -164,7 +171,7 @@ impl ServicePlan {
 }
 
 /// Longest wait for a service to stop.
-const SERVICE_STOP_TIME: Duration = Duration::from_secs(10);
+pub(crate) const SERVICE_STOP_TIME: Duration = Duration::from_secs(10);
 /// Connections accepted before the shard takes its next turn: a storm of them leaves room for those that are there.
 const ACCEPTS_PER_TURN: usize = 16;
 
@@ -201,6 +208,7 @@ pub(crate) fn run(plan: Plan, started: impl FnOnce()) -> std::io::Result<()> {
         epoch,
         has_started_accepting: false,
         leaving: None,
+        removal: None,
         _directory: directory,
     };
     driver.drive(&orders, Spin::new(spin))
@@ -223,6 +231,8 @@ struct Driver {
     has_started_accepting: bool,
     /// The shard is to leave, at the latest then.
     leaving: Option<Instant>,
+    /// The service is being taken out, at the latest then.
+    removal: Option<(Instant, Sender<()>)>,
     /// The store of the shard's service, kept locked.
     _directory: Option<Arc<StoreDirectory>>,
 }
@@ -236,13 +246,16 @@ impl Driver {
                 self.obey(order)?;
             }
             self.accept();
-            let next = self.shard.turn(&mut self.sockets, &mut woken);
+            let mut next = self.shard.turn(&mut self.sockets, &mut woken);
             self.shard.confirm_to_system();
             if !self.drained.is_empty() && self.shard.has_drained_input() {
                 for done in self.drained.drain(..) {
                     // Nobody waiting for the answer changes nothing.
                     let _ = done.send(());
                 }
+            }
+            if self.advance_removal() {
+                next = Next::Again;
             }
             if self.has_to_leave() {
                 return Ok(());
@@ -291,11 +304,34 @@ impl Driver {
         self.shard.recheck(&mut self.sockets) || !orders.is_empty() || self.acceptors().any(Acceptor::is_ready)
     }
 
-    /// The shard's deadline, or when a failed accept is tried again or the shard leaves, if that is earlier.
+    /// The shard's deadline, or when a failed accept is tried again or the service is given up, if that is earlier.
     fn deadline(&self, deadline: Option<u64>) -> Option<u64> {
-        let own = self.acceptors().filter_map(Acceptor::retry_at).chain(self.leaving).min();
+        let removal = self.removal.as_ref().filter(|_| self.shard.has_service()).map(|(until, _)| *until);
+        let own = self.acceptors().filter_map(Acceptor::retry_at).chain(self.leaving).chain(removal).min();
         let own = own.map(|at| at.saturating_duration_since(self.epoch).as_nanos() as u64);
         [deadline, own].into_iter().flatten().min()
+    }
+
+    /// Removes a service that has stopped, and then lets go of its store. Returns whether the shard needs a turn.
+    fn advance_removal(&mut self) -> bool {
+        let Some((until, _)) = self.removal else { return false };
+        if !self.shard.has_service() {
+            if self.sockets.close_files() && self.shard.is_service_removed() {
+                self._directory = None;
+                self.removal = None;
+            }
+            return false;
+        }
+        // The answers to the last flush may take another turn.
+        if !self.shard.is_service_stopped() || !self.shard.has_service_answered() {
+            if Instant::now() < until {
+                return false;
+            }
+            let (shard, seconds) = (self.shard.id(), SERVICE_STOP_TIME.as_secs());
+            tracing::warn!("the logs of shard {shard} could not be closed within {seconds} seconds");
+        }
+        self.shard.remove_service();
+        true
     }
 
     /// Begins to leave: a service gets time to stop, and has no clients meanwhile.
@@ -344,6 +380,14 @@ impl Driver {
             Order::Host(plan, done) => {
                 self._directory = plan.install(shard, sockets)?;
                 let _ = done.send(());
+            }
+            Order::WithdrawService => shard.withdraw_service(),
+            Order::CountUnanswered(answer) => {
+                let _ = answer.send(usize::from(shard.is_service_handing_over() || !shard.has_service_answered()));
+            }
+            Order::RemoveService(done) => {
+                shard.stop_service(sockets);
+                self.removal = Some((Instant::now() + SERVICE_STOP_TIME, done));
             }
             Order::SetRoster(roster) => shard.set_roster(sockets, &roster),
             Order::CountHandovers(answer) => {

@@ -420,6 +420,8 @@ pub struct Shard {
     new_accounts: connection::new_accounts::NewAccounts,
     /// The service inside the shard; away while it is at work.
     service: Option<Box<Hosted>>,
+    /// How many shards have removed theirs, until all have.
+    removals: u16,
     /// Nothing may leave, because the service has not been told everything that led to it.
     withholds: bool,
     rng: fastrand::Rng,
@@ -495,6 +497,7 @@ impl Shard {
             decided: Vec::new(),
             new_accounts: Default::default(),
             service: None,
+            removals: 0,
             withholds: false,
             rng: fastrand::Rng::with_seed(seed),
             now: 0,

@@ -85,6 +85,8 @@ struct Done {
     id: RequestId,
     outcome: Result<Product, DiskFault>,
     free: Option<u64>,
+    /// See [`Chore::carry_out_aside`].
+    is_aside: bool,
 }
 
 /// The files of one log.
@@ -113,6 +115,8 @@ pub(crate) struct Files {
     chores: Option<Sender<Chore>>,
     done: Receiver<Done>,
     thread: Option<JoinHandle<()>>,
+    /// Requests that have not been answered, but for builds of indexes.
+    in_flight: usize,
 }
 
 impl Files {
@@ -138,7 +142,7 @@ impl Files {
                 }
             }
         })?;
-        Ok(Self { logs: HashMap::new(), chores: Some(chores), done, thread: Some(thread) })
+        Ok(Self { logs: HashMap::new(), chores: Some(chores), done, thread: Some(thread), in_flight: 0 })
     }
 
     /// Takes over the files of a log.
@@ -164,6 +168,7 @@ impl Files {
             answers.push(failed(log, request.id(), DiskFault::Missing));
             return Ok(());
         };
+        let (answered, is_aside) = (answers.len(), matches!(request, Request::Index { task: IndexTask::Build(_), .. }));
         match request {
             Request::Prepare { id, slot, bytes, fill } => {
                 files.open.remove(&Name::Index(slot));
@@ -199,7 +204,13 @@ impl Files {
                 IndexTask::Remove => self.chore(log, id, Task::RemoveIndex(slot), answers),
             },
         }
+        self.in_flight += usize::from(!is_aside && answers.len() == answered);
         Ok(())
+    }
+
+    /// Whether no file is being changed, and the poller has nothing more to tell.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight == 0
     }
 
     fn chore(&self, log: LogId, id: RequestId, task: Task, answers: &mut Vec<Answer>) {
@@ -218,6 +229,7 @@ impl Files {
     pub(crate) fn collect(&mut self, poller: &mut Poller, answers: &mut Vec<Answer>) {
         while let Some(Finished { tag, ended }) = poller.finished() {
             let (log, id) = untag(tag);
+            self.in_flight -= 1;
             let encrypted =
                 self.logs.get_mut(&log).and_then(|files| files.reads.remove(&id).zip(files.directory.cipher()));
             let outcome = match ended {
@@ -233,7 +245,8 @@ impl Files {
             };
             answers.push(Answer { log, id, outcome, free: None });
         }
-        while let Ok(Done { log, id, outcome, free }) = self.done.try_recv() {
+        while let Ok(Done { log, id, outcome, free, is_aside }) = self.done.try_recv() {
+            self.in_flight -= usize::from(!is_aside);
             let outcome = match outcome {
                 Ok(Product::Content(content)) => Outcome::Read(content),
                 Ok(product) => {
@@ -392,7 +405,7 @@ impl Chore {
                 })
             }
         };
-        Done { log, id, outcome, free: directory.free_bytes() }
+        Done { log, id, outcome, free: directory.free_bytes(), is_aside: false }
     }
 
     /// For a chore that changes no file, so that nobody need wait for its end.
@@ -401,10 +414,10 @@ impl Chore {
         let spawned = std::thread::Builder::new().name("leat-index".into()).spawn(move || {
             host::lower_priority(NICENESS);
             // Other chores may have told of free space since this one has looked.
-            finish_there(Done { free: None, ..self.carry_out() });
+            finish_there(Done { free: None, is_aside: true, ..self.carry_out() });
         });
         if let Err(error) = spawned {
-            finish(Done { log, id, outcome: Err(DiskFault::of(&error)), free: None });
+            finish(Done { log, id, outcome: Err(DiskFault::of(&error)), free: None, is_aside: true });
         }
     }
 }

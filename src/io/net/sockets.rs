@@ -239,6 +239,15 @@ impl Sockets {
         Ok(())
     }
 
+    /// Discards the answers for a service that is gone, and closes its files after the last one. Returns whether they are closed.
+    pub(crate) fn close_files(&mut self) -> bool {
+        self.file_answers(&mut Vec::new());
+        if self.files.take_if(|files| files.is_idle()).is_some() {
+            self.rest();
+        }
+        self.files.is_none()
+    }
+
     /// Watches a listening socket.
     pub(crate) fn listen(&mut self, listener: RawFd) -> io::Result<ListenerNumber> {
         let number = self.listeners.len() as u8;

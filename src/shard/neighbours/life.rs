@@ -53,9 +53,7 @@ impl Shard {
         self.advise_connection(slot, None);
         let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
         self.timers.set(at, (slot, id, Timer::Ping));
-        let is_hub = matches!(self.local.neighbour(slot).role(), Role::Leafnode(_));
-        let hub_of = is_hub.then_some(self.local.conns[slot].account);
-        self.report_route(slot, RouteEvent::Opened { hub_of });
+        self.report_open_route(slot);
         self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
         self.keep(slot, &unread, used);

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use super::forwarded_pulls::ForwardedPulls;
 use super::handover::Role;
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -79,6 +80,26 @@ impl Shard {
             }
         }
         self.send_waiting_ping(slot);
+    }
+
+    /// For a service that comes later than they.
+    pub(crate) fn report_open_routes(&mut self) {
+        self.neighbours.slots.clone().into_values().for_each(|slot| self.report_open_route(slot));
+    }
+
+    pub(super) fn report_open_route(&mut self, slot: ConnSlot) {
+        let is_hub = matches!(self.local.neighbour(slot).role(), Role::Leafnode(_));
+        let hub_of = is_hub.then_some(self.local.conns[slot].account);
+        self.report_route(slot, RouteEvent::Opened { hub_of });
+    }
+
+    /// The next service numbers its PINGs from 1 again, and must not take a late PONG for the answer to one of them.
+    pub(crate) fn forget_service_on_routes(&mut self) {
+        self.neighbours.pulls = ForwardedPulls::default();
+        for slot in self.neighbours.slots.values() {
+            let Unanswered { pings, waiting } = &mut self.local.neighbour(*slot).unanswered;
+            pings.iter_mut().chain([waiting]).flatten().for_each(|number| *number = 0);
+        }
     }
 
     /// Tells the service, if there is one and this is a route.

@@ -122,6 +122,11 @@ impl Shard {
         self.close_links(io, |link| (link.id == id).then_some("Closed"));
     }
 
+    /// Before a service is installed: it has missed their first frames.
+    pub(crate) fn close_all_links<I: Io>(&mut self, io: &mut I) {
+        self.close_links(io, |_| Some("Replaced"));
+    }
+
     /// Closes the links for which there is a reason, and tells the service.
     fn close_links<I: Io>(&mut self, io: &mut I, reason: impl Fn(&PeerLink) -> Option<&'static str>) {
         while let Some((at, reason)) = self.peers.links.iter().enumerate().find_map(|(at, it)| Some((at, reason(it)?)))

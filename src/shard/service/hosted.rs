@@ -7,11 +7,14 @@
 //! mid-turn: a client must not be able to act upon what another one published while something that was published before
 //! waits.
 
+mod removal;
+
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 
+use self::removal::Holds;
 use super::intake::{ServiceInput, Waiting};
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
@@ -50,6 +53,7 @@ pub(crate) struct Hosted {
     /// Its subscriptions that come and go, by account, tag and pattern.
     subscriptions: HashMap<(AccountNo, u64, Box<[u8]>), ListeningSlot, RandomState>,
     watches: Watches,
+    holds: Holds,
     /// It has been told the configuration that is in force.
     is_configured: bool,
     /// The messages that it is being given; empty otherwise.
@@ -65,6 +69,8 @@ pub(crate) struct Hosted {
     deadline: Option<Tick>,
     /// In its last turn it could not deliver.
     wants_room: bool,
+    /// It gets no subscriptions any more.
+    is_withdrawn: bool,
     is_stopping: bool,
 }
 
@@ -108,7 +114,7 @@ impl Hosted {
 }
 
 impl Shard {
-    /// Puts a service into the shard. It stays to the end, and gets what other instances have relayed before.
+    /// Puts a service into the shard. It gets what other instances have relayed before.
     /// `clock` is the one that it has known until now.
     ///
     /// # Panics
@@ -120,11 +126,13 @@ impl Shard {
             self.accounts[AccountNo::DEFAULT].join(joined, slots);
         }
         self.local.hosts_service = true;
+        self.report_open_routes();
         self.service = Some(Box::new(Hosted {
             service,
             outbox: Outbox::new(BlockPool::new(&self.config)),
             subscriptions: HashMap::default(),
             watches: Watches::default(),
+            holds: Holds::default(),
             is_configured: false,
             mail: Waiting::default(),
             answers: Vec::new(),
@@ -134,6 +142,7 @@ impl Shard {
             is_due: true,
             deadline: None,
             wants_room: false,
+            is_withdrawn: false,
             is_stopping: false,
         }));
     }
@@ -153,6 +162,18 @@ impl Shard {
             account.subscribe(pattern, None, slot);
         }
         slot
+    }
+
+    /// Unsubscribes it.
+    fn ignore(&mut self, account: AccountNo, pattern: &[u8], (slot, is_told, _): ListeningSlot) {
+        let index = &mut self.accounts[account];
+        if is_told {
+            index.unsubscribe(pattern, None, slot);
+        } else {
+            each_pattern(pattern).for_each(|pattern| index.unsubscribe_here(pattern, None, slot));
+        }
+        self.local.intake.ignore(slot);
+        self.local.subs.remove(slot);
     }
 
     /// Another configuration is in force: the service is to be told.
@@ -421,16 +442,24 @@ impl Shard {
                     }
                 }
                 ServiceAction::SetSuspended { source, is_on } => {
+                    hosted.holds.set_suspended(source, is_on);
                     let signal = if is_on { Signal::Suspend } else { Signal::Resume };
                     self.send_signal(source.shard, signal(source.conn, source.cid));
                 }
-                ServiceAction::PauseClients(number, subjects) => self.client_pauses.begin(number, subjects.clone()),
-                ServiceAction::ResumeClients(number) => self.resume_clients(number),
+                ServiceAction::PauseClients(number, subjects) => {
+                    hosted.holds.pauses.insert(number);
+                    self.client_pauses.begin(number, subjects.clone());
+                }
+                ServiceAction::ResumeClients(number) => {
+                    hosted.holds.pauses.remove(&number);
+                    self.resume_clients(number);
+                }
                 ServiceAction::ResumePulls(changes) => {
                     let Self { accounts, config, awaited, neighbours, now, .. } = self;
                     let interest = &mut Listeners { accounts, access: &config.access, awaited };
                     neighbours.resume_pulls(*now, changes, interest, &mut hosted.outbox);
                 }
+                ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.listen(&subscription);
                     let Subscription { account, tag, pattern, of_own_shard } = subscription;
@@ -438,16 +467,9 @@ impl Shard {
                     hosted.subscriptions.insert((account, tag, pattern.into()), (slot, !of_own_shard, hold));
                 }
                 ServiceAction::Unsubscribe { account, tag, pattern } => {
-                    let known = hosted.subscriptions.remove(&(account, tag, pattern.into()));
-                    let Some((slot, is_told, _)) = known else { continue };
-                    let index = &mut self.accounts[account];
-                    if is_told {
-                        index.unsubscribe(pattern, None, slot);
-                    } else {
-                        each_pattern(pattern).for_each(|pattern| index.unsubscribe_here(pattern, None, slot));
+                    if let Some(slot) = hosted.subscriptions.remove(&(account, tag, pattern.into())) {
+                        self.ignore(account, pattern, slot);
                     }
-                    self.local.intake.ignore(slot);
-                    self.local.subs.remove(slot);
                 }
                 ServiceAction::Watch { account, subject, is_on: true } => {
                     hosted.watches.add(&mut self.accounts, &self.config.access, (account, subject.into()));

@@ -93,6 +93,12 @@ impl Watches {
         }
     }
 
+    pub(super) fn clear(&mut self, accounts: &mut Accounts) {
+        for (subject, (_, places)) in std::mem::take(&mut self.subjects) {
+            self.end(accounts, &subject, places);
+        }
+    }
+
     /// Follows the imports of another configuration. All subjects of the accounts that it has changed count as changed.
     pub(super) fn reload(&mut self, accounts: &mut Accounts, access: &Arc<AccessTable>) {
         for account in access.changed_since(self.access.replace(access.clone()).as_deref()) {

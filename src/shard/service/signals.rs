@@ -21,6 +21,8 @@ pub(crate) enum Signal {
     Resume(ConnSlot, u64),
     /// To a service: the budget leaves caches less than they have, or has stopped or allowed growth.
     Pressure,
+    /// To a shard: the service of the sender is gone.
+    Removed,
 }
 
 /// Signals that are yet to be sent, in order, each with its shard.
@@ -37,6 +39,7 @@ impl Signal {
             Self::Pressure => (4, ConnSlot::SERVICE, 0, 0),
             Self::Closed(cid) => (5, ConnSlot::SERVICE, cid, 0),
             Self::Receives { cid, flow } => (6, ConnSlot::SERVICE, cid, flow),
+            Self::Removed => (7, ConnSlot::SERVICE, 0, 0),
         }
     }
 
@@ -49,6 +52,7 @@ impl Signal {
             4 => Self::Pressure,
             5 => Self::Closed(cid),
             6 => Self::Receives { cid, flow },
+            7 => Self::Removed,
             _ => unreachable!("no signal is of kind {kind}"),
         }
     }
@@ -90,6 +94,7 @@ impl Shard {
                     self.end_suspension(slot);
                 }
             }
+            Signal::Removed => self.count_removal(),
             // The system account replies too, and is not paced.
             _ if !self.local.hosts_service => {}
             Signal::Behind(cid) => self.local.intake.push_lag(cid, LagState::Behind),
