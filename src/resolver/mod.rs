@@ -132,10 +132,6 @@ impl Resolver {
             rejected: HashSet::new(),
             quarantined: HashMap::new(),
         };
-        // Another cluster sees that some server here listens in an account, and cannot wait until the leader does.
-        if options.jetstream.is_some() && options.gateway.is_some() {
-            resolver.store.want_all_with_jetstream();
-        }
         resolver.reload(options)?;
         // A cache that has other servers to ask must not let in a user whom those know to be revoked.
         let needs_push = resolver.is_full() || resolver.kind().is_some() && !options.has_links();
@@ -165,6 +161,10 @@ impl Resolver {
         let (operators, now) = (&options.access.operators, Instant::now());
         if let Some(fetcher) = &mut self.fetcher {
             fetcher.load_tls(operators.resolver_tls.as_ref()).map_err(|error| format!("resolver_tls: {error}"))?;
+        }
+        // Another cluster sees that some server here listens in an account, and cannot wait until the leader does.
+        if options.jetstream.is_some() && options.gateway.is_some() {
+            self.to_load.extend(self.store.want_all_with_jetstream());
         }
         self.store.read_directory().map_err(|error| format!("the directory of the JWTs cannot be used: {error}"))?;
         // A JWT says itself whose it is, and some tools list it under a placeholder.

@@ -48,6 +48,8 @@ pub(super) struct Info {
     pub(super) has_purposes: bool,
     /// Its clients wait until the servers with JetStream have loaded their accounts. Only Leat says so, on routes.
     pub(super) awaits_accounts: bool,
+    /// It takes from a later INFO that JetStream has been switched on or off. Only Leat says so, on routes.
+    pub(super) follows_switches: bool,
     /// The connection is no route or gateway, but part of a replication link.
     pub(super) link: Option<LinkRequest>,
     /// The cluster id of its NATS Streaming. Only Leat says so.

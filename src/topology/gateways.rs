@@ -168,8 +168,8 @@ impl Gateways {
         };
         let candidates =
             lists.iter().flat_map(|(remote, servers)| servers.iter().filter_map(|it| candidate(remote, it)));
-        let have_all_answered =
-            settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_answered.get());
+        let have_all_answered = own.has_streams
+            && (settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_answered.get()));
         self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered, ..Reach::default() });
         self.report_splits(&own);
     }
@@ -393,6 +393,10 @@ impl Gateways {
                 node.instruct(connection, Instruction::Close(reason));
             }
             let own = self.info(&agreed.made_by);
+            // The next handshake refuses it, and says why.
+            if own.has_streams && !agreed.own.has_streams && services::check(&own, &agreed.theirs).is_err() {
+                node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
+            }
             if !agreed.is_outbound && own != agreed.own {
                 node.instruct(connection, Instruction::Say(own.line()));
             }

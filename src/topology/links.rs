@@ -66,7 +66,8 @@ pub(super) struct Links {
 pub(super) struct Reach {
     /// By their ids.
     pub(super) candidates: BTreeMap<String, Candidate>,
-    /// See [`Roster::have_all_answered`].
+    /// See [`Roster::have_all_answered`]. Never so without JetStream: there are no candidates then, and one that a reload
+    /// switches on would take itself for the only one.
     pub(super) have_all_answered: bool,
     /// See [`Roster::expects_peers`].
     pub(super) expects_peers: bool,
@@ -314,7 +315,8 @@ impl Links {
             let way = if *port == Port::Routes { "route from" } else { "gateway to" };
             let failure = Failure::violation(format!("A replication link needs a {way} a server that replicates"));
             // An earlier Leat does not know that it is refused, and dials each second. The log has told why when it joined.
-            let is_known = self.node.overview().jetstream_members.iter().any(|member| member.server_id == *id);
+            // And a link may overtake the INFO which tells that JetStream has been switched on or off.
+            let is_known = self.node.overview().members.contains_key(id);
             return Err(if is_known { Failure::silent("Protocol Violation").telling(failure.text()) } else { failure });
         };
         let gathered = &self.linking.borrow()[id];
@@ -373,9 +375,11 @@ impl Links {
         self.links.borrow_mut().insert(ServerId::of(&name), link);
         self.reconcile();
         spawn_local(async move {
+            let mut reloads = this.node.reloads();
             let reason = tokio::select! {
                 reason = ended.recv() => reason.unwrap_or("Server Shutdown"),
                 reason = until => reason,
+                Ok(_) = reloads.wait_for(|settings| !settings.info.jetstream) => "JetStream Disabled",
             };
             tracing::info!("Replication link to {name:?} closed: {reason}");
             this.node.close_link(id);

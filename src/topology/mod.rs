@@ -33,6 +33,7 @@ use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
@@ -52,6 +53,8 @@ use routes::Routes;
 
 /// Threads for what would block the others: names to resolve and password hashes. More of that waits its turn.
 const HELPERS_MAX: usize = 16;
+/// Longest wait for the thread to follow a switch of JetStream.
+const SWITCH_TIME: Duration = Duration::from_secs(2);
 
 /// The handle by which the control thread steers connections to other servers.
 #[derive(Debug)]
@@ -111,9 +114,35 @@ impl Topology {
 
     /// Works by other settings from now on.
     pub(crate) fn reload(&mut self, settings: Settings) {
-        self.settings.send_replace(Arc::new(settings));
+        let settings = Arc::new(settings);
+        let before = self.settings.send_replace(settings.clone());
         if let Err(error) = self.start() {
             tracing::error!("Error starting the thread that connects to other servers: {error}");
+        }
+        if settings.info.jetstream != before.info.jetstream {
+            services::announce(&settings);
+            self.await_switch(&settings);
+        }
+    }
+
+    /// JetStream must not subscribe before routes keep the requests of other domains from it.
+    fn await_switch(&self, Settings { options, info, .. }: &Settings) {
+        if self.running.is_none() {
+            return self.overview.send_modify(|overview| {
+                (overview.has_jetstream, overview.roster) = (info.jetstream, overview.first_roster(options))
+            });
+        }
+        let deadline = Instant::now() + SWITCH_TIME;
+        while self.overview.borrow().has_jetstream != info.jetstream && Instant::now() < deadline {
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    /// For services that have come since the roster was told. The overview's lock keeps a newer one behind it.
+    pub(crate) fn repeat_roster(&self) {
+        let overview = self.overview.borrow();
+        if overview.roster.is_clustered {
+            self.shards.tell_services(&overview.roster);
         }
     }
 

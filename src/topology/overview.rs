@@ -33,6 +33,8 @@ pub(crate) struct Overview {
     pub(super) jetstream_members: Vec<Info>,
     /// One of those, from when there were any last.
     pub(super) last_jetstream_member: Option<Info>,
+    /// This server has JetStream, by the settings that routes have followed.
+    pub(super) has_jetstream: bool,
     /// A configured route has not answered yet.
     pub(super) awaits_routes: bool,
     /// The id of the meta group of which this server has a replica, and its version.
@@ -81,6 +83,7 @@ impl Overview {
             gateway_port: listeners.gateways.as_ref().map(Listener::port),
             leafnode_port: listeners.leafnodes.as_ref().map(|entrances| entrances.listener.port()),
             awaits_routes: options.routing().is_some_and(|cluster| !cluster.routes.is_empty()),
+            has_jetstream: settings.info.jetstream,
             ..Self::default()
         };
         if let Some((gateway, port)) = options.gateway.as_ref().zip(overview.gateway_port) {
@@ -92,11 +95,17 @@ impl Overview {
             overview.own.leafnode = reachable(link.advertise.as_deref(), link.host(), port).into_iter().next();
         }
         overview.follow(settings);
-        if options.may_replicate() {
-            let (cluster_name, have_all_answered) = (overview.site(options), !options.awaits_servers());
-            overview.roster = Roster { cluster_name, is_clustered: true, have_all_answered, ..Roster::default() };
-        }
+        overview.roster = overview.first_roster(options);
         overview
+    }
+
+    /// Before anything is known of other servers.
+    pub(super) fn first_roster(&self, options: &Options) -> Roster {
+        if !options.may_replicate() {
+            return Roster::default();
+        }
+        let (cluster_name, have_all_answered) = (self.site(options), !options.awaits_servers());
+        Roster { cluster_name, is_clustered: true, have_all_answered, ..Roster::default() }
     }
 
     /// The cluster by which streams are placed here. A leafnode that is in none counts as one of its own.

@@ -15,7 +15,7 @@
 mod edges;
 mod tunnel;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -89,7 +89,8 @@ struct Introduction {
 pub(super) struct Extension {
     node: Rc<Node>,
     links: Rc<Links>,
-    started: Instant,
+    /// Since when this server has JetStream, if it has.
+    started: Cell<Option<Instant>>,
     /// Whether the hub of a remote is extended, as of the last contact.
     hubs: RefCell<Vec<(Remote, bool)>>,
     hub_answered: Notify,
@@ -139,8 +140,8 @@ fn log_extension(options: &Options, own: &JetStreamId) {
 
 impl Extension {
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
-        let (hubs, hub_answered, edges, tunnels) = Default::default();
-        let this = Rc::new(Self { node, links, started: Instant::now(), hubs, hub_answered, edges, tunnels });
+        let (started, hubs, hub_answered, edges, tunnels) = Default::default();
+        let this = Rc::new(Self { node, links, started, hubs, hub_answered, edges, tunnels });
         this.tell_links();
         if this.awaits_hub() && this.node.settings().info.jetstream {
             tracing::info!(
@@ -196,7 +197,7 @@ impl Extension {
             .then_some("this store has served alone; with jetstream { standalone: false } it brings its streams along")
     }
 
-    /// That lasts until a restart, or it would take over when the other server of its name is cut off.
+    /// That lasts as long as its JetStream, or it would take over when the other server of its name is cut off.
     fn is_refused(&self) -> bool {
         self.node.overview().conflicts.contains_key(HUB)
     }
@@ -213,14 +214,21 @@ impl Extension {
     /// Whether it must neither found a JetStream nor serve alone.
     fn awaits_hub(&self) -> bool {
         let options = &self.node.settings().options;
-        (options.will_extend() || self.is_refused() || self.started.elapsed() < HUB_TIMEOUT)
+        (options.will_extend() || self.is_refused() || self.started.get().is_some_and(|at| at.elapsed() < HUB_TIMEOUT))
             && options.extending_remotes().any(|remote| self.is_extended(remote) != Some(false))
             && self.node.overview().meta_group.is_none()
             && self.own_obstacle().is_none()
     }
 
     fn tell_links(&self) {
-        let (have_all_answered, extends_hub) = (!self.awaits_hub(), self.is_edge());
+        let has_jetstream = self.node.settings().info.jetstream;
+        if has_jetstream != self.started.get().is_some() {
+            // The next JetStream may have another store or domain.
+            self.started.set(has_jetstream.then(Instant::now));
+            self.hubs.take();
+            services::clear_conflict(&self.node, HUB);
+        }
+        let (have_all_answered, extends_hub) = (has_jetstream && !self.awaits_hub(), self.is_edge());
         self.links.follow_leafnodes(Reach { have_all_answered, extends_hub, ..Reach::default() });
     }
 
@@ -260,8 +268,8 @@ impl Extension {
 
     async fn listen(self: Rc<Self>) {
         let mut reloads = self.node.reloads();
-        let has_part = self.node.settings().info.jetstream || self.node.overview().leafnode_port.is_some();
-        if !has_part || reloads.wait_for(|settings| settings.options.may_replicate()).await.is_err() {
+        let is_hub = self.node.overview().leafnode_port.is_some();
+        if reloads.wait_for(|it| (is_hub || it.info.jetstream) && it.options.may_replicate()).await.is_err() {
             return;
         }
         let mut payloads = self.node.subscribe([ALL, &self.node.settings().info.server_id].map(subject_of));

@@ -43,6 +43,8 @@ struct Keeper {
     attempts: Attempts,
     /// The cluster that the hub has been told.
     cluster: String,
+    /// The hub has been asked for its terms, which only a handshake can do.
+    has_asked: bool,
     /// As the hub has last told them.
     terms: Terms,
     /// Added to the next pause.
@@ -84,6 +86,7 @@ impl Keeper {
             dialler,
             attempts,
             cluster: String::new(),
+            has_asked: false,
             terms: Terms::default(),
             delay: Duration::ZERO,
         }
@@ -165,6 +168,7 @@ impl Keeper {
             info = greeting.read_info().await?;
         }
         self.cluster = own_cluster(node);
+        self.has_asked = settings.options.may_extend();
         let connect = connect(attempt, &info.nonce).map_err(|text| Failure::logged("Authentication Failure", text))?;
         let connect = Connect { cluster: self.cluster.clone(), compress_mode: agreement.name().to_owned(), ..connect };
         greeting.say(&documents::line("CONNECT", &connect)).await?;
@@ -216,7 +220,7 @@ impl Keeper {
         // The account may have changed during the handshake.
         reloads.mark_changed();
         // By the name of the cluster the hub keeps messages from coming back to it.
-        while own_cluster(&node) == self.cluster {
+        while own_cluster(&node) == self.cluster && (self.has_asked || !node.settings().options.may_extend()) {
             if !self.pins_allow(joined) {
                 return CloseReason::TlsHandshakeFailure;
             }

@@ -108,8 +108,9 @@ impl Routes {
     /// Notes the configured addresses that lead to `members`, and tells whether all have answered by now.
     pub(super) fn have_all_answered(&self, in_force: &InForce, members: &BTreeMap<String, Member>) -> bool {
         let (diallers, mut answered) = (self.diallers.borrow(), self.answered.borrow_mut());
-        let connected =
-            diallers.iter().filter(|(_, it)| it.is_explicit.get() && members.contains_key(&*it.server.borrow()));
+        let connected = diallers.iter().filter(|(_, it)| {
+            it.is_explicit.get() && members.get(&*it.server.borrow()).is_some_and(Member::is_connected)
+        });
         answered.extend(connected.map(|(address, _)| address.clone()));
         // The name of a service means this server alone until the others have started.
         let has_company = !members.is_empty() || self.node.overview().has_had_members;

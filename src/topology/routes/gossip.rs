@@ -123,6 +123,7 @@ impl Routes {
         if !info.cluster.is_empty() && !self.settle_name(&info.cluster, info.cluster_dynamic) && !is_configured {
             return self.close_all(&info.server_id, CloseReason::RouteRemoved);
         }
+        self.hear_of_switch(&info);
         if let Some(member) = self.members.borrow_mut().get_mut(&info.server_id) {
             if let Some(route) = member.routes.get_mut(slot) {
                 (route.basis.theirs.import, route.basis.theirs.export) = (info.import, info.export);

@@ -116,13 +116,7 @@ impl Routes {
         let mut members = self.members.borrow_mut();
         if !members.contains_key(&id) {
             services::announce_member(&own, &theirs, members.values().map(|member| &member.info));
-            if own.has_streams {
-                self.hurry_unanswered();
-                // A server of another domain does not see who listens here, so it cannot wait for that.
-                if !theirs.awaits_accounts || theirs.has_streams && theirs.domain != own.domain {
-                    made_by.settings.access.wanted().add_all_with_jetstream();
-                }
-            }
+            self.prepare_jetstream(&own, &theirs);
         }
         let member = members.entry(id.clone()).or_insert_with(|| Member {
             info: Info::default(),
@@ -150,9 +144,60 @@ impl Routes {
         let shard = member.first_shard + place;
         let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), link_settings.clone(), shard);
         member.routes.insert(slot.clone(), Route { connection, basis, link_settings, told: own, is_closing: false });
+        let in_force = self.in_force();
+        if in_force.settings.info.jetstream != made_by.settings.info.jetstream {
+            self.renegotiate(&self.info(&in_force), member);
+        }
         drop(members);
         spawn_local(self.clone().attend((id, slot), connection, events, login, made_by));
         self.reconcile();
+    }
+
+    /// What the JetStream of this server needs when it meets a member.
+    fn prepare_jetstream(&self, own: &Info, theirs: &Info) {
+        if own.has_streams {
+            self.hurry_unanswered();
+            // A server of another domain does not see who listens here, so it cannot wait for that.
+            if !theirs.awaits_accounts || theirs.has_streams && theirs.domain != own.domain {
+                self.node.settings().access.wanted().add_all_with_jetstream();
+            }
+        }
+    }
+
+    /// A reload has switched JetStream on or off here.
+    pub(super) fn follow_switch(&self, in_force: &InForce) {
+        let own = self.info(in_force);
+        if own.has_streams {
+            // As at a start: a server that is away by now may have a JetStream to join.
+            self.answered.take();
+        }
+        self.members.borrow_mut().values_mut().for_each(|member| self.renegotiate(&own, member));
+    }
+
+    /// Takes it over if an INFO of a member says that a reload has done so there.
+    pub(super) fn hear_of_switch(&self, info: &Info) {
+        let mut members = self.members.borrow_mut();
+        let is_outdated = |route: &Route| route.basis.theirs.has_streams != info.has_streams;
+        let member =
+            members.get_mut(&info.server_id).filter(|it| info.follows_switches && it.routes.values().any(is_outdated));
+        let Some(member) = member else { return };
+        for known in member.routes.values_mut().map(|route| &mut route.basis.theirs).chain([&mut member.info]) {
+            (known.has_streams, known.replication, known.domain) =
+                (info.has_streams, info.replication, info.domain.clone());
+        }
+        let own = self.info(&self.in_force());
+        self.renegotiate(&own, member);
+        let others = members.values().map(|it| &it.info).filter(|it| it.server_id != info.server_id);
+        services::announce_member(&own, info, others);
+    }
+
+    /// Routes outlast a switch, unless only a handshake can tell the member of it, or would refuse it now.
+    fn renegotiate(&self, own: &Info, member: &mut Member) {
+        if member.info.follows_switches && services::check(own, &member.info).is_ok() {
+            self.prepare_jetstream(own, &member.info);
+        } else {
+            member.routes.values_mut().for_each(|route| route.close(&self.node, CloseReason::RouteRemoved));
+        }
     }
 
     /// Follows a route until it has ended.
@@ -256,7 +301,7 @@ impl Routes {
         let may_be_seed = in_force.cluster.names_only_itself() && !self.node.overview().has_had_members;
         self.links.follow_routes(Reach {
             candidates,
-            have_all_answered,
+            have_all_answered: have_all_answered && own.has_streams,
             expects_peers,
             may_be_seed,
             extends_hub: false,
@@ -325,6 +370,10 @@ impl Routes {
 }
 
 impl Member {
+    pub(super) fn is_connected(&self) -> bool {
+        self.routes.values().any(|route| !route.is_closing)
+    }
+
     /// Says something that concerns the server and no account.
     pub(super) fn say(&self, node: &Node, info: &Info) {
         if let Some(route) = self.routes.values().find(|route| !route.is_closing) {

@@ -47,7 +47,8 @@ pub(super) struct Routes {
     claims: RefCell<BTreeSet<(String, Slot)>>,
     /// By `host:port`.
     diallers: RefCell<BTreeMap<String, Rc<Dialler>>>,
-    /// The configured addresses that have led to a member, or to this server itself, since the start.
+    /// The configured addresses that have led to a member, or to this server itself, since the start or since JetStream
+    /// was switched on.
     answered: RefCell<BTreeSet<String>>,
     /// Servers that dial this one have had the time to do so since the start.
     has_listened: Cell<bool>,
@@ -121,8 +122,13 @@ impl Routes {
         if new.dedicated() != old.dedicated() {
             self.dedicate(new.dedicated());
         }
+        let has_jetstream = new.settings.info.jetstream;
+        if has_jetstream != old.settings.info.jetstream {
+            self.follow_switch(&new);
+        }
         self.dial_configured();
         self.reconcile();
+        self.node.update(|overview| overview.has_jetstream = has_jetstream);
     }
 
     /// Waits until members and claims are so.
@@ -158,6 +164,7 @@ impl Routes {
             clustered_domains: overview.clustered_domains.into_iter().filter(|_| !settings.info.jetstream).collect(),
             has_purposes: true,
             awaits_accounts: true,
+            follows_switches: true,
             lnoc: true,
             lnocu: true,
             route_pool_size: cluster.pool_size.map_or(0, i64::from),
