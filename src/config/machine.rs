@@ -12,6 +12,8 @@ pub struct Machine {
     pub(crate) memory: Option<usize>,
     /// What is free on the file systems of the store, and what the store has there already.
     pub(crate) disk: Option<u64>,
+    /// The budget of a process that is running. It stays when a reload takes `max_memory_store` away.
+    pub(crate) budget: Option<usize>,
 }
 
 impl Options {
@@ -22,7 +24,7 @@ impl Options {
             let memory = self.machine.memory?;
             let streams = self.jetstream.as_ref().and_then(|jetstream| usize::try_from(jetstream.max_memory?).ok());
             let needed = (streams.unwrap_or(0) / 3).saturating_mul(4);
-            Some(needed.clamp(memory / 4 * 3, memory / 8 * 7))
+            Some(needed.clamp(memory / 4 * 3, memory / 8 * 7)).max(self.machine.budget)
         })
     }
 
@@ -48,7 +50,7 @@ mod tests {
     fn the_default_limit_makes_room_for_memory_streams() {
         let limit = |memory_limit, max_memory| {
             let jetstream = Some(jetstream::Options { max_memory, ..jetstream::Options::default() });
-            let machine = Machine { memory: Some(8000), disk: None };
+            let machine = Machine { memory: Some(8000), ..Machine::default() };
             Options { memory_limit, jetstream, machine, ..Options::default() }.memory_limit()
         };
         let streams = [None, Some(10), Some(4800), Some(i64::MAX)];

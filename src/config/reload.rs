@@ -50,10 +50,18 @@ pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloa
     if let Some(refusal) = refusals.iter().find_map(|refusal| refusal(old, new)) {
         return Err(refusal);
     }
-    let mut lines = raised_jetstream_limits(old, new)?;
+    let mut lines = changed_jetstream(old, new)?;
+    if let Some(refusal) = raised_budget(old, new) {
+        return Err(refusal);
+    }
     for change in server::changes(old, new) {
         let KeyChange { field, old: old_value, new: new_value, .. } = change;
-        if change.reload == Reload::Restart && !(change.key == "no_auth_user" && closes_to_strangers(old, new)) {
+        let is_live = match change.key {
+            "no_auth_user" => closes_to_strangers(old, new),
+            "store_dir" => old.jetstream.is_none() || new.jetstream.is_none(),
+            _ => change.reload == Reload::Live,
+        };
+        if !is_live {
             return Err(NotReloadable { field: field.to_owned(), old: old_value, new: new_value });
         }
         lines.extend(applied(change.key, &new_value, old, new).into_iter().map(Change));
@@ -83,14 +91,17 @@ fn changed_streaming(old: &Options, new: &Options) -> Option<NotReloadable> {
     Some(NotReloadable { field: format!("streaming.{field}"), old, new })
 }
 
-/// Of JetStream, limits that are given as numbers can rise, as in the reference. All else is what it was at the start.
-fn raised_jetstream_limits(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
+/// JetStream can be switched off and on, and limits that are given as numbers can rise, as in the reference.
+fn changed_jetstream(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
     let (Some(before), Some(after)) = (&old.jetstream, &new.jetstream) else {
+        let has_streaming = old.streaming.is_some();
         let [old, new] = [old, new].map(|options| on_or_off(options.jetstream.as_ref()));
         return if old == new {
             Ok(Vec::new())
+        } else if has_streaming {
+            Err(NotReloadable { field: "jetstream, which shares its store with NATS Streaming".to_owned(), old, new })
         } else {
-            Err(NotReloadable { field: "jetstream".to_owned(), old, new })
+            Ok(vec![Change("Reloaded: JetStream".to_owned())])
         };
     };
     let mut lines = Vec::new();
@@ -104,13 +115,17 @@ fn raised_jetstream_limits(old: &Options, new: &Options) -> Result<Vec<Change>, 
         };
         lines.push(Change(format!("Reloaded: JetStream {name} = {new}")));
     }
-    // The budget of the process is set at the start.
-    let [budget, needed] = [old, new].map(Options::memory_limit);
-    if old.memory_limit == new.memory_limit && budget != needed {
-        let field = "memory_limit, whose default follows max_memory_store".to_owned();
-        return Err(NotReloadable { field, old: budget.log_value(), new: needed.log_value() });
-    }
     Ok(lines)
+}
+
+/// The budget of the process is set at the start.
+fn raised_budget(old: &Options, new: &Options) -> Option<NotReloadable> {
+    let [budget, needed] = [old, new].map(Options::memory_limit);
+    (old.memory_limit == new.memory_limit && budget < needed).then(|| NotReloadable {
+        field: "memory_limit, whose default follows max_memory_store".to_owned(),
+        old: budget.log_value(),
+        new: needed.log_value(),
+    })
 }
 
 /// The listener for routes stays where it is.

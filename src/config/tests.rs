@@ -123,7 +123,7 @@ fn keys_to_options() {
 #[test]
 fn a_reload_raises_limits_of_jetstream_and_names_any_other_change() {
     let reload = |old: &str, new: &str| {
-        let machine = Machine { memory: Some(8000), disk: None };
+        let machine = Machine { memory: Some(8000), ..Machine::default() };
         let [old, new] = [old, new].map(|keys| Options { machine, ..options(&format!("jetstream {{ {keys} }}")) });
         match diff(&old, &new) {
             Ok(changes) => changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
@@ -140,7 +140,8 @@ fn a_reload_raises_limits_of_jetstream_and_names_any_other_change() {
         ("max_mem: 1", "max_mem: 4800", "memory_limit, whose default follows max_memory_store: old=6000, new=6400"),
         ("max_file: 1", "max_file: 2, domain: d", "jetstream.domain: old=, new=d"),
         ("key: a", "key: b", "jetstream.key: old=[REDACTED], new=[REDACTED]"),
-        ("", "enabled: false", "jetstream: old=enabled, new=disabled"),
+        ("", "enabled: false", "Reloaded: JetStream"),
+        ("enabled: false", "max_mem: 4800", "memory_limit, whose default follows max_memory_store: old=6000, new=6400"),
     ];
     for (old, new, expected) in cases {
         assert_eq!(reload(old, new), expected);

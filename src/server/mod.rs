@@ -24,6 +24,7 @@ pub(crate) mod control;
 mod links_tests;
 pub(crate) mod persistence;
 mod start;
+mod switch;
 
 use std::io;
 use std::net::SocketAddr;
@@ -77,6 +78,8 @@ pub struct Server {
     has_services: bool,
     /// They get it when this server becomes the active one of its fault-tolerance group.
     is_standby: bool,
+    /// Disconnects when all shards have let go of the store of the services that were removed last.
+    closing: Option<Receiver<()>>,
     budget: Arc<Budget>,
     websocket_addresses: Vec<SocketAddr>,
     threads: Vec<JoinHandle<io::Result<()>>>,
@@ -137,8 +140,10 @@ impl Server {
     /// Works by other options from now on; nothing in them may need a restart. Returns when all shards do so; gives the
     /// number of connections that had to be closed because there were too many.
     pub(crate) fn reload(&mut self, options: &Options) -> usize {
-        let (host, port) = advertised(options, self.address());
-        self.info = Arc::new(ServerInfo { host, port, tls: notice(options), ..(*self.info).clone() });
+        self.info = Arc::new(start::server_info(options, self.info.server_id.clone(), self.address()));
+        if let Some(info) = self.websocket_info.as_mut().map(Arc::make_mut) {
+            (info.jetstream, info.domain) = (self.info.jetstream, self.info.domain.clone());
+        }
         self.work_by(options, self.access.successor(options))
     }
 
@@ -370,7 +375,7 @@ impl MonitorHandle {
         self.snapshots_until(want, answer_deadline())
     }
 
-    /// Whether there are services in the shards.
+    /// Whether there were services in the shards when this handle was made.
     #[must_use]
     pub fn has_services(&self) -> bool {
         self.has_services

@@ -119,10 +119,7 @@ impl Server {
     pub(crate) fn activate(&mut self, options: &Options) -> Result<(), StartError> {
         let is_alone = self.outer.as_ref().map_or(Ok(()), |outer| outer.ensure_alone(options));
         is_alone.map_err(|error| StartError::Persistence("STREAM", CannotStart::Io(error)))?;
-        let (mut services, (done, all)) = (start_services(options)?.into_iter(), bounded(self.orders.len()));
-        self.order_all(|| Order::Host(Box::new(services.next().expect("each shard has an instance")), done.clone()));
-        drop(done);
-        all.iter().for_each(drop);
+        self.host(start_services(options)?);
         self.is_standby = false;
         self.topology.reload(self.settings(options));
         Ok(())
@@ -187,6 +184,7 @@ impl Server {
             handshakes,
             upgrades,
             has_services,
+            closing: None,
             is_standby,
             budget: Arc::new(Budget::new(options.memory_limit())),
             websocket_addresses,
@@ -302,7 +300,7 @@ impl Server {
 }
 
 /// Opens the store, and makes a service for each shard; none if nothing is to be stored.
-fn start_services(options: &Options) -> Result<Vec<ServicePlan>, StartError> {
+pub(super) fn start_services(options: &Options) -> Result<Vec<ServicePlan>, StartError> {
     let jetstream = jetstream_options(options);
     let protocols = Protocols { streaming: options.streaming.as_ref(), jetstream: jetstream.as_ref() };
     if protocols.streaming.is_none() && protocols.jetstream.is_none() {

@@ -18,4 +18,5 @@ mod package;
 mod prometheus;
 mod reload;
 mod reload_access;
+mod reload_jetstream;
 mod syslog;

@@ -14,6 +14,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, reader| jetstream::server(&mut options.jetstream, item, reader),
     )
     .entries(jetstream::jetstream_rows)
+    .live()
     .switch(&["-js"])
     .flag_set_by(|options, text| flag::switch(&mut options.jetstream, text)),
     Key::<Options>::path(

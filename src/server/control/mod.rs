@@ -149,7 +149,7 @@ fn start(
             meanwhile.stop();
         }
     }
-    options.machine.disk = super::store_directory(&options).and_then(|path| space_for_store(&path, &options.data_dirs));
+    measure_disk(&mut options);
     let server = if role.is_standby() { Server::start_as_standby(&options) } else { Server::start(&options) };
     let mut server = server.map_err(|error| error.to_string())?;
     if options.access.operators.resolves_later() {
@@ -235,6 +235,10 @@ fn start(
         urls,
         ports_file,
     })
+}
+
+fn measure_disk(options: &mut Options) {
+    options.machine.disk = super::store_directory(options).and_then(|path| space_for_store(&path, &options.data_dirs));
 }
 
 /// Where clients connect: hosts as they are configured, with the ports that have become of theirs.
@@ -364,7 +368,7 @@ impl Running {
             }
             match event {
                 ControlEvent::Reopen => logging.reopen(),
-                ControlEvent::Reload => _ = self.reload(logging, read_again),
+                ControlEvent::Reload => _ = self.reload(logging, read_again, plan_import),
                 ControlEvent::Stop | ControlEvent::Drain => break,
                 ControlEvent::LameDuck => {
                     self.system.announce(Announcement::LameDuck);
@@ -413,7 +417,7 @@ impl Running {
                     self.take_over(lease.map_err(|error| error.to_string())??, plan_import)?;
                 }
                 recv(self.reloads) -> request => match request {
-                    Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(logging, read_again)),
+                    Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(logging, read_again, plan_import)),
                     Ok(ReloadRequest::Accounts(tokens, done)) => self.set_accounts(tokens, &done),
                     Err(_) => self.reloads = never(),
                 },
@@ -459,6 +463,7 @@ struct InForce {
     tls: Option<Current>,
     since: SystemTime,
     is_standby: bool,
+    has_services: bool,
 }
 
 impl InForce {
@@ -470,6 +475,7 @@ impl InForce {
             tls: server.tls(options),
             since,
             is_standby: server.is_standby,
+            has_services: server.has_services,
         }
     }
 }
@@ -498,7 +504,7 @@ impl BrokerSource {
 
 impl Source for BrokerSource {
     fn facts(&self) -> Facts {
-        let InForce { options, info, access, tls, since, is_standby } = self.now();
+        let InForce { options, info, access, tls, since, is_standby, has_services } = self.now();
         let lame_duck = self.shared.lame_duck.load(Ordering::Relaxed);
         let store_dir = super::store_directory(&options);
         Facts {
@@ -524,7 +530,7 @@ impl Source for BrokerSource {
                 _ => Readiness::Accepting,
             },
             store_dir,
-            stores: self.shards.has_services(),
+            stores: has_services,
             is_standby,
         }
     }

@@ -5,16 +5,22 @@
 use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
-use super::{InForce, ReadAgain, Running};
+use super::{DRAIN_TIME, HANDOVER_TIME, InForce, PlanImport, ReadAgain, Running};
 use crate::config::{self, Options};
 use crate::host;
 use crate::host::logging::{LogConfig, Logging};
+use crate::io::driver::ServicePlan;
 use crate::monitor::system::Announcement;
 
 impl Running {
     /// Reads the configuration again and applies what has changed. The error says why nothing has.
-    pub(crate) fn reload(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Result<(), String> {
-        let outcome = self.read_and_apply(logging, read_again);
+    pub(crate) fn reload(
+        &mut self,
+        logging: &Logging,
+        read_again: ReadAgain<'_>,
+        plan_import: PlanImport,
+    ) -> Result<(), String> {
+        let outcome = self.read_and_apply(logging, read_again, plan_import);
         match &outcome {
             Ok(()) => tracing::info!("Reloaded server configuration ({})", self.options.config_digest),
             Err(reason) => tracing::error!("Failed to reload server configuration: {reason}"),
@@ -22,7 +28,12 @@ impl Running {
         outcome
     }
 
-    fn read_and_apply(&mut self, logging: &Logging, read_again: ReadAgain<'_>) -> Result<(), String> {
+    fn read_and_apply(
+        &mut self,
+        logging: &Logging,
+        read_again: ReadAgain<'_>,
+        plan_import: PlanImport,
+    ) -> Result<(), String> {
         if self.options.config_file.is_none() {
             return Err("can only reload config when a file is provided using -c or --config".to_owned());
         }
@@ -35,12 +46,16 @@ impl Running {
             options.io = self.options.io;
         }
         options.machine = self.options.machine;
+        options.machine.budget = self.options.memory_limit();
         let changes = config::diff(&self.options, &options).map_err(|error| error.to_string())?;
         config::cluster::check_added_accounts(&self.options, &options)?;
         let log = logging.prepare(&LogConfig::from(&*self.options), &LogConfig::from(&options));
         let log = log.map_err(|error| error.to_string())?;
 
         let monitoring = super::monitoring_context(&options)?;
+        let [had_jetstream, has_jetstream] = [&*self.options, &options].map(|options| options.jetstream.is_some());
+        let services =
+            (has_jetstream && !had_jetstream).then(|| self.open_store(&mut options, plan_import)).transpose()?;
         self.server.reload_tls(&options).map_err(|error| error.to_string())?;
         if let Some((current, context)) = self.monitoring_tls.as_ref().zip(monitoring) {
             self.server.ocsp.share_staples(&context);
@@ -51,7 +66,16 @@ impl Running {
             tracing::warn!("{warning}");
         }
         self.write_files(&options);
+        if had_jetstream && !has_jetstream {
+            tracing::info!("Initiating JetStream Shutdown...");
+            self.server.hand_over(HANDOVER_TIME);
+            self.server.remove_services(DRAIN_TIME);
+            tracing::info!("JetStream Shutdown");
+        }
         let closed = self.server.reload(&options);
+        if let Some(services) = services {
+            self.server.host(services);
+        }
         if closed > 0 {
             tracing::info!("Closed {closed} connections to fall within max_connections");
         }
@@ -64,6 +88,14 @@ impl Running {
         self.callouts.follow_table();
         self.system.announce(Announcement::Reloaded);
         Ok(())
+    }
+
+    /// As a start with JetStream does.
+    fn open_store(&self, options: &mut Options, plan_import: PlanImport) -> Result<Vec<ServicePlan>, String> {
+        tracing::info!("Restarting JetStream");
+        plan_import(options)?.map_or(Ok(()), |import| import())?;
+        super::measure_disk(options);
+        self.server.open_store(options)
     }
 
     /// Writes the files that tell other programs of this one, where they are wanted now. Failure is logged: clients do

@@ -16,7 +16,7 @@ use crate::support::{free_port, skip_on_peer, wait_until};
 const HUB: Range<usize> = 0..3;
 
 /// None is started. Each edge is a cluster or a single server, and only `n0` takes leafnodes.
-fn layout(edges: &[usize]) -> Cluster {
+pub(super) fn layout(edges: &[usize]) -> Cluster {
     let (port, count) = (free_port(), HUB.end + edges.iter().sum::<usize>());
     let mut cluster = Cluster::stopped(&Vec::from_iter([1, 2].into_iter().cycle().take(count)));
     cluster.settings(0).top += &format!("\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}");

@@ -24,6 +24,7 @@ mod recovery;
 mod relocation;
 mod repair;
 mod superclusters;
+mod switches;
 mod workers;
 
 use std::ops::RangeInclusive;

@@ -1,0 +1,53 @@
+//! A reload switches JetStream off or on: the service is taken out of the shards or put into them, and clients stay.
+
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{RecvTimeoutError, bounded};
+
+use super::Server;
+use super::start::start_services;
+use crate::config::Options;
+use crate::io::driver::{Order, SERVICE_STOP_TIME, ServicePlan};
+
+impl Server {
+    /// Opens the store for [`Server::host`].
+    pub(super) fn open_store(&self, options: &Options) -> Result<Vec<ServicePlan>, String> {
+        if !self.await_closed_store(Duration::ZERO) {
+            return Err("JetStream: Failed to start: the store is still being closed".to_owned());
+        }
+        // The flag was given for the copies that the start has found.
+        start_services(&Options { drops_set_aside: false, ..options.clone() }).map_err(|error| error.to_string())
+    }
+
+    /// Gives each shard its service, and returns when all are subscribed.
+    pub(super) fn host(&mut self, services: Vec<ServicePlan>) {
+        let (mut services, (done, all)) = (services.into_iter(), bounded(self.orders.len()));
+        self.order_all(|| Order::Host(Box::new(services.next().expect("each shard has an instance")), done.clone()));
+        self.topology.repeat_roster();
+        drop(done);
+        all.iter().for_each(drop);
+        self.has_services = true;
+    }
+
+    /// Gives the services `time` to answer what they have taken, closes the store, and takes them out of the shards.
+    pub(super) fn remove_services(&mut self, time: Duration) {
+        // What one instance has taken may be for another one.
+        for _ in 0..2 {
+            self.order_all(|| Order::WithdrawService);
+            self.repeat_order(Order::CountUnanswered, Instant::now() + time / 2, || true);
+        }
+        let (done, closing) = bounded(0);
+        self.order_all(|| Order::RemoveService(done.clone()));
+        drop(done);
+        (self.closing, self.has_services) = (Some(closing), false);
+        if !self.await_closed_store(SERVICE_STOP_TIME + time) {
+            tracing::warn!("JetStream: The store stays locked until the disk has answered");
+        }
+        self.shared.meta_group.send_replace(None);
+        self.shared.admission.send_replace(None);
+    }
+
+    fn await_closed_store(&self, time: Duration) -> bool {
+        self.closing.as_ref().is_none_or(|closing| closing.recv_timeout(time) == Err(RecvTimeoutError::Disconnected))
+    }
+}
