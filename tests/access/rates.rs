@@ -52,3 +52,18 @@ fn wrong_rates_are_refused_with_the_cause() {
         assert!(said.contains(cause), "{said}");
     }
 }
+
+#[test]
+fn denied_messages_use_up_no_bytes_of_the_account() {
+    skip_on_peer("it has no rate limits");
+    let denied = r#"user: slow, permissions: {publish: {deny: ">"}},"#;
+    let config = Config::new(&text("{bytes: 1KB}").replace("user: slow,", denied));
+    let server = config.server().shards(1).start();
+    let mut denied = server.user("slow");
+    denied.send(format!("PUB a 500000\r\n{}\r\nPUB a 500000\r\n", "x".repeat(500_000)));
+    server.await_stderr("Publish Violation");
+    let mut other = server.user("other");
+    other.subscribe("a", "1");
+    other.publish("a", "mine");
+    assert_eq!(other.next_msg().text(), "mine");
+}

@@ -92,6 +92,11 @@ impl ClientPauses {
     }
 }
 
+/// Of a command that the parser has taken for a publish.
+pub(super) fn subject_of(publish: &[u8]) -> &[u8] {
+    publish.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty()).nth(1).unwrap_or_default()
+}
+
 impl Shard {
     /// Whether a pause may concern the clients of an account.
     #[inline]
@@ -108,8 +113,7 @@ impl Shard {
 
     #[cold]
     fn pause_publisher(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
-        let mut words = publish.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
-        let Some(subject) = words.nth(1) else { return false };
+        let subject = subject_of(publish);
         let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
         if conn.neighbour.as_ref().is_some_and(|neighbour| neighbour.card.side != Side::Spoke) {
             return false;

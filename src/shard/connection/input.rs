@@ -270,7 +270,7 @@ impl Shard {
                 // Also before its payload, so that a large message reserves no room that others wait for.
                 Ok(
                     Step::Done(Command::Publish(_), command_bytes) | Step::More(More::Payload { command_bytes, .. }),
-                ) if self.awaits_tokens(slot, command_bytes) || self.pause_before(slot, &bytes[at..]) => {
+                ) if self.awaits_tokens(slot, &bytes[at..], command_bytes) || self.pause_before(slot, &bytes[at..]) => {
                     self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
                     return bytes.len();
                 }
@@ -308,9 +308,10 @@ impl Shard {
     #[cold]
     fn run_last<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut bytes: &[u8], limits: &Limits) {
         while let Ok(Step::Done(command, used)) = parse(bytes, limits) {
+            let line = bytes;
             bytes = &bytes[used..];
             match command {
-                Command::Publish(_) if self.awaits_tokens(slot, used) => return,
+                Command::Publish(_) if self.awaits_tokens(slot, line, used) => return,
                 Command::Publish(_) => {
                     self.execute(io, slot, command, None);
                 }

@@ -74,6 +74,7 @@ impl Shard {
             // Not for an API: a client can send itself a message with any reply subject.
             Permission::Once
         } else {
+            conn.rate_limit.iter_mut().for_each(|limit| limit.message_denied());
             self.violation(conn_slot, &Violation::Publish(subject));
             Permission::Denied
         }
