@@ -93,7 +93,7 @@ pub(super) enum Command {
     Barrier {
         id: BarrierId,
         name: String,
-        /// It may have been sent before the stream got its present leader.
+        /// It came before the stream got its present leader.
         is_older: bool,
     },
     Delete {

@@ -36,9 +36,6 @@ const ANSWER_TIMEOUT_NS: i64 = 250_000_000;
 /// The longest wait of a meta leader for the requests that it has queued.
 const QUEUE_TIMEOUT_NS: i64 = 2_000_000_000;
 
-/// What paused clients have sent arrives within so long of the next leader's news.
-const RECENT_NS: i64 = 1_000_000_000;
-
 /// What a leader asks of all shards of all servers. Behind their answers and a fence it has all that they sent before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(in crate::jetstream) enum Round {
@@ -80,8 +77,6 @@ pub(super) struct Handovers {
     planned: Vec<(u64, Round)>,
     own: BTreeMap<u64, Handover>,
     pauses: BTreeMap<u64, Pause>,
-    /// Until when each is [recent](Self::is_recent).
-    ended: BTreeMap<u64, Tick>,
     overdue: Overdue,
     /// Servers that have not paused in time, and are not waited for again until they have.
     silent: BTreeSet<ServerId>,
@@ -137,11 +132,6 @@ impl Handovers {
         self.pauses.get(&number).is_some_and(|pause| pause.is_planned)
     }
 
-    /// Whether a request that comes now may have been paused for a change of the leader.
-    pub(super) fn is_recent(&self, now: Tick, number: u64) -> bool {
-        self.ended.get(&number).is_some_and(|until| now < *until)
-    }
-
     /// Pauses the clients of those groups of a lost server that can elect another leader.
     pub(super) fn leader_lost(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers, lost: &Peer) {
         self.silent.retain(|server| peers.is_online(*server));
@@ -172,12 +162,10 @@ impl Handovers {
     /// A server has begun to lead these groups.
     pub(super) fn led(&mut self, desk: &mut Desk<'_>, numbers: &[u64]) {
         let mut fence = None;
-        self.ended.retain(|_, until| desk.now.tick() < *until);
         for number in numbers {
             if let Some(pause) = self.pauses.get_mut(number) {
                 let fence = *fence.get_or_insert_with(|| desk.server.fences.raise(desk.out));
                 pause.fence = Some((fence, desk.now.tick() + ANSWER_TIMEOUT_NS));
-                self.ended.insert(*number, desk.now.tick() + RECENT_NS);
             }
         }
     }

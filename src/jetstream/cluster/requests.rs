@@ -223,7 +223,7 @@ impl Cluster {
         let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
         let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
-        let purpose = Purpose::Barrier { id, is_older: self.handovers.is_recent(desk.now.tick(), number) };
+        let purpose = Purpose::Barrier { id, is_older: false };
         self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 

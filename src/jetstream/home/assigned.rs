@@ -238,6 +238,7 @@ impl Home {
         let is_first = entry.fence == Fence::default();
         (entry.fence, entry.widenings) = (context.server.fences.raise(context.out), Widenings::default());
         if entry.revision.is_some() {
+            entry.interrupted_until = Some(context.now.tick());
             self.serve(context, of, account, Occasion::Found(Pending::NONE));
         } else {
             entry.revision = Some(0);

@@ -231,8 +231,8 @@ struct StreamEntry {
     has_yielded: bool,
     /// No client could come before.
     served_since: Tick,
-    /// The former leader has handed over all that it had, and the stream has been served ever since.
-    has_taken_over: bool,
+    /// In a cluster: until when requests may have been lost or refused, unless it is new or was handed over whole.
+    interrupted_until: Option<Tick>,
     widenings: Widenings,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,

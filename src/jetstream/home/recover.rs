@@ -180,7 +180,7 @@ impl Home {
     /// Serves a stream that the store has, and its consumers.
     pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, occasion: Occasion) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        (entry.account, entry.served_since, entry.has_taken_over) = (Some(number), context.now.tick(), false);
+        (entry.account, entry.served_since) = (Some(number), context.now.tick());
         entry.charge.assign_to(number);
         entry.schedules.await_next(context.now, &mut self.leader.timers, of);
         let config = entry.config.clone();

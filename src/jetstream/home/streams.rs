@@ -135,7 +135,7 @@ impl StreamEntry {
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
-            has_taken_over: false,
+            interrupted_until: None,
             widenings: Widenings::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
             consumers: HashMap::default(),

@@ -9,6 +9,9 @@ use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
 use crate::storage::log::Incarnation;
 
+/// An update that comes so soon after an interruption may have been paused, or sent with a creation that was refused.
+const RECENT_NS: i64 = 1_000_000_000;
+
 /// What goes on when a barrier has passed.
 #[derive(Debug)]
 pub(super) enum Waiter {
@@ -40,10 +43,11 @@ impl FencedBarriers {
 }
 
 impl Home {
-    /// If its update may be older than this leadership, the former leader must have handed over all that it had.
+    /// It fails at once if its update may have been sent before the end of an interruption.
     pub(super) fn asked_for_barrier(&mut self, context: &mut Context<'_>, id: BarrierId, name: &str, is_older: bool) {
+        let is_clear_of = |end: Tick| !is_older && end + RECENT_NS <= context.now.tick();
         match self.find(id.account, name.as_bytes()) {
-            Some(of) if !is_older || self.streams[&of].has_taken_over => {
+            Some(of) if self.streams[&of].interrupted_until.is_none_or(is_clear_of) => {
                 self.raise_barrier(context, of, Waiter::Catalog(id));
             }
             _ => id.answer(context.out, false),

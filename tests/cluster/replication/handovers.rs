@@ -337,6 +337,22 @@ fn interest_retention_waits_for_no_publishes_and_later_updates_wait_for_it() {
 }
 
 #[test]
+fn interest_retention_does_not_pass_a_consumer_that_is_refused_in_a_restart() {
+    skip_on_peer("it may empty the stream");
+    let (mut cluster, _) = start_with_keys();
+    let holder = cluster.await_leader("S");
+    let mut caller = cluster.caller(cluster.others(holder)[0]);
+    let update = config("S", &json!({"num_replicas": 1, "subjects": ["S.*"], "retention": "interest"})).to_string();
+    cluster.stop(holder, libc::SIGTERM);
+    cluster.restart(holder);
+    wait_until("the update is taken", ELECTION, || {
+        ask_for_consumer(&mut caller, "keys", "S.*", "all");
+        caller.attempt("$JS.API.STREAM.UPDATE.S", &[], &update, ELECTION).is_some_and(|it| it["error"].is_null())
+    });
+    assert_eq!(info(&mut caller, "S")["state"]["messages"], KEYS);
+}
+
+#[test]
 fn a_seal_may_change_subjects_and_limits_too() {
     let cluster = start("");
     let more = json!({"subjects": ["T"], "sealed": true, "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});

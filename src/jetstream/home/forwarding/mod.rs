@@ -326,7 +326,7 @@ impl Home {
             forwarder.fence = forwarder.fence.max(takeover.fence());
         } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
             entry.fence = entry.fence.max(takeover.fence());
-            entry.has_taken_over = takeover.is_complete;
+            entry.interrupted_until = (!takeover.is_complete).then(|| context.now.tick());
             self.tell_lead(context, of);
         }
         takeover.close(context);
