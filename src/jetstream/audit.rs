@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Server;
 use super::advisories;
+use super::api::subjects::Call;
 use super::catalog::CATALOG;
 use super::cluster::{Fingerprint, Mode};
+use super::home::Request;
 use super::relay::{Passed, RelayMessage};
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
@@ -54,6 +56,8 @@ pub(super) struct Described {
     pub(super) account: AccountNo,
     /// If the request concerns another server.
     pub(super) request: Option<Fingerprint>,
+    /// Before the answer: the stream whose leader is to give that, if any.
+    pub(super) stream: String,
     /// A JSON object; empty before the answer.
     pub(super) audit: String,
     /// Another one, which follows the rest in a relay.
@@ -62,10 +66,17 @@ pub(super) struct Described {
 }
 
 impl Described {
-    fn ask_for(out: &mut Outbox, account: AccountNo, source: Source, request: Option<Fingerprint>, audit: String) {
+    fn new(account: AccountNo, request: Option<Fingerprint>) -> Self {
+        let (stream, audit, client) = Default::default();
+        Self { account, request, stream, audit, client }
+    }
+
+    /// Has the shard add the client, and relay it.
+    fn complete(self, out: &mut Outbox, source: Source) {
+        let (to, account) = (if self.request.is_some() { CATALOG } else { source.shard }, self.account);
         let mut said = Vec::new();
-        RelayMessage::Audit(Self { account, request, audit, client: String::new() }).encode(&mut said);
-        out.relay_about(if request.is_some() { CATALOG } else { source.shard }, account, source, &said);
+        RelayMessage::Audit(self).encode(&mut said);
+        out.relay_about(to, account, source, &said);
     }
 
     pub(super) fn publish(self, server: &Server, out: &mut Outbox) {
@@ -121,15 +132,8 @@ impl Audits {
     }
 
     /// Notes a request if somebody wants to know of it. Returns the reply subject that it has from now on.
-    pub(super) fn note(
-        &mut self,
-        server: &Server,
-        source: Source,
-        passed: Passed<'_>,
-        refusal_only: bool,
-        out: &mut Outbox,
-    ) -> Option<Vec<u8>> {
-        let Passed { account, subject, reply, payload, .. } = passed;
+    pub(super) fn note(&mut self, server: &Server, request: Request<'_>, out: &mut Outbox) -> Option<Vec<u8>> {
+        let Request { source, call, passed: passed @ Passed { account, subject, reply, payload, .. } } = request;
         // A request that has waited for the server's mode comes a second time.
         if !self.listened.contains(&account) || reply.first() == Some(&ADDRESSED) {
             return None;
@@ -138,14 +142,15 @@ impl Audits {
             server.membership.mode == Mode::Clustered && server.membership.version >= ClusterVersion::REQUESTERS;
         let mut fingerprint = is_shared.then(|| Fingerprint::of_content(server, passed)).flatten();
         if fingerprint.is_some() && !server.fences.is_route(source) {
-            Described::ask_for(out, account, source, fingerprint.take(), String::new());
+            let stream = call.at_home_of().unwrap_or_default().to_owned();
+            Described { stream, ..Described::new(account, fingerprint.take()) }.complete(out, source);
         }
         self.insert(AuditedRequest {
             account,
             source,
             subject: subject.into(),
             body: payload.into(),
-            refusal_only,
+            refusal_only: matches!(call, Call::GetMessage(_)),
             fingerprint,
         });
         Some(addressed(source.shard, self.last, reply))
@@ -173,7 +178,7 @@ impl Audits {
         let [subject, body] = [&request.subject, &request.body].map(|text| String::from_utf8_lossy(text));
         let audit = Audit { subject: &subject, request: &body, response: &answer };
         let audit = advisories::audit(now, server, &audit);
-        Described::ask_for(out, request.account, request.source, request.fingerprint, audit);
+        Described { audit, ..Described::new(request.account, request.fingerprint) }.complete(out, request.source);
     }
 }
 

@@ -45,7 +45,7 @@ pub(super) enum Message {
     Claim(Claim),
     /// To all: the sender has heard of these. They go no further, or forgotten ones would circle.
     Claims(Vec<Claim>),
-    /// To all: this client of the sender has sent a request that is audited.
+    /// To a leader: this client of the sender has sent a request that is audited.
     Requester { request: Fingerprint, client: String },
     /// To all: the sender is about to [hand over](super::handovers) the group with this number.
     Pause(u64),

@@ -1,6 +1,6 @@
 //! Who has sent the requests that are [audited](crate::jetstream::audit).
 //!
-//! A route does not tell, so the server of the client describes it to all others. That travels on a link, and may come before or after
+//! A route does not tell, so the server of the client describes it to those that may answer. That travels on a link, and may come before or after
 //! the answer. A server outside the JetStream cluster describes nobody: the audit then names the connection to that server.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -87,7 +87,14 @@ impl Cluster {
     pub(in crate::jetstream) fn described(&mut self, desk: &mut Desk<'_>, request: Fingerprint, described: Described) {
         let Requesters { clients, audits } = &mut self.requesters;
         if described.audit.is_empty() {
-            self.peers.broadcast(&Message::Requester { request, client: described.client }, desk.out);
+            let account = desk.server.accounts.get(described.account);
+            let stream = account.and_then(|account| self.directory.find(&account.name, &described.stream));
+            let mut servers = Vec::from_iter(stream.into_iter().flat_map(|stream| self.peers.leaders(stream)));
+            if servers.is_empty() {
+                servers.extend(self.peers.meta_leaders());
+            }
+            servers.retain(|server| *server != self.peers.me);
+            Message::Requester { request, client: described.client }.send(self.peers.me, servers, desk.out);
         } else if let Some(client) = clients.take_latest(request) {
             Described { client, ..described }.publish(desk.server, desk.out);
         } else {

@@ -685,8 +685,7 @@ impl JetStream {
         let is_for_messages = call.is_for_messages();
         // It comes here first, if it has come from a client of this shard or from the former leader.
         let is_first = hop != Hop::Last && source.shard == self.shard && !is_for_messages;
-        let refusal_only = matches!(call, Call::GetMessage(_));
-        let note = || self.audits.note(&self.server, source, passed, refusal_only, out);
+        let note = || self.audits.note(&self.server, Request { source, call, passed }, out);
         let noted = is_first.then(note).flatten();
         let passed = Passed { reply: noted.as_deref().unwrap_or(reply), ..passed };
         let reply = passed.reply;

@@ -746,6 +746,11 @@ impl Shard {
         let acc = self.config.access.account(account).name.to_string();
         let mut asker = self.asker(&Publisher { origin: source, here, echo: true }, acc, true);
         asker.user.jwt = None;
+        // The client chooses these, and they go to other servers with each of its requests.
+        for text in [&mut asker.name, &mut asker.lang, &mut asker.ver].into_iter().flatten() {
+            const CHARS_MAX: usize = 256;
+            text.truncate(text.char_indices().nth(CHARS_MAX).map_or(text.len(), |(end, _)| end));
+        }
         serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
     }
 
