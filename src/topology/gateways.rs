@@ -67,6 +67,8 @@ struct Remote {
     jetstream_servers: RefCell<Vec<Info>>,
     /// The outbound connection has told those, or that there are none.
     has_answered: Cell<bool>,
+    /// That answer is from when this server had no JetStream.
+    is_answer_old: Cell<bool>,
     inbound_count: Cell<usize>,
     /// Ends the pause between two attempts.
     wake: Notify,
@@ -169,7 +171,8 @@ impl Gateways {
         let candidates =
             lists.iter().flat_map(|(remote, servers)| servers.iter().filter_map(|it| candidate(remote, it)));
         let have_all_answered = own.has_streams
-            && (settings.options.server_name.is_none() || remotes.values().all(|remote| remote.has_answered.get()));
+            && (settings.options.server_name.is_none()
+                || remotes.values().all(|it| it.has_answered.get() && !it.needs_handshake()));
         self.links.follow_gateways(Reach { candidates: candidates.collect(), have_all_answered, ..Reach::default() });
         self.report_splits(&own);
     }
@@ -263,6 +266,7 @@ impl Gateways {
                     let Info { gateway, server_id, .. } = &agreed.theirs;
                     tracing::info!("{greeting} - Outbound gateway connection to {gateway:?} ({server_id}) registered");
                     remote.has_outbound.set(true);
+                    remote.is_answer_old.set(!agreed.own.has_streams);
                     self.hear_from(&remote, &agreed.theirs);
                     let since = tokio::time::Instant::now();
                     self.attend(greeting, agreed, &remote).await;
@@ -397,6 +401,11 @@ impl Gateways {
             if own.has_streams && !agreed.own.has_streams && services::check(&own, &agreed.theirs).is_err() {
                 node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
             }
+            if agreed.is_outbound && own.has_streams && remote.needs_handshake() {
+                node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
+            } else if agreed.is_outbound {
+                remote.is_answer_old.set(!own.has_streams);
+            }
             if !agreed.is_outbound && own != agreed.own {
                 node.instruct(connection, Instruction::Say(own.line()));
             }
@@ -515,6 +524,11 @@ struct Unreached {
 }
 
 impl Remote {
+    /// Whether it may have switched JetStream on at the same time. Each would then found its own, unless it asks again.
+    fn needs_handshake(&self) -> bool {
+        self.is_answer_old.get() && self.jetstream_servers.borrow().is_empty()
+    }
+
     fn urls(&self) -> Vec<ServerUrl> {
         [&self.configured[..], &self.learnt.borrow()].concat()
     }

@@ -40,7 +40,7 @@ impl Layout {
     }
 
     /// Gives each server its block for gateways, with more keys. `reached_at` tells the port that others dial.
-    fn connect(&mut self, keys: &str, reached_at: impl Fn(usize, u16) -> u16) {
+    pub(super) fn connect(&mut self, keys: &str, reached_at: impl Fn(usize, u16) -> u16) {
         let ports = Vec::from_iter(self.seats.iter().enumerate().map(|(number, (_, port))| reached_at(number, *port)));
         let mut names = Vec::from_iter(self.seats.iter().map(|(name, _)| *name));
         names.dedup();

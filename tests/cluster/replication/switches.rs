@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::superclusters::Layout;
 use super::{assert_each_replica_has, contents, create, extension, fill, info, servers_of, texts};
+use crate::cluster::network::{Flow, Network};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::{skip_on_peer, wait_until};
 
@@ -90,4 +91,21 @@ fn another_domain_stays_apart() {
     assert_eq!([0, 1].map(&mut names), [json!(["THERE"]), json!(["HERE"])]);
     switch(&mut cluster, 1, None);
     wait_until("its clients reach the other server", ELECTION, || names(1) == json!(["THERE"]));
+}
+
+#[test]
+fn regions_that_are_switched_on_together_found_one_jetstream() {
+    let (mut layout, network) = (Layout::new(&[("A", &[1, 1]), ("B", &[1, 1])]), Network::new());
+    layout.connect("", |number, port| network.proxy(number / 2, port));
+    let mut cluster = layout.cluster;
+    (0..4).for_each(|number| cluster.settings(number).jetstream = None);
+    (0..4).for_each(|number| cluster.restart(number));
+    (0..4).for_each(|number| cluster[number].await_stderr("Outbound gateway connection to"));
+    network.set([Flow::Cut; 2]);
+    (0..4).for_each(|number| switch(&mut cluster, number, Some("")));
+    let refusal = cluster.caller(0).attempt("$JS.API.INFO", &[], "", ELECTION).expect("a server answers");
+    assert_eq!(refusal["error"]["err_code"], 10008);
+    network.set([Flow::Free; 2]);
+    cluster.await_healthy();
+    assert_eq!(cluster[0].get_json("/jsz")["meta_cluster"]["cluster_size"], 4);
 }
