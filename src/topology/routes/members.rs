@@ -288,9 +288,11 @@ impl Routes {
             overview.jetstream_members = infos.filter(|info| services::stores(info)).map(Info::summary).collect();
             if let Some(member) = overview.jetstream_members.iter().max_by_key(|info| services::meta_group(info)) {
                 overview.last_jetstream_member = Some(member.clone());
-            } else {
+            } else if let Some(last) =
+                overview.last_jetstream_member.take_if(|last| overview.member_names.contains(&last.server_name))
+            {
                 // It is back without JetStream.
-                overview.last_jetstream_member.take_if(|last| overview.member_names.contains(&last.server_name));
+                services::subjects(&last).iter().for_each(|subject| _ = overview.served.remove(subject));
             }
         });
         let have_all_answered = self.have_all_answered(&in_force, &members);

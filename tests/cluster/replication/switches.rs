@@ -109,3 +109,11 @@ fn regions_that_are_switched_on_together_found_one_jetstream() {
     cluster.await_healthy();
     assert_eq!(cluster[0].get_json("/jsz")["meta_cluster"]["cluster_size"], 4);
 }
+
+#[test]
+fn a_region_that_is_switched_off_is_served_by_another() {
+    let mut cluster = Layout::new(&[("A", &[1, 1]), ("B", &[1, 1, 1])]).start();
+    create(&mut cluster.caller(2), "S", &json!({}));
+    (0..2).for_each(|number| switch(&mut cluster, number, None));
+    (0..2).for_each(|number| assert_eq!(info(&mut cluster.caller(number), "S")["cluster"]["name"], "B"));
+}
