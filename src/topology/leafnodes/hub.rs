@@ -216,7 +216,12 @@ impl Hub {
         peer.crossing = Crossing { tunnels: account.is_system && is_permitted && jetstream.is_some(), requests };
         let lacks_servers =
             settings.options.routing().is_some() && (overview.awaits_routes || !overview.has_had_members);
-        Some(Terms { is_undecided: jetstream.is_none() && lacks_servers, jetstream, crossing: peer.crossing })
+        let has_had_jetstream = !overview.clustered_domains.is_empty();
+        Some(Terms {
+            is_undecided: jetstream.is_none() && (lacks_servers || has_had_jetstream),
+            jetstream,
+            crossing: peer.crossing,
+        })
     }
 
     async fn log_in(

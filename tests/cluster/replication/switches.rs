@@ -117,3 +117,19 @@ fn a_region_that_is_switched_off_is_served_by_another() {
     (0..2).for_each(|number| switch(&mut cluster, number, None));
     (0..2).for_each(|number| assert_eq!(info(&mut cluster.caller(number), "S")["cluster"]["name"], "B"));
 }
+
+#[test]
+fn a_new_edge_waits_for_a_hub_that_is_switched_off() {
+    skip_on_peer("it deletes its replica of the meta group");
+    let mut cluster = extension::layout(&[1]);
+    (0..3).for_each(|number| cluster.restart(number));
+    create(&mut cluster.caller(0), "S", &json!({}));
+    (0..3).for_each(|number| switch(&mut cluster, number, None));
+    cluster.restart(3);
+    wait_until("it is connected", ELECTION, || cluster[3].get_json("/leafz")["leafnodes"] == 2);
+    let refusal = cluster.caller(3).attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S"}"#, ELECTION);
+    assert_eq!(refusal.expect("it answers")["error"]["err_code"], 10008);
+    (0..3).for_each(|number| switch(&mut cluster, number, Some("")));
+    cluster.await_healthy();
+    assert_eq!(servers_of(&info(&mut cluster.caller(3), "S")), [0, 1, 2]);
+}
