@@ -5,20 +5,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::Server;
-use super::start::start_services;
-use crate::config::Options;
 use crate::io::driver::{Order, SERVICE_STOP_TIME, ServicePlan};
 
 impl Server {
-    /// Opens the store for [`Server::host`].
-    pub(super) fn open_store(&self, options: &Options) -> Result<Vec<ServicePlan>, String> {
-        if !self.await_closed_store(Duration::ZERO) {
-            return Err("JetStream: Failed to start: the store is still being closed".to_owned());
-        }
-        // The flag was given for the copies that the start has found.
-        start_services(&Options { drops_set_aside: false, ..options.clone() }).map_err(|error| error.to_string())
-    }
-
     /// Gives each shard its service, and returns when all are subscribed.
     pub(super) fn host(&mut self, services: Vec<ServicePlan>) {
         let (mut services, (done, all)) = (services.into_iter(), bounded(self.orders.len()));
@@ -47,7 +36,7 @@ impl Server {
         self.shared.admission.send_replace(None);
     }
 
-    fn await_closed_store(&self, time: Duration) -> bool {
+    pub(super) fn await_closed_store(&self, time: Duration) -> bool {
         self.closing.as_ref().is_none_or(|closing| closing.recv_timeout(time) == Err(RecvTimeoutError::Disconnected))
     }
 }

@@ -3,14 +3,18 @@
 //! All or nothing: whatever can fail comes first, and then nothing that has to be undone.
 
 use std::sync::{Arc, PoisonError};
-use std::time::SystemTime;
+use std::thread;
+use std::time::{Duration, SystemTime};
 
-use super::{DRAIN_TIME, HANDOVER_TIME, InForce, PlanImport, ReadAgain, Running};
+use crossbeam_channel::{bounded, never, select};
+
+use super::{DRAIN_TIME, HANDOVER_TIME, InForce, PlanImport, ReadAgain, ReloadRequest, Running};
 use crate::config::{self, Options};
 use crate::host;
 use crate::host::logging::{LogConfig, Logging};
 use crate::io::driver::ServicePlan;
 use crate::monitor::system::Announcement;
+use crate::server::start::start_services;
 
 impl Running {
     /// Reads the configuration again and applies what has changed. The error says why nothing has.
@@ -90,12 +94,33 @@ impl Running {
         Ok(())
     }
 
-    /// As a start with JetStream does.
-    fn open_store(&self, options: &mut Options, plan_import: PlanImport) -> Result<Vec<ServicePlan>, String> {
+    /// As a start with JetStream does. That may take long, and logins need their accounts meanwhile.
+    fn open_store(&mut self, options: &mut Options, plan_import: PlanImport) -> Result<Vec<ServicePlan>, String> {
         tracing::info!("Restarting JetStream");
-        plan_import(options)?.map_or(Ok(()), |import| import())?;
-        super::measure_disk(options);
-        self.server.open_store(options)
+        if !self.server.await_closed_store(Duration::ZERO) {
+            return Err("JetStream: Failed to start: the store is still being closed".to_owned());
+        }
+        let mut open = || {
+            plan_import(options)?.map_or(Ok(()), |import| import())?;
+            super::measure_disk(options);
+            // The flag was given for the copies that the start has found.
+            start_services(&Options { drops_set_aside: false, ..options.clone() }).map_err(|error| error.to_string())
+        };
+        thread::scope(|scope| {
+            let (done, opened) = bounded(1);
+            let opener = thread::Builder::new().name("leat-open".into()).spawn_scoped(scope, move || done.send(open()));
+            opener.map_err(|error| format!("Error starting a thread: {error}"))?;
+            loop {
+                select! {
+                    recv(opened) -> outcome => return outcome.expect("it sends before it ends"),
+                    recv(self.reloads) -> request => match request {
+                        Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(Err("a reload is under way".into())),
+                        Ok(ReloadRequest::Accounts(tokens, done)) => self.set_accounts(tokens, &done),
+                        Err(_) => self.reloads = never(),
+                    },
+                }
+            }
+        })
     }
 
     /// Writes the files that tell other programs of this one, where they are wanted now. Failure is logged: clients do
