@@ -64,6 +64,8 @@ pub(crate) struct Topology {
     overview: watch::Sender<Overview>,
     /// Until the thread has them.
     listeners: Listeners,
+    /// Before that, the server cannot serve others.
+    is_open: bool,
     /// The thread ends when the sender is dropped.
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
@@ -80,7 +82,7 @@ impl Topology {
             shards.tell_services(&overview.roster);
         }
         let (settings, overview) = (watch::Sender::new(Arc::new(settings)), watch::Sender::new(overview));
-        Self { shards, settings, overview, listeners, running: None }
+        Self { shards, settings, overview, listeners, is_open: false, running: None }
     }
 
     /// Begins to accept and to dial, if the settings ask for it and it has not begun.
@@ -88,6 +90,7 @@ impl Topology {
     /// # Errors
     /// When the thread cannot be started.
     pub(crate) fn start(&mut self) -> io::Result<()> {
+        self.is_open = true;
         if self.running.is_some() || !self.settings.borrow().options.has_links() {
             return Ok(());
         }
@@ -116,7 +119,9 @@ impl Topology {
     pub(crate) fn reload(&mut self, settings: Settings) {
         let settings = Arc::new(settings);
         let before = self.settings.send_replace(settings.clone());
-        if let Err(error) = self.start() {
+        if self.is_open
+            && let Err(error) = self.start()
+        {
             tracing::error!("Error starting the thread that connects to other servers: {error}");
         }
         if settings.info.jetstream != before.info.jetstream {

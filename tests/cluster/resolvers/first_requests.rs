@@ -55,6 +55,16 @@ impl Tenants {
         site
     }
 
+    /// The keys of a leafnode's remote that logs in to an account. Its credentials are written to `dir`.
+    fn remote(&self, account: &KeyPair, port: u16, dir: &std::path::Path) -> String {
+        let (user, file) = (&self.realm.world.user, dir.join(account.public_key()));
+        let seed = user.seed().expect("it was made here");
+        let parts = [("NATS USER JWT", jwt::user_jwt(account, user, &json!({}))), ("USER NKEY SEED", seed)];
+        let parts = parts.map(|(name, text)| format!("-----BEGIN {name}-----\n{text}\n------END {name}------\n"));
+        std::fs::write(&file, parts.join("\n")).expect("the folder is there");
+        format!("url: \"nats://127.0.0.1:{port}\", credentials: {file:?}")
+    }
+
     fn await_routes(&self, cluster: &Cluster, server: &Server) {
         (0..3).for_each(|it| talk(&mut self.realm.admin(server).client, &mut self.realm.admin(&cluster[it]).client));
     }
@@ -152,18 +162,31 @@ fn behind_a_leafnode() {
     let mut cluster = tenants.cluster();
     let _hub = tenants.join(&mut cluster, Leat(2), &format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}"));
     for kind in [Reference, Leat(1)] {
-        let (account, user, file) = (tenants.take_unused(), &tenants.realm.world.user, dir.path().join("creds"));
-        let parts =
-            [("NATS USER JWT", jwt::user_jwt(&account, user, &json!({}))), ("USER NKEY SEED", user.seed().unwrap())];
-        let parts = parts.map(|(name, text)| format!("-----BEGIN {name}-----\n{text}\n------END {name}------\n"));
-        std::fs::write(&file, parts.join("\n")).unwrap();
-        let remote = format!("{{ url: \"nats://127.0.0.1:{port}\", credentials: {file:?} }}");
+        let remote = format!("{{ {} }}", tenants.remote(&tenants.take_unused(), port, dir.path()));
         let leaf = Site::start(kind, &format!("leafnodes {{ remotes: [{remote}] }}"));
         wait_until("the hub has told its interest", PATIENCE, || {
             leaf.server.get_json("/leafz?subs=1").to_string().contains("$JS.hub.API.STREAM.>")
         });
         assert_eq!(first_request_to("$JS.hub.API", leaf.server.requester()), Value::Null);
     }
+}
+
+#[test]
+fn at_an_edge_that_extends_its_hub() {
+    let (tenants, port, dir) = (Tenants::new(1), free_port(), tempfile::tempdir().unwrap());
+    let listener = format!("leafnodes {{ listen: \"127.0.0.1:{port}\" }}");
+    let _hub =
+        Cluster::start_with(&[2, 1, 1], |number, it| it.top = tenants.text(if number == 0 { &listener } else { "" }));
+    let account = tenants.take_unused();
+    let remotes = [&tenants.realm.world.account, &account]
+        .map(|it| format!("{{ {}, account: {} }}", tenants.remote(it, port, dir.path()), it.public_key()));
+    let more = "server_name: edge, jetstream { store_dir: store, extension_hint: will_extend }";
+    let edge =
+        Site::start(Leat(1), &tenants.text(&format!("{more}\nleafnodes {{ remotes: [{}] }}", remotes.join(", "))));
+    wait_until("it has joined", ELECTION, || edge.server.get("/healthz").status == 200);
+    let mut caller = Caller::new(tenants.realm.log_in(&edge.server, &account));
+    let created = caller.expect("STREAM.CREATE.S", &json!({"name": "S", "placement": {"cluster": "edge"}}));
+    assert_eq!(created["cluster"]["leader"], "edge");
 }
 
 #[test]
