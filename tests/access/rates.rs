@@ -60,7 +60,7 @@ fn denied_messages_use_up_no_bytes_of_the_account() {
     let config = Config::new(&text("{bytes: 1KB}").replace("user: slow,", denied));
     let server = config.server().shards(1).start();
     let mut denied = server.user("slow");
-    denied.send(format!("PUB a 500000\r\n{}\r\nPUB a 500000\r\n", "x".repeat(500_000)));
+    denied.send(format!("PUB $NRG.a 500000\r\n{}\r\nPUB a 500000\r\n", "x".repeat(500_000)));
     server.await_stderr("Publish Violation");
     let mut other = server.user("other");
     other.subscribe("a", "1");

@@ -258,6 +258,10 @@ impl Permits {
         true
     }
 
+    pub(crate) fn allows_responses(&self) -> bool {
+        self.rules.responses.is_some()
+    }
+
     /// A message with `reply` is delivered to the connection: it may be answered.
     #[inline]
     pub(crate) fn delivered(&mut self, reply: &[u8], now: u64) {

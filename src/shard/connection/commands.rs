@@ -50,10 +50,8 @@ impl Shard {
         }
         match command {
             Command::Publish(publish) => {
+                self.local.conns[slot].rate_limit.iter_mut().for_each(|limit| limit.advance());
                 self.publish_command(io, slot, &publish, block);
-                if let Some(limit) = self.local.conns.get_mut(slot).and_then(|conn| conn.rate_limit.as_mut()) {
-                    limit.advance(self.now);
-                }
                 false
             }
             Command::Ping => {

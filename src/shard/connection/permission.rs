@@ -55,26 +55,38 @@ impl Shard {
         Some(destinations)
     }
 
-    /// Asks the client's rules about a publish. It is told if it may not.
-    pub(crate) fn permission(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> Permission {
+    /// Whether a publish is certain to be denied when its payload has come. Mappings may go by chance, and replies may be owed by then.
+    pub(super) fn will_deny(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
+        let (account, permits) = (self.local.conns[conn_slot].account, &self.local.conns[conn_slot].permits);
+        permits.as_ref().is_some_and(|permits| !permits.allows_responses())
+            && !self.rules_allow(conn_slot, subject)
+            && self.config.access.account(account).mappings().is_none_or(|it| it.map(subject, &mut |_| 0).is_none())
+    }
+
+    fn rules_allow(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
         let (conn, looks) = (&mut self.local.conns[conn_slot], &mut self.local.looks);
         let account = conn.account;
-        let Some(permits) = &mut conn.permits else { return Permission::Lasting };
-        let is_allowed = match self.config.info.domain.as_deref().and_then(|domain| without_domain(subject, domain)) {
+        let Some(permits) = &mut conn.permits else { return true };
+        match self.config.info.domain.as_deref().and_then(|domain| without_domain(subject, domain)) {
             None => permits.may_publish(subject, looks),
             // JetStream acts on the subject without the domain, but an import on the subject as it is.
             Some(plain) => {
                 permits.rules().may_publish_aliased([subject, &plain], looks)
                     && (!imports_service(&self.config.access, account, subject) || permits.may_publish(subject, looks))
             }
-        };
-        if is_allowed {
+        }
+    }
+
+    /// Asks the client's rules about a publish. It is told if it may not.
+    pub(crate) fn permission(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> Permission {
+        if self.rules_allow(conn_slot, subject) {
             Permission::Lasting
-        } else if ApiSubject::of(subject) != Some(ApiSubject::Request) && permits.may_reply(subject, self.now) {
+        } else if ApiSubject::of(subject) != Some(ApiSubject::Request)
+            && self.local.conns[conn_slot].permits.as_mut().is_some_and(|permits| permits.may_reply(subject, self.now))
+        {
             // Not for an API: a client can send itself a message with any reply subject.
             Permission::Once
         } else {
-            conn.rate_limit.iter_mut().for_each(|limit| limit.message_denied());
             self.violation(conn_slot, &Violation::Publish(subject));
             Permission::Denied
         }

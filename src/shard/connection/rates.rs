@@ -29,10 +29,10 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Takes the tokens for so many messages and bytes, and returns when those may leave.
-    fn take(&self, now: u64, messages: u64, bytes: usize) -> u64 {
+    /// Takes the tokens for a message, and returns when that may leave.
+    fn take(&self, now: u64, bytes: usize) -> u64 {
         let mut due = 0;
-        for ((rate, full_at), tokens) in self.rate.iter().zip(&self.full_at).zip([messages, bytes as u64]) {
+        for ((rate, full_at), tokens) in self.rate.iter().zip(&self.full_at).zip([1, bytes as u64]) {
             let Some(cost) = rate.map(|rate| tokens.saturating_mul(SECOND_NS).div_ceil(rate.get())) else { continue };
             let later = |at: u64| Some(at.max(now).saturating_add(cost).min(u64::MAX / 4));
             let (Ok(before) | Err(before)) = full_at.fetch_update(Relaxed, Relaxed, later);
@@ -70,21 +70,12 @@ pub(crate) struct RateLimit {
     /// From how many of them its next message has its tokens, and when the last of those are earned.
     paid: usize,
     due: u64,
-    /// Of a message that may be denied. Its account pays only if it is not, or a user without rights could stop all others.
-    deferred_bytes: usize,
 }
 
 impl RateLimit {
     /// A message has been executed.
-    pub(super) fn advance(&mut self, now: u64) {
+    pub(super) fn advance(&mut self) {
         self.paid = 0;
-        if self.deferred_bytes > 0 {
-            self.buckets.last().expect("that of the account").take(now, 0, std::mem::take(&mut self.deferred_bytes));
-        }
-    }
-
-    pub(super) fn message_denied(&mut self) {
-        self.deferred_bytes = 0;
     }
 }
 
@@ -101,7 +92,7 @@ impl Shard {
         if !former.map(Arc::as_ptr).eq(buckets.iter().map(Arc::as_ptr)) {
             self.lift_rates(slot);
             self.local.conns[slot].rate_limit =
-                (!buckets.is_empty()).then(|| Box::new(RateLimit { buckets, paid: 0, due: 0, deferred_bytes: 0 }));
+                (!buckets.is_empty()).then(|| Box::new(RateLimit { buckets, paid: 0, due: 0 }));
         }
     }
 
@@ -116,14 +107,15 @@ impl Shard {
     /// Stops reading a client if its next `publish`, a command of so many bytes, has to wait. Returns whether it does.
     #[inline]
     pub(super) fn awaits_tokens(&mut self, slot: ConnSlot, publish: &[u8], bytes: usize) -> bool {
+        // A user without rights must not use up what the others have.
+        let spares_account = self.local.conns[slot].rate_limit.is_some() && self.will_deny(slot, subject_of(publish));
         let (now, conn) = (self.now, &mut self.local.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
         while limit.due <= now {
-            let Some(bucket) = limit.buckets.get(limit.paid) else { return false };
-            let permits = conn.permits.as_mut().filter(|_| bucket.is_of_account);
-            let may_be_denied = permits.is_some_and(|it| !it.may_publish(subject_of(publish), &mut self.local.looks));
-            limit.deferred_bytes = if may_be_denied { bytes } else { 0 };
-            (limit.paid, limit.due) = (limit.paid + 1, bucket.take(now, 1, bytes - limit.deferred_bytes));
+            let Some(bucket) = limit.buckets.get(limit.paid).filter(|it| !(it.is_of_account && spares_account)) else {
+                return false;
+            };
+            (limit.paid, limit.due) = (limit.paid + 1, bucket.take(now, bytes));
         }
         // Short waits keep the metric current, and leave no timer behind for long.
         let wait = (limit.due - now).clamp(WAIT_NS_MIN, SECOND_NS);
