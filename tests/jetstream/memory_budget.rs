@@ -413,3 +413,28 @@ fn the_tenant_that_has_filled_the_memory_is_refused_and_another_goes_on() {
     large.expect("STREAM.DELETE.S", &Value::Null);
     wait_until("the charge ends", PATIENCE, || !is_charged());
 }
+
+#[test]
+fn unacknowledged_messages_and_waiting_pulls_are_charged_and_bounded() {
+    let (server, mut api, _config) = start(&[]);
+    let charged = || -> Option<usize> {
+        let metrics = server.get("/metrics").body;
+        metrics.lines().find_map(|line| line.strip_prefix("leat_account_memory_bytes{account=\"$G\"} "))?.parse().ok()
+    };
+    let mut worker = server.requester();
+    api.create_stream("S", &json!({}));
+    lead_here(server.requester(), "S");
+    api.create_consumer("S", "c", &json!({"max_ack_pending": -1, "max_waiting": 1_000_000, "ack_wait": 1_i64 << 42}));
+    api.store("S", 10_000);
+    worker.subscribe("jobs.*", "1");
+    worker.send("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.all 5\r\n10000\r\n");
+    worker.next_msgs(10_000);
+    wait_until("they are charged", PATIENCE, || charged() > Some(200_000));
+
+    let pulls = format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.{} 0\r\n\r\n", "x".repeat(3000)).repeat(50);
+    let refusal = (0..2000).find_map(|_| {
+        worker.send(&pulls);
+        worker.messages_to_fence().pop()
+    });
+    assert!(refusal.is_some_and(|it| super::worker::status(&it).contains("409")) && charged() > Some(4 << 20));
+}

@@ -94,6 +94,10 @@ impl store::Outlet for Outlet<'_> {
         self.jetstream.as_mut().is_none_or(|jetstream| jetstream.can_hold(consumer))
     }
 
+    fn may_grow(&self, consumer: ConsumerKey) -> bool {
+        self.jetstream.as_ref().is_some_and(|jetstream| jetstream.may_grow(consumer))
+    }
+
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
         if self.is_full() {
             debug_assert!(self.interrupted.is_none_or(|other| other == consumer), "the store stops at a full outlet");
@@ -125,10 +129,10 @@ impl store::Outlet for Outlet<'_> {
         }
     }
 
-    fn served(&mut self, consumer: ConsumerKey, pending: Pending) {
+    fn served(&mut self, consumer: ConsumerKey, pending: Pending, ledger_bytes: usize) {
         if let Some(jetstream) = &mut self.jetstream {
             let before = self.out.bytes();
-            jetstream.served(self.out, self.from, consumer, pending);
+            jetstream.served(self.out, self.from, consumer, pending, ledger_bytes);
             // What is held counts for this turn too.
             self.out_max = self.out_max.saturating_sub(before - self.out.bytes());
             self.from = self.out.position();

@@ -324,18 +324,24 @@ impl Consumer {
         self.num_pending = count;
     }
 
+    /// What its unacknowledged messages take on the heap.
+    pub(crate) fn ledger_bytes(&self) -> usize {
+        self.ledger.heap_bytes()
+            + self.queue.capacity() * size_of::<u64>()
+            + self.delays.len() * 2 * size_of::<(u64, Delay)>()
+    }
+
     /// Bytes on the heap, roughly; the consumer itself not counted.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
         let text: usize = self.config.filters.iter().map(String::capacity).sum();
-        self.ledger.heap_bytes()
+        self.ledger_bytes()
             + self.members.heap_bytes()
             + self.requests.as_ref().map_or(0, |requests| size_of::<Requests>() + requests.heap_bytes())
             + self.changes.heap_bytes()
             + self.each.heap_bytes()
-            + (self.queue.capacity() + self.config.backoff_ns.capacity()) * size_of::<u64>()
+            + self.config.backoff_ns.capacity() * size_of::<u64>()
             + self.events.capacity() * size_of::<Event>()
-            + self.delays.len() * 2 * size_of::<(u64, Delay)>()
             + self.exhausted.serialized_size()
             + self.config.filters.capacity() * size_of::<String>()
             + text

@@ -178,6 +178,12 @@ pub trait Outlet {
         true
     }
 
+    /// Whether a consumer may have more unacknowledged messages although memory is short.
+    fn may_grow(&self, consumer: ConsumerKey) -> bool {
+        let _ = consumer;
+        false
+    }
+
     /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
     /// looked for.
     fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
@@ -193,9 +199,9 @@ pub trait Outlet {
     fn event(&mut self, consumer: ConsumerKey, event: consumer::Event);
 
     /// A consumer's part of this turn is over. What it has delivered may leave when `pending` is committed: see
-    /// [`Consumer::commit_deliveries`].
-    fn served(&mut self, consumer: ConsumerKey, pending: Pending) {
-        let _ = (consumer, pending);
+    /// [`Consumer::commit_deliveries`]. Its unacknowledged messages take `ledger_bytes` of memory.
+    fn served(&mut self, consumer: ConsumerKey, pending: Pending, ledger_bytes: usize) {
+        let _ = (consumer, pending, ledger_bytes);
     }
 
     /// What waits for this proof may be answered.

@@ -50,6 +50,11 @@ impl Outlet<'_> {
         self.home.leader.held.admits(self.now.tick(), consumer)
     }
 
+    /// Whether the account of a consumer has memory left.
+    pub(crate) fn may_grow(&self, consumer: ConsumerKey) -> bool {
+        self.home.consumers.get(&consumer).is_some_and(|entry| self.server.has_room_to_grow(entry.account))
+    }
+
     /// Whether a receiver can take a message.
     pub(crate) fn takes(&mut self, interest: &mut dyn Interest, consumer: ConsumerKey, to: Target) -> Takes {
         // A plain stream in a handover hears no acknowledgements, and in memory its deliveries are not held.
@@ -163,8 +168,16 @@ impl Outlet<'_> {
     }
 
     /// A consumer has put all that it has in this turn into `out`, from a position on.
-    pub(crate) fn served(&mut self, out: &mut Outbox, from: OutboxPosition, consumer: ConsumerKey, pending: Pending) {
+    pub(crate) fn served(
+        &mut self,
+        out: &mut Outbox,
+        from: OutboxPosition,
+        consumer: ConsumerKey,
+        pending: Pending,
+        ledger_bytes: usize,
+    ) {
         let (leader, Some(entry)) = (&mut self.home.leader, self.home.consumers.get_mut(&consumer)) else { return };
+        entry.ledger_memory.set(ledger_bytes, || self.server.accounts.load(entry.account));
         if !pending.is_none() {
             entry.last_batch = leader.held.open_batch(self.now.tick(), consumer.stream, pending);
             if !pending.is_of_group() {

@@ -123,7 +123,7 @@ impl HeldDeliveries {
     pub(super) fn note(&mut self, entry: &ConsumerEntry, consumer: ConsumerKey, to: Target, seq: u64) {
         let request = if let Target::Request(id) = to { Some(id) } else { None };
         let recipient = self.recipients.entry(request).or_insert_with(|| {
-            let inbox = request.map(|id| entry.requests[&id.0].clone());
+            let inbox = request.map(|id| entry.requests[&id.0].uncharged_copy());
             Recipient {
                 consumer,
                 account: entry.account,

@@ -94,6 +94,8 @@ pub(in crate::jetstream) struct ConsumerEntry {
     /// When the timer for the end of its pause is due, and that end.
     end_of_pause: Option<(Tick, Time)>,
     memory: MemoryCharge,
+    /// For its unacknowledged messages.
+    ledger_memory: MemoryCharge,
 }
 
 /// A request to create or update a consumer, which may have to wait.
@@ -148,6 +150,7 @@ impl ConsumerEntry {
             pin: None,
             end_of_pause: None,
             memory: MemoryCharge::default(),
+            ledger_memory: MemoryCharge::default(),
         })
     }
 }

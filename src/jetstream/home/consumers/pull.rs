@@ -3,6 +3,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
+use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::clock::Tick;
 use crate::config::values::duration;
@@ -22,6 +23,10 @@ const HEARTBEAT_NS_MIN: i64 = 1_000_000;
 const HEARTBEAT_TIMER_NS_MAX: i64 = 30_000_000_000;
 /// Waiting requests are checked for their clients once per inactive threshold, but not more often than this.
 const CHECK_NS_MIN: i64 = 100_000_000;
+/// What a request takes while it waits, beside its reply subject.
+const PULL_BYTES: usize = 384;
+/// So many may wait on a consumer whose account has used up its memory.
+const SHORT_WAITING: u32 = 16;
 
 /// A request as it came.
 #[derive(Clone, Debug)]
@@ -40,7 +45,7 @@ pub(in crate::jetstream) struct Asked {
 }
 
 /// Where the messages of a request go.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(in crate::jetstream::home) struct PullInbox {
     /// Id of the connection that the request has come from.
     pub(in crate::jetstream::home) client: u64,
@@ -55,13 +60,27 @@ pub(in crate::jetstream::home) struct PullInbox {
     pub(in crate::jetstream::home) active_at: Tick,
     /// The turn in which somebody was known to listen.
     pub(in crate::jetstream::home) heard_in: u64,
+    memory: MemoryCharge,
 }
 
 impl PullInbox {
     /// For a request whose connection is not known.
     pub(super) fn remote(now: Tick, reply: Box<[u8]>, beat: i64) -> Self {
         let beat = if beat > 0 { beat.max(HEARTBEAT_NS_MIN) } else { 0 };
-        Self { client: 0, is_remote: true, reply, path: None, beat, active_at: now, heard_in: 0 }
+        Self {
+            client: 0,
+            is_remote: true,
+            reply,
+            path: None,
+            beat,
+            active_at: now,
+            heard_in: 0,
+            memory: MemoryCharge::default(),
+        }
+    }
+
+    pub(super) fn uncharged_copy(&self) -> Self {
+        Self { reply: self.reply.clone(), path: self.path.clone(), memory: MemoryCharge::default(), ..*self }
     }
 
     /// Whether a message would still reach the requester. `account` is the consumer's.
@@ -181,7 +200,13 @@ impl Home {
             min_ack_pending: u64::try_from(request.min_ack_pending).ok().filter(|least| *least > 0),
             is_pinned,
         };
-        let outcome = context.store.pull(context.now, key, pull);
+        let has_memory =
+            entry.requests.len() < SHORT_WAITING as usize || context.server.has_room_for_consumers(entry.account);
+        let outcome = if has_memory {
+            context.store.pull(context.now, key, pull)
+        } else {
+            Err(NotAccepted::Waiting(SHORT_WAITING))
+        };
         if matches!(outcome, Err(NotAccepted::Waiting(_))) && !asked.has_room {
             self.leader.crowded.push(key);
             return self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
@@ -209,12 +234,15 @@ impl Home {
     }
 
     /// Takes note of a request that the engine has accepted.
-    pub(super) fn add_pull(&mut self, context: &Context<'_>, key: ConsumerKey, id: RequestId, inbox: PullInbox) {
+    pub(super) fn add_pull(&mut self, context: &Context<'_>, key: ConsumerKey, id: RequestId, mut inbox: PullInbox) {
         let now = context.now.tick();
         if inbox.beat > 0 {
             self.leader.timers.insert((now + inbox.beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
         }
-        self.consumers.get_mut(&key).expect("the caller has found it").requests.insert(id.0, inbox);
+        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
+        let reply_bytes = inbox.reply.len() + inbox.path.as_ref().map_or(0, |path| path.inbox.len());
+        inbox.memory.set(PULL_BYTES + reply_bytes, || context.server.accounts.load(entry.account));
+        entry.requests.insert(id.0, inbox);
         self.plan_pull_check(now, key);
         if context.is_replica(key.stream) {
             self.leader.pulls.watch(key);

@@ -107,7 +107,7 @@ impl Store {
         let record = entry.filter(|it| it.consumer.next_to_commit() != before).and_then(|it| it.marks.back());
         let pending = record.map(|(pending, _)| *pending);
         pending.into_iter().for_each(|pending| self.expedite_commit(key.stream, pending));
-        outlet.served(key, pending.unwrap_or(Pending::NONE));
+        outlet.served(key, pending.unwrap_or(Pending::NONE), self.consumer(key).map_or(0, Consumer::ledger_bytes));
     }
 
     /// Delivers to one consumer what it may get now.
@@ -130,7 +130,7 @@ impl Store {
             return self.tell(now, key, Consumer::next_expiry, outlet);
         }
         let (mut budget, meter) = (SLICE, WorkMeter::start());
-        let is_short = self.awaiting_memory.is_some();
+        let is_short = self.awaiting_memory.is_some() && !outlet.may_grow(key);
         let mut has_lease = false;
         loop {
             if budget == 0 || meter.is_step_done() {
