@@ -123,6 +123,22 @@ fn the_next_leader_knows_when_a_consumer_was_last_active() {
 }
 
 #[test]
+fn a_pull_with_a_long_inbox_is_ended_and_others_are_handed_over() {
+    let cluster = start("");
+    let (mut caller, mut worker, long) = (cluster.caller(0), cluster[0].requester(), "x".repeat(300));
+    ask_for_consumer(&mut caller, "c", "S", "all");
+    caller.client.next_msg();
+    for inbox in [&long, "short"] {
+        worker.send(format!("SUB {inbox} {inbox}\r\nPUB $JS.API.CONSUMER.MSG.NEXT.S.c {inbox} 0\r\n\r\n"));
+    }
+    wait_until("both wait", ELECTION, || caller.expect("CONSUMER.INFO.S.c", &json!({}))["num_waiting"] == 2);
+    step_down(&cluster, &json!({}));
+    assert_eq!(worker.next_msg().subject, long);
+    caller.store("S", "job");
+    assert_eq!(worker.next_msg().text(), "job");
+}
+
+#[test]
 fn lists_that_wait_for_their_turn_are_answered_in_a_step_down() {
     let cluster = start("");
     let mut caller = cluster.caller(0);

@@ -18,6 +18,9 @@ use crate::storage::log::Incarnation;
 use crate::storage::store::ConsumerKey;
 
 const DELAY_NS: i64 = 5_000_000;
+/// So many are handed over, in one turn that other tenants wait for. Clients are told to repeat the others.
+const HANDED_OVER_MAX: usize = 8192;
+const REPLY_BYTES_MAX: usize = 256;
 
 /// Those of one home.
 #[derive(Debug, Default)]
@@ -49,6 +52,12 @@ impl SharedPulls {
     }
 }
 
+/// The reply subject of a request that can be told. Control characters would grow sixfold on their way.
+fn shareable_reply(inbox: &PullInbox) -> Option<&str> {
+    let is_plain = inbox.reply.len() <= REPLY_BYTES_MAX && !inbox.reply.iter().any(u8::is_ascii_control);
+    (is_plain && !inbox.is_imported()).then(|| str::from_utf8(&inbox.reply).ok())?
+}
+
 fn consumer_seq_of(context: &Context<'_>, key: ConsumerKey) -> u64 {
     context.store.consumer(key).map_or(0, |consumer| consumer.info().delivered.consumer_seq)
 }
@@ -73,7 +82,8 @@ impl Home {
         let (keys, stays) = (self.leader.pulls.consumers_of(of), !context.groups.is_leaving());
         // All are told again: the successor may have joined since.
         self.revoke_pulls(context, of);
-        self.share_pulls(context, &keys, |inbox| inbox.is_remote || stays);
+        let mut places = 0..HANDED_OVER_MAX;
+        self.share_pulls(context, &keys, |inbox| (inbox.is_remote || stays) && places.next().is_some());
         for key in keys {
             let told = self.leader.pulls.told.get_mut(&key).map(std::mem::take).unwrap_or_default();
             self.consumers.get_mut(&key).into_iter().for_each(|it| it.requests.retain(|id, _| !told.contains_key(id)));
@@ -87,7 +97,12 @@ impl Home {
     }
 
     /// Tells what is new of the requests that `is_shared` selects, and that the others have ended. All `keys` are of one stream.
-    fn share_pulls(&mut self, context: &mut Context<'_>, keys: &[ConsumerKey], is_shared: impl Fn(&PullInbox) -> bool) {
+    fn share_pulls(
+        &mut self,
+        context: &mut Context<'_>,
+        keys: &[ConsumerKey],
+        is_shared: impl FnMut(&PullInbox) -> bool,
+    ) {
         let pulls = self.take_pull_changes(context, keys, is_shared);
         if let Some(key) = keys.first().filter(|_| !pulls.is_empty()) {
             self.tell_pulls(context, key.stream, pulls, None);
@@ -98,7 +113,7 @@ impl Home {
         &mut self,
         context: &Context<'_>,
         keys: &[ConsumerKey],
-        is_shared: impl Fn(&PullInbox) -> bool,
+        mut is_shared: impl FnMut(&PullInbox) -> bool,
     ) -> Vec<PullChange> {
         let mut pulls = Vec::new();
         let is_understood = context.server.membership.version >= ClusterVersion::PAUSES;
@@ -108,9 +123,8 @@ impl Home {
             for (id, request) in context.store.consumer(*key).into_iter().flat_map(Consumer::waiting_requests) {
                 let Some(entry) = self.consumers.get(key) else { break };
                 let told = self.leader.pulls.told.entry(*key).or_default();
-                let inbox =
-                    entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox) && !inbox.is_imported());
-                let Some((inbox, Ok(reply))) = inbox.map(|inbox| (inbox, str::from_utf8(&inbox.reply))) else {
+                let inbox = entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox));
+                let Some((inbox, reply)) = inbox.zip(inbox.and_then(shareable_reply)) else {
                     continue;
                 };
                 told.insert(id.0, request.batch);
