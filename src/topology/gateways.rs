@@ -67,7 +67,7 @@ struct Remote {
     jetstream_servers: RefCell<Vec<Info>>,
     /// The outbound connection has told those, or that there are none.
     has_answered: Cell<bool>,
-    /// That answer is from when this server had no JetStream.
+    /// A Leat has given that answer when this server had no JetStream.
     is_answer_old: Cell<bool>,
     inbound_count: Cell<usize>,
     /// Ends the pause between two attempts.
@@ -266,7 +266,7 @@ impl Gateways {
                     let Info { gateway, server_id, .. } = &agreed.theirs;
                     tracing::info!("{greeting} - Outbound gateway connection to {gateway:?} ({server_id}) registered");
                     remote.has_outbound.set(true);
-                    remote.is_answer_old.set(!agreed.own.has_streams);
+                    remote.is_answer_old.set(!agreed.own.has_streams && agreed.theirs.has_purposes);
                     self.hear_from(&remote, &agreed.theirs);
                     let since = tokio::time::Instant::now();
                     self.attend(greeting, agreed, &remote).await;
@@ -401,10 +401,13 @@ impl Gateways {
             if own.has_streams && !agreed.own.has_streams && services::check(&own, &agreed.theirs).is_err() {
                 node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
             }
-            if agreed.is_outbound && own.has_streams && remote.needs_handshake() {
-                node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
-            } else if agreed.is_outbound {
-                remote.is_answer_old.set(!own.has_streams);
+            if agreed.is_outbound && agreed.theirs.has_purposes {
+                if !remote.needs_handshake() || !self.awaits_meta_group() {
+                    remote.is_answer_old.set(!own.has_streams);
+                } else if node.overview().admission.is_some() {
+                    // The store has been read, and is of no cluster.
+                    node.instruct(connection, Instruction::Close(CloseReason::ClientClosed));
+                }
             }
             if !agreed.is_outbound && own != agreed.own {
                 node.instruct(connection, Instruction::Say(own.line()));
