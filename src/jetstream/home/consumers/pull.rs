@@ -201,7 +201,7 @@ impl Home {
             is_pinned,
         };
         let has_memory =
-            entry.requests.len() < SHORT_WAITING as usize || context.server.has_room_for_consumers(entry.account);
+            entry.requests.len() < SHORT_WAITING as usize || context.server.has_room_to_grow(entry.account);
         let outcome = if has_memory {
             context.store.pull(context.now, key, pull)
         } else {
@@ -249,11 +249,12 @@ impl Home {
         }
     }
 
-    /// Sets the timer that keeps requests of departed clients from holding off the inactive threshold.
+    /// Sets the timer that keeps requests of departed clients from holding off the inactive threshold, or from keeping much memory.
     pub(in crate::jetstream::home) fn plan_pull_check(&mut self, now: Tick, key: ConsumerKey) {
         let Some(entry) = self.consumers.get(&key) else { return };
-        if entry.config.inactive_threshold > 0 && !entry.requests.is_empty() {
-            let interval = entry.config.inactive_threshold.clamp(CHECK_NS_MIN, HEARTBEAT_TIMER_NS_MAX).unsigned_abs();
+        let threshold = Some(entry.config.inactive_threshold).filter(|it| *it > 0 && !entry.requests.is_empty());
+        if threshold.is_some() || entry.requests.len() > SHORT_WAITING as usize {
+            let interval = threshold.unwrap_or(i64::MAX).clamp(CHECK_NS_MIN, HEARTBEAT_TIMER_NS_MAX).unsigned_abs();
             // All requests of an interval share one timer.
             let due = Tick::from_nanos((now.nanos() + 1).next_multiple_of(interval));
             self.leader.timers.insert((due, Timer::PullCheck(key)));
