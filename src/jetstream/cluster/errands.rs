@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::directory::StreamRecord;
 use super::messages::{Message, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk};
+use super::{Assignment, Desk, Fingerprint};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
@@ -52,6 +52,7 @@ pub(super) enum Purpose {
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
+        update: Fingerprint,
         is_older: bool,
     },
     /// A part of one of the catalog's lists.
@@ -83,7 +84,7 @@ impl Purpose {
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
-            Self::Barrier { is_older, .. } => Some(Question::Barrier { is_older: *is_older }),
+            &Self::Barrier { update, is_older, .. } => Some(Question::Barrier { update, is_older }),
             Self::Delete(_) => None,
         }
     }

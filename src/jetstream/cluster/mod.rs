@@ -31,7 +31,7 @@
 //! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
-//! | `requesters.rs` | whom audits name as the client |
+//! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
 
 mod alternates;
 mod assignment;
@@ -42,6 +42,7 @@ mod confirmation;
 pub(super) mod definitions;
 mod directory;
 mod errands;
+mod expiring;
 mod failovers;
 mod fences;
 mod founding;
@@ -64,6 +65,7 @@ mod snapshot;
 mod succession;
 mod system;
 mod unserved;
+mod update_barriers;
 mod usage;
 
 use std::cell::Cell;
@@ -100,6 +102,7 @@ pub(crate) use self::snapshot::ClusterSnapshot;
 use self::succession::Succession;
 pub(super) use self::succession::{Inheritance, InheritedConsumer};
 use self::unserved::Unserved;
+use self::update_barriers::UpdateCopies;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
@@ -336,6 +339,7 @@ pub(super) struct Cluster {
     pulls: WaitingPulls,
     failovers: Failovers,
     requesters: Requesters,
+    update_copies: UpdateCopies,
     mirrors: Mirrors,
     delayed: Delayed,
     /// Of all servers.
@@ -403,6 +407,7 @@ impl Cluster {
             pulls: WaitingPulls::default(),
             failovers: Failovers::default(),
             requesters: Requesters::default(),
+            update_copies: UpdateCopies::default(),
             mirrors: Mirrors::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
@@ -609,7 +614,7 @@ impl Cluster {
             Message::Requester { request, client } => self.requesters.learn(desk, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(desk.now.tick(), &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
-                self.replicas.asked(desk, (from, ticket), assignment, question);
+                self.asked(desk, ((from, ticket), assignment, question));
             }
             Message::Answered { ticket, answer, is_sent } => {
                 self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
@@ -849,8 +854,13 @@ impl Cluster {
         }
         self.mirrors.review(desk, &self.directory, &self.peers);
         self.report_unknown_streams(desk);
-        let deadlines =
-            [errands, self.delayed.release(desk), self.requesters.turn(desk), self.reporter.turn(desk, &self.peers)];
+        let deadlines = [
+            errands,
+            self.delayed.release(desk),
+            self.requesters.turn(desk),
+            self.update_copies.expire(desk.now.tick()),
+            self.reporter.turn(desk, &self.peers),
+        ];
         let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
         let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
         deadlines

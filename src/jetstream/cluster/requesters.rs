@@ -3,8 +3,7 @@
 //! A route does not tell, so the server of the client describes it to those that may answer. That travels on a link, and may come before or after
 //! the answer. A server outside the JetStream cluster describes nobody: the audit then names the connection to that server.
 
-use std::collections::{BTreeMap, VecDeque};
-
+use super::expiring::Expiring;
 use super::messages::Message;
 use super::{Cluster, Desk, Fingerprint};
 use crate::base::clock::Tick;
@@ -13,52 +12,6 @@ use crate::jetstream::audit::Described;
 /// How long an audit waits for its client, and a client for its audit.
 const AUDIT_NS: i64 = 250_000_000;
 const CLIENT_NS: i64 = 15_000_000_000;
-/// Of each of the two kinds. The oldest wait no longer then.
-const BYTES_MAX: usize = 8 << 20;
-const ENTRY_BYTES: usize = 128;
-
-/// Values by request, until their deadlines.
-#[derive(Debug)]
-struct Expiring<T> {
-    values: BTreeMap<(Fingerprint, u64), T>,
-    /// Deadline, key and size of each, also if it has been taken.
-    by_age: VecDeque<(Tick, (Fingerprint, u64), usize)>,
-    count: u64,
-    bytes: usize,
-}
-
-impl<T> Default for Expiring<T> {
-    fn default() -> Self {
-        Self { values: BTreeMap::new(), by_age: VecDeque::new(), count: 0, bytes: 0 }
-    }
-}
-
-impl<T> Expiring<T> {
-    fn insert(&mut self, deadline: Tick, request: Fingerprint, bytes: usize, value: T) {
-        self.count += 1;
-        self.bytes += ENTRY_BYTES + bytes;
-        self.by_age.push_back((deadline, (request, self.count), ENTRY_BYTES + bytes));
-        self.values.insert((request, self.count), value);
-    }
-
-    fn take_latest(&mut self, request: Fingerprint) -> Option<T> {
-        let key = *self.values.range((request, 0)..=(request, u64::MAX)).next_back()?.0;
-        self.values.remove(&key)
-    }
-
-    /// Returns the next deadline.
-    fn expire(&mut self, now: Tick, mut expired: impl FnMut(T)) -> Option<Tick> {
-        loop {
-            let &(deadline, key, bytes) = self.by_age.front()?;
-            if now < deadline && self.bytes <= BYTES_MAX && self.values.contains_key(&key) {
-                return Some(deadline);
-            }
-            self.by_age.pop_front();
-            self.bytes -= bytes;
-            self.values.remove(&key).into_iter().for_each(&mut expired);
-        }
-    }
-}
 
 /// See the module.
 #[derive(Debug, Default)]

@@ -15,21 +15,18 @@
 
 use std::collections::BTreeMap;
 
-use super::errands::{Errand, Purpose, unreachable};
+use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
 use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
-use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::jetstream::Server;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
-use crate::jetstream::catalog::{CATALOG, Catalog, Executive as _, barred};
+use crate::jetstream::catalog::{CATALOG, Executive as _, barred};
 use crate::jetstream::home::Asker;
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::jetstream::update_barriers::BarrierId;
 use crate::shard::service::Source;
 
 /// How long a refusal for want of a leader waits. The news of a leader may still be on its way, and then that one's
@@ -202,29 +199,6 @@ impl Cluster {
             }
             _ => catalog.request(&mut session, call, asker, passed.payload),
         }
-    }
-
-    /// That of the meta leader, if a stream takes barriers. A new one has nothing to lose, and one that is offline takes no update.
-    pub(in crate::jetstream) fn catalog_for_barrier(
-        &self,
-        server: &Server,
-        account: &str,
-        name: &str,
-    ) -> Option<&Catalog> {
-        let leader = self.leader.as_ref().filter(|_| server.membership.version >= ClusterVersion::UPDATE_BARRIERS)?;
-        let stream = leader.draft.directory.find(account, name)?;
-        let is_needless = leader.draft.unborn.contains(&stream.number) || unreachable(&self.peers, stream).is_some();
-        (!is_needless).then_some(&leader.catalog)
-    }
-
-    /// To the leader of a stream that the catalog has.
-    pub(in crate::jetstream) fn send_barrier(&mut self, desk: &mut Desk<'_>, id: BarrierId, name: &str) {
-        let draft = &self.leader.as_ref().expect("it has a catalog").draft;
-        let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
-        let number = stream.expect("the directory has the streams of the catalog").number;
-        let record = draft.directory.record(number).expect("it was just found").clone();
-        let purpose = Purpose::Barrier { id, is_older: false };
-        self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 
     /// Whether a request may have been sent before this server was elected in the meta group.

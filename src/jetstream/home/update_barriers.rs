@@ -4,6 +4,7 @@
 use super::forwarding::FenceWait;
 use super::publish::Undecided;
 use super::{Asker, Context, Home};
+use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
@@ -51,6 +52,13 @@ impl Home {
                 self.raise_barrier(context, of, Waiter::Catalog(id));
             }
             _ => id.answer(context.out, false),
+        }
+    }
+
+    /// If the stream is led here, that request was older than the leadership.
+    pub(in crate::jetstream) fn creation_refused(&mut self, now: Tick, account: AccountNo, name: &str) {
+        if let Some(entry) = self.find(account, name.as_bytes()).and_then(|of| self.streams.get_mut(&of)) {
+            entry.interrupted_until = Some(now);
         }
     }
 

@@ -692,6 +692,9 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
+        if matches!(call, Call::UpdateStream(_)) && self.server.membership.mode != Mode::Standalone {
+            self.with_cluster(now, logs, out, |cluster, desk| cluster.saw_update(desk, passed));
+        }
         let fingerprint =
             Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
         // A hub cannot tell the connections of its edges from those of clients.
@@ -717,6 +720,9 @@ impl JetStream {
         if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {
             if is_for_messages {
                 return out.refuse(account, source, subject, reply);
+            }
+            if let Call::CreateConsumer { stream, .. } | Call::CreateDurable { stream, .. } = call {
+                self.homes[place].creation_refused(now.tick(), account, stream);
             }
             if shard == CATALOG {
                 // In a relay it could be overtaken by later requests, or by the news that its route has passed a fence.

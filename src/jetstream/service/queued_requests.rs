@@ -97,7 +97,7 @@ impl JetStream {
             let command = Command::Barrier { id, name: name.to_owned(), is_older: false };
             command.send(now.tick(), &self.server, &self.places, None, out);
         } else {
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name));
+            self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name, update.passed));
         }
     }
 

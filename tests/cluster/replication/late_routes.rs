@@ -239,3 +239,25 @@ fn what_a_hub_sends_through_a_service_import_is_stored_once_and_does_not_return(
     assert_eq!(contents(&mut cluster.caller(0), "S"), texts(1..=3));
     assert_eq!(onlooker.messages_to_fence().len(), 0);
 }
+
+#[test]
+fn interest_retention_waits_for_the_consumer_on_a_route_however_late_that_is() {
+    let (cluster, mut routes) = start();
+    let (mut caller, meta_leader) = (cluster.caller(0), cluster.await_meta_leader());
+    let leader = cluster.others(meta_leader)[0];
+    create(&mut caller, "S", &json!({}));
+    cluster.make_leader("S", leader);
+    fill(&mut caller, "S", 1..=3);
+    routes.iter_mut().for_each(LateRoute::catch_up);
+    let line =
+        |call: &str, body: Value| format!("RMSG A $JS.API.{call} answers.0 {}\r\n{body}\r\n", body.to_string().len());
+    let consumer = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "explicit"}});
+    let both = line("CONSUMER.CREATE.S.c", consumer)
+        + &line("STREAM.UPDATE.S", super::config("S", &json!({"retention": "interest"})));
+    routes[meta_leader].send(&both);
+    let refusal = routes[0].listener.client.next_msg_within(ELECTION).expect("it is answered");
+    assert!(refusal.text().contains(":10008"), "{}", refusal.text());
+    [meta_leader, leader].into_iter().for_each(|server| routes[server].send(&both));
+    wait_until("it is updated", ELECTION, || info(&mut caller, "S")["config"]["retention"] == "interest");
+    assert_eq!(contents(&mut caller, "S"), texts(1..=3));
+}

@@ -55,6 +55,8 @@ pub(super) struct Forwarder {
     pub(super) queue: Queue,
     successor: Option<ServerId>,
     phase: Phase,
+    /// See [`FenceWait::ends`].
+    has_gap: bool,
     has_kept: bool,
     is_link_busy: bool,
     deadline: Tick,
@@ -71,6 +73,7 @@ impl Forwarder {
             queue: Queue::new(account),
             successor: None,
             phase: Phase::Offered,
+            has_gap: false,
             has_kept: false,
             is_link_busy: false,
             deadline: now + TIMEOUT_NS,
@@ -131,15 +134,20 @@ impl Forwarder {
         self.id.send_messages(context.out, to, &bytes);
         self.phase = match self.phase {
             Phase::Collecting { wait, is_synced }
-                if wait.is_over(context, self.account, overdue) && (is_synced || wait.deadline <= now) =>
+                if wait.ends(context, self.account, overdue, &mut self.has_gap)
+                    && (is_synced || wait.deadline <= now) =>
             {
-                if self.has_kept { Phase::Lingering { until: now + OVERLAP_NS } } else { Phase::Stopped }
+                if self.has_kept {
+                    Phase::Lingering { until: now + OVERLAP_NS }
+                } else {
+                    Phase::Stopped
+                }
             }
             Phase::Lingering { until } if until <= now => {
                 self.id.send(context.out, to, Step::Overlapping);
                 Phase::Overlapping
             }
-            Phase::Stopping(wait) if wait.is_over(context, self.account, overdue) => Phase::Stopped,
+            Phase::Stopping(wait) if wait.ends(context, self.account, overdue, &mut self.has_gap) => Phase::Stopped,
             same => same,
         };
         self.is_done()
@@ -150,7 +158,7 @@ impl Forwarder {
     }
 
     pub(super) fn close(self, context: &mut Context<'_>) {
-        let step = if self.is_done() { Step::Stopped } else { Step::Aborted };
+        let step = if self.is_done() && !self.has_gap { Step::Stopped } else { Step::Aborted };
         self.successor.into_iter().for_each(|to| self.id.send(context.out, to, step));
         self.queue.close(context.server, &self.config.name);
     }

@@ -11,7 +11,7 @@
 //! | `Overlapping` | former | behind a fence | all that it gets from now on reaches the next leader too |
 //! | `Stop` | next | behind a fence | all that it has got so far reaches the former leader too |
 //! | `Stopped` | former | behind a fence, or for `Overlapping` if nothing has come | it has forwarded all, and listens no longer |
-//! | `Aborted` | former | instead of that | it has dropped the rest |
+//! | `Aborted` | former | instead of that | it has dropped the rest, or given up a route |
 //!
 //! So of each message that both get, one of them is certain that it has a copy, and only then is one dropped. Where equal messages
 //! follow each other, some can be taken twice, but none is mistaken for a copy.
@@ -64,6 +64,14 @@ impl FenceWait {
 
     pub(super) fn is_over(self, context: &Context<'_>, account: AccountNo, overdue: &mut Overdue) -> bool {
         overdue.is_wait_over(context.server, Some(account), context.now.tick(), self.fence, self.deadline)
+    }
+
+    /// The same, and notes if a route has not passed: what that brings may reach neither leader.
+    fn ends(self, context: &Context<'_>, account: AccountNo, overdue: &mut Overdue, has_gap: &mut bool) -> bool {
+        let is_over = self.is_over(context, account, overdue);
+        *has_gap |=
+            is_over && !Self::of(context.now.tick(), self.fence).is_over(context, account, &mut Overdue::default());
+        is_over
     }
 }
 
@@ -326,7 +334,7 @@ impl Home {
             forwarder.fence = forwarder.fence.max(takeover.fence());
         } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
             entry.fence = entry.fence.max(takeover.fence());
-            entry.interrupted_until = (!takeover.is_complete).then(|| context.now.tick());
+            entry.interrupted_until = (!takeover.is_complete()).then(|| context.now.tick());
             self.tell_lead(context, of);
         }
         takeover.close(context);

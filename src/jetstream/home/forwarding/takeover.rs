@@ -49,8 +49,10 @@ pub(super) struct Takeover {
     /// The former leader, while it may forward.
     predecessor: Option<ServerId>,
     /// It has got all that the former leader had.
-    pub(super) is_complete: bool,
+    has_all_kept: bool,
     phase: Phase,
+    /// See [`FenceWait::ends`].
+    has_gap: bool,
     /// What may be older than this has reached the former leader.
     fence: Fence,
     /// That before [`Step::Stop`], once this is sent.
@@ -74,7 +76,8 @@ impl Takeover {
             account,
             stream: stream.to_owned(),
             predecessor: None,
-            is_complete: false,
+            has_all_kept: false,
+            has_gap: false,
             phase: Phase::Closing(FenceWait::of(now, fence)),
             fence,
             stop_fence: None,
@@ -94,7 +97,11 @@ impl Takeover {
 
     /// This server has led before, behind `fence`, and has kept these.
     pub(super) fn continuing(self, fence: Fence, direct: Queue) -> Self {
-        Self { fence, direct, is_complete: true, ..self }
+        Self { fence, direct, has_all_kept: true, ..self }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.has_all_kept && !self.has_gap
     }
 
     pub(super) fn fence(&self) -> Fence {
@@ -131,7 +138,7 @@ impl Takeover {
             Step::Messages => self.receive(context, shard, frame.body),
             Step::Overlapping => self.phase = Phase::Before(Step::Stop, FenceWait::raise(context)),
             last => {
-                self.is_complete = last == Step::Stopped;
+                self.has_all_kept = last == Step::Stopped;
                 self.stop_waiting(context);
             }
         }
@@ -168,10 +175,10 @@ impl Takeover {
     pub(super) fn turn(&mut self, context: &mut Context<'_>, overdue: &mut Overdue) {
         let now = context.now.tick();
         match self.phase {
-            Phase::Subscribing(wait) if wait.is_over(context, self.account, overdue) => {
+            Phase::Subscribing(wait) if wait.ends(context, self.account, overdue, &mut self.has_gap) => {
                 self.phase = Phase::Before(Step::Listening, FenceWait::raise(context));
             }
-            Phase::Before(step, wait) if wait.is_over(context, self.account, overdue) => {
+            Phase::Before(step, wait) if wait.ends(context, self.account, overdue, &mut self.has_gap) => {
                 self.send(context, step);
                 cluster::prolong_pause(context.out, self.id.group.number);
                 self.stop_fence = (step == Step::Stop).then_some(wait.fence);
@@ -182,7 +189,7 @@ impl Takeover {
                 self.stop_waiting(context);
             }
             // A route that is still behind may yet bring copies.
-            Phase::Closing(wait) if wait.is_over(context, self.account, overdue) => {
+            Phase::Closing(wait) if wait.ends(context, self.account, overdue, &mut self.has_gap) => {
                 (self.fence, self.phase) = (wait.fence, Phase::Releasing);
             }
             _ => {}

@@ -1,0 +1,90 @@
+//! The way of an [update's barrier](crate::jetstream::update_barriers) from the meta leader to the server that leads its stream.
+//!
+//! Each request reaches all servers, so the barrier waits there for that server's own copy of the update. The creations of the same
+//! client are ahead of the copy, however slow its route is. If the route is cut, neither comes.
+
+use super::errands::{Errand, Purpose, unreachable};
+use super::expiring::Expiring;
+use super::messages::Question;
+use super::{Assignment, Cluster, Desk, Fingerprint};
+use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
+use crate::base::server_id::ServerId;
+use crate::jetstream::Server;
+use crate::jetstream::catalog::Catalog;
+use crate::jetstream::relay::Passed;
+use crate::jetstream::update_barriers::{BarrierId, TIMEOUT_NS};
+
+/// Who has asked under which ticket, about what.
+type Ask = ((ServerId, u64), Box<Assignment>, Question);
+
+/// The latest updates that have come here, and the barriers that have overtaken theirs.
+#[derive(Debug, Default)]
+pub(super) struct UpdateCopies {
+    seen: Expiring<()>,
+    awaited: Expiring<Ask>,
+}
+
+impl UpdateCopies {
+    /// Returns when that is due again.
+    pub(super) fn expire(&mut self, now: Tick) -> Option<Tick> {
+        self.seen.expire(now, drop).into_iter().chain(self.awaited.expire(now, drop)).min()
+    }
+}
+
+/// Without the reply subject, which imports and gateways change.
+fn fingerprint(server: &Server, update: Passed<'_>) -> Option<Fingerprint> {
+    Fingerprint::of_content(server, Passed { reply: b"", path: b"", ..update })
+}
+
+impl Cluster {
+    /// That of the meta leader, if a stream takes barriers. A new one has nothing to lose, and one that is offline takes no update.
+    pub(in crate::jetstream) fn catalog_for_barrier(
+        &self,
+        server: &Server,
+        account: &str,
+        name: &str,
+    ) -> Option<&Catalog> {
+        let leader = self.leader.as_ref().filter(|_| server.membership.version >= ClusterVersion::UPDATE_BARRIERS)?;
+        let stream = leader.draft.directory.find(account, name)?;
+        let is_needless = leader.draft.unborn.contains(&stream.number) || unreachable(&self.peers, stream).is_some();
+        (!is_needless).then_some(&leader.catalog)
+    }
+
+    /// To the leader of a stream that the catalog has.
+    pub(in crate::jetstream) fn send_barrier(
+        &mut self,
+        desk: &mut Desk<'_>,
+        id: BarrierId,
+        name: &str,
+        update: Passed<'_>,
+    ) {
+        let draft = &self.leader.as_ref().expect("it has a catalog").draft;
+        let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
+        let number = stream.expect("the directory has the streams of the catalog").number;
+        let record = draft.directory.record(number).expect("it was just found").clone();
+        let update = fingerprint(desk.server, update).expect("its account was just found");
+        let purpose = Purpose::Barrier { id, update, is_older: false };
+        self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
+    }
+
+    pub(in crate::jetstream) fn saw_update(&mut self, desk: &mut Desk<'_>, update: Passed<'_>) {
+        let Some(update) = fingerprint(desk.server, update) else { return };
+        // It may wait for its turn at the meta leader first.
+        self.update_copies.seen.insert(desk.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
+        while let Some(ask) = self.update_copies.awaited.take_latest(update) {
+            self.asked(desk, ask);
+        }
+    }
+
+    /// Takes any question of the meta leader.
+    pub(super) fn asked(&mut self, desk: &mut Desk<'_>, (by, assignment, question): Ask) {
+        match question {
+            Question::Barrier { update, .. } if !self.update_copies.seen.has(update) => {
+                let (deadline, bytes) = (desk.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
+                self.update_copies.awaited.insert(deadline, update, bytes, (by, assignment, question));
+            }
+            _ => self.replicas.asked(desk, by, assignment, question),
+        }
+    }
+}
