@@ -45,6 +45,9 @@ pub(crate) struct StreamRecord<'a> {
     /// Messages that may have a TTL, and were stored before the stream allowed those.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
+    /// In a cluster: it has the consumers that were asked for before the update to interest retention, which is yet to come.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_passed_barrier: bool,
 }
 
 /// The same, read.
@@ -63,6 +66,8 @@ pub(crate) struct KnownStream {
     pub(crate) number: Option<u64>,
     pub(crate) revision: Option<u64>,
     pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
+    #[serde(default)]
+    pub(crate) has_passed_barrier: bool,
     /// It is a channel of NATS Streaming, see [`super::channels`].
     #[serde(skip)]
     pub(crate) is_channel: bool,
@@ -101,6 +106,7 @@ impl<'a> StreamRecord<'a> {
             number: None,
             revision: None,
             earlier_ttls: None,
+            has_passed_barrier: false,
         }
     }
 

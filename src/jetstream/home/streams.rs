@@ -30,7 +30,7 @@ use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::shard::service::{Source, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Barrier, ConsumerKey};
-use crate::storage::stream::{Purge, RefusalReason, Scanned, Stamp, State, Stream, SubjectScan};
+use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
@@ -132,6 +132,7 @@ impl StreamEntry {
             number: None,
             revision: None,
             earlier_ttls: None,
+            has_passed_barrier: false,
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
@@ -170,7 +171,7 @@ impl StreamEntry {
         let mut entry = Self::new(None, account.into(), config, created, domain);
         (entry.salt, entry.restored, entry.began, entry.is_candidate) = (salt, restored, began, is_candidate);
         (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
-        entry.earlier_ttls = known.earlier_ttls;
+        (entry.earlier_ttls, entry.has_passed_barrier) = (known.earlier_ttls, known.has_passed_barrier);
         entry
     }
 
@@ -197,6 +198,7 @@ impl StreamEntry {
             number,
             revision,
             earlier_ttls: self.earlier_ttls.clone(),
+            has_passed_barrier: self.has_passed_barrier,
         }
     }
 
@@ -394,6 +396,7 @@ impl Home {
         revision: Option<u64>,
     ) {
         let gets_interest = config.gets_interest_after(&self.streams[&of].config);
+        let keeps_all = self.defers_interest(context, of, &config);
         // Before the update, so that no crash leaves that without them.
         if gets_interest {
             self.make_copiers_durable(context, of);
@@ -401,12 +404,16 @@ impl Home {
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         entry.revision = revision;
+        entry.has_passed_barrier &= !gets_interest;
         let gets_ttls = config.allow_msg_ttl && !entry.config.allow_msg_ttl && context.draft(of).messages() > 0;
         if gets_ttls {
             entry.earlier_ttls = Some(1..=context.draft(of).last_seq());
         }
         let record = StreamRecord { config: &config, ..entry.record() };
-        let engine = config.engine(first_seq);
+        let mut engine = config.engine(first_seq);
+        if keeps_all {
+            engine.retention = Retention::Limits;
+        }
         assert!(engine.validate().is_ok(), "no replica and no restart could read {engine:?}");
         let operation = Operation::UpdateStream { of, config: engine, meta: &record.encode() };
         let pending = context.store.force(context.now, operation).after;
@@ -428,7 +435,7 @@ impl Home {
         if self.streams[&of].config.replicas() != old.replicas() {
             self.rescale(context, of);
         }
-        let has_lost_interest = gets_interest && self.streams[&of].consumers.is_empty();
+        let has_lost_interest = gets_interest && !keeps_all && self.streams[&of].consumers.is_empty();
         let config = &self.streams[&of].config;
         if config.sealed != old.sealed || config.mirror != old.mirror || config.sources != old.sources {
             self.configure_sourcing(context, of, Occasion::Configured(pending));

@@ -1,14 +1,18 @@
 //! The way of an [update's barrier](crate::jetstream::update_barriers) at the leader of its stream: it waits for what is on the
 //! routes, for the requests about consumers in the [backlog](super::backlog), for their scans, and at last for their commit.
 
+use super::assigned::save_record;
 use super::forwarding::FenceWait;
 use super::publish::Undecided;
 use super::{Asker, Context, Home};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
+use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
 use crate::storage::log::Incarnation;
+use crate::storage::stream::Retention;
 
 /// An update that comes so soon after an interruption may have been paused, or sent with a creation that was refused.
 const RECENT_NS: i64 = 1_000_000_000;
@@ -113,6 +117,11 @@ impl Home {
             Waiter::Catalog(id) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
             _ if self.has_creations(of) => return Err(Undecided),
             Waiter::Catalog(id) => {
+                let entry = self.streams.get_mut(&of).expect("it is served");
+                if entry.number.is_some() && !std::mem::replace(&mut entry.has_passed_barrier, true) {
+                    let pending = save_record(context, of, entry);
+                    self.leader.answers.stream_changed(id.account, &entry.config.name, of, pending);
+                }
                 let pending = self.leader.answers.consumers_pending(id.account, &self.streams[&of].config.name);
                 self.leader.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
             }
@@ -122,6 +131,33 @@ impl Home {
             }
         }
         Ok(())
+    }
+
+    /// Whether a stream is to keep its messages although `config` has interest retention. A store that has not passed the barrier of that
+    /// update is restored from before it, and may lack consumers. That lasts until another update finds a durable one.
+    pub(super) fn defers_interest(&self, context: &Context<'_>, of: Incarnation, config: &StreamConfig) -> bool {
+        let (entry, draft) = (&self.streams[&of], context.draft(of));
+        if config.retention != RetentionPolicy::Interest
+            || draft.config().retention != Retention::Limits
+            || draft.messages() == 0
+        {
+            return false;
+        }
+        let defers = if config.gets_interest_after(&entry.config) {
+            let has_barriers = context.server.membership.version >= ClusterVersion::UPDATE_BARRIERS;
+            has_barriers && entry.interrupted_until.is_some() && !entry.has_passed_barrier
+        } else {
+            let mut consumers = context.store.consumers(of).filter_map(|key| self.consumers.get(&key));
+            !consumers.any(|consumer| consumer.config.is_durable())
+        };
+        if defers {
+            let (account, name) = (&entry.account_name, &config.name);
+            tracing::warn!(
+                "Stream '{account} > {name}' is older than its interest retention, and keeps all messages; \
+                 create the consumers that it lacks, and then update it again"
+            );
+        }
+        defers
     }
 
     /// In a handover the next leader is asked instead. An assignment is applied by whoever serves the stream next.

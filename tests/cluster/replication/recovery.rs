@@ -241,3 +241,37 @@ fn a_restored_stream_is_sealed_before_its_former_age_acts() {
     cluster.await_healthy();
     assert_eq!(contents(&mut caller, "S"), texts(1..=1));
 }
+
+#[test]
+fn a_stream_that_is_restored_from_before_its_consumer_and_interest_retention_keeps_its_messages() {
+    skip_on_peer("it removes the messages");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let created = create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
+    let home = number_of(&created["cluster"]["leader"]).expect("a name");
+    let mut caller = cluster.caller(cluster.others(home)[0]);
+    fill(&mut caller, "S", 1..=3);
+    let snapshot = cluster.snapshot(home);
+    cluster.restart(home);
+    cluster.await_healthy();
+    let consumer = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "explicit"}});
+    caller.expect("CONSUMER.CREATE.S.c", &consumer);
+    let update = config("S", &json!({"num_replicas": 1, "retention": "interest"}));
+    caller.expect("STREAM.UPDATE.S", &update);
+    cluster.restore(home, &snapshot);
+    for _ in 0..2 {
+        cluster.restart(home);
+        cluster.await_healthy();
+        assert_eq!(info(&mut caller, "S")["config"]["retention"], "interest");
+        caller.expect("STREAM.UPDATE.S", &update);
+        caller.expect("CONSUMER.CREATE.S.c", &consumer);
+        caller.expect("CONSUMER.DELETE.S.c", &json!({}));
+        assert_eq!(contents(&mut caller, "S"), texts(1..=3));
+        cluster.kill(home);
+    }
+    cluster.restart(home);
+    cluster.await_healthy();
+    let last = json!({"durable_name": "c", "ack_policy": "explicit", "deliver_policy": "last"});
+    caller.expect("CONSUMER.CREATE.S.c", &json!({"stream_name": "S", "config": last}));
+    caller.expect("STREAM.UPDATE.S", &update);
+    wait_until("only the last is wanted", ELECTION, || info(&mut caller, "S")["state"]["messages"] == 1);
+}
