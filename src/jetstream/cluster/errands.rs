@@ -52,7 +52,7 @@ pub(super) enum Purpose {
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
-        update: Fingerprint,
+        update: Vec<Fingerprint>,
         is_older: bool,
     },
     /// A part of one of the catalog's lists.
@@ -84,7 +84,9 @@ impl Purpose {
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
-            &Self::Barrier { update, is_older, .. } => Some(Question::Barrier { update, is_older }),
+            Self::Barrier { update, is_older, .. } => {
+                Some(Question::Barrier { update: update.clone(), is_older: *is_older })
+            }
             Self::Delete(_) => None,
         }
     }

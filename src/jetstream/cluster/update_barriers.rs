@@ -10,10 +10,11 @@ use super::{Assignment, Cluster, Desk, Fingerprint};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::jetstream::Server;
 use crate::jetstream::catalog::Catalog;
 use crate::jetstream::relay::Passed;
 use crate::jetstream::update_barriers::{BarrierId, TIMEOUT_NS};
+use crate::jetstream::{Server, audit};
+use crate::shard::neighbours::replies::without_prefix;
 
 /// Who has asked under which ticket, about what.
 type Ask = ((ServerId, u64), Box<Assignment>, Question);
@@ -32,9 +33,14 @@ impl UpdateCopies {
     }
 }
 
-/// Without the reply subject, which imports and gateways change.
-fn fingerprint(server: &Server, update: Passed<'_>) -> Option<Fingerprint> {
-    Fingerprint::of_content(server, Passed { reply: b"", path: b"", ..update })
+/// Two copies of one attempt share one of these, and a retry has others. An import replaces the reply subject, before the copies part or on
+/// each server, and a gateway puts a prefix before it.
+fn fingerprints(server: &Server, update: Passed<'_>) -> Vec<Fingerprint> {
+    let path = update.return_path();
+    let replies = [audit::client(update.reply)].into_iter().chain(path.as_ref().map(|path| &*path.inbox));
+    replies
+        .filter_map(|it| Fingerprint::of_content(server, Passed { reply: without_prefix(it), path: b"", ..update }))
+        .collect()
 }
 
 impl Cluster {
@@ -63,26 +69,34 @@ impl Cluster {
         let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
         let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
-        let update = fingerprint(desk.server, update).expect("its account was just found");
+        let update = fingerprints(desk.server, update);
         let purpose = Purpose::Barrier { id, update, is_older: false };
         self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 
     pub(in crate::jetstream) fn saw_update(&mut self, desk: &mut Desk<'_>, update: Passed<'_>) {
-        let Some(update) = fingerprint(desk.server, update) else { return };
-        // It may wait for its turn at the meta leader first.
-        self.update_copies.seen.insert(desk.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
-        while let Some(ask) = self.update_copies.awaited.take_latest(update) {
-            self.asked(desk, ask);
+        for update in fingerprints(desk.server, update) {
+            // It may wait for its turn at the meta leader first.
+            self.update_copies.seen.insert(desk.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
+            while let Some(ask) = self.update_copies.awaited.take_latest(update) {
+                self.asked(desk, ask);
+            }
         }
     }
 
     /// Takes any question of the meta leader.
     pub(super) fn asked(&mut self, desk: &mut Desk<'_>, (by, assignment, question): Ask) {
-        match question {
-            Question::Barrier { update, .. } if !self.update_copies.seen.has(update) => {
+        match &question {
+            Question::Barrier { update, .. } if !update.iter().any(|it| self.update_copies.seen.has(*it)) => {
                 let (deadline, bytes) = (desk.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
-                self.update_copies.awaited.insert(deadline, update, bytes, (by, assignment, question));
+                for update in update {
+                    self.update_copies.awaited.insert(
+                        deadline,
+                        *update,
+                        bytes,
+                        (by, assignment.clone(), question.clone()),
+                    );
+                }
             }
             _ => self.replicas.asked(desk, by, assignment, question),
         }

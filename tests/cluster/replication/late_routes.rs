@@ -245,6 +245,8 @@ fn interest_retention_waits_for_the_consumer_on_a_route_however_late_that_is() {
     let (cluster, mut routes) = start();
     let (mut caller, meta_leader) = (cluster.caller(0), cluster.await_meta_leader());
     let leader = cluster.others(meta_leader)[0];
+    // An earlier attempt, which reaches all servers.
+    caller.request("STREAM.UPDATE.S", &super::config("S", &json!({"retention": "interest"})));
     create(&mut caller, "S", &json!({}));
     cluster.make_leader("S", leader);
     fill(&mut caller, "S", 1..=3);
