@@ -195,6 +195,7 @@ impl Home {
             self.configure_sourcing(context, of, occasion);
         }
         self.note_growth(of);
+        self.warn_of_deferred_interest(context, of);
         self.begin_ttl_scan(context, of);
         self.open_remaining_consumers(context, of);
     }

@@ -444,6 +444,7 @@ impl Home {
         if gets_ttls {
             self.begin_ttl_scan(context, of);
         }
+        self.warn_of_deferred_interest(context, of);
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
             self.clear(context, of);

@@ -134,7 +134,7 @@ impl Home {
     }
 
     /// Whether a stream is to keep its messages although `config` has interest retention. A store that has not passed the barrier of that
-    /// update is restored from before it, and may lack consumers. That lasts until another update finds a durable one.
+    /// update is restored from before it, and may lack consumers. That lasts until an update that changes nothing finds a durable one.
     pub(super) fn defers_interest(&self, context: &Context<'_>, of: Incarnation, config: &StreamConfig) -> bool {
         let (entry, draft) = (&self.streams[&of], context.draft(of));
         if config.retention != RetentionPolicy::Interest
@@ -143,21 +143,26 @@ impl Home {
         {
             return false;
         }
-        let defers = if config.gets_interest_after(&entry.config) {
+        if config.gets_interest_after(&entry.config) {
+            // A store from before the upgrade may hear of the update before it hears of the cluster's version.
             let has_barriers = context.server.membership.version >= ClusterVersion::UPDATE_BARRIERS;
-            has_barriers && entry.interrupted_until.is_some() && !entry.has_passed_barrier
-        } else {
-            let mut consumers = context.store.consumers(of).filter_map(|key| self.consumers.get(&key));
-            !consumers.any(|consumer| consumer.config.is_durable())
-        };
-        if defers {
-            let (account, name) = (&entry.account_name, &config.name);
+            let may_have_missed = |end: Tick| has_barriers || !entry.is_replica && context.now.tick() < end + RECENT_NS;
+            return entry.interrupted_until.is_some_and(may_have_missed) && !entry.has_passed_barrier;
+        }
+        let is_relocated = self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.relocation.as_ref()).is_some();
+        let mut consumers = context.store.consumers(of).filter_map(|key| self.consumers.get(&key));
+        is_relocated || *config != *entry.config || !consumers.any(|it| it.config.is_durable() && !it.config.copies())
+    }
+
+    pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
+        let (account, config) = (&self.streams[&of].account_name, &self.streams[&of].config);
+        if config.retention == RetentionPolicy::Interest && context.draft(of).config().retention == Retention::Limits {
             tracing::warn!(
-                "Stream '{account} > {name}' is older than its interest retention, and keeps all messages; \
-                 create the consumers that it lacks, and then update it again"
+                "Stream '{account} > {}' is older than its interest retention, and keeps all messages; \
+                 create the consumers that it lacks, and then update it with the same configuration",
+                config.name
             );
         }
-        defers
     }
 
     /// In a handover the next leader is asked instead. An assignment is applied by whoever serves the stream next.

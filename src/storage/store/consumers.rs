@@ -182,6 +182,12 @@ impl Store {
         self.streams.get(&of).is_some_and(|slot| slot.audience.is_interested(subject))
     }
 
+    /// Whether interest retention applies to a stream, and would drop a new message of this subject.
+    pub(crate) fn is_unwanted(&self, of: Incarnation, subject: &[u8]) -> bool {
+        !self.has_interest(of, subject)
+            && self.draft(of).is_some_and(|draft| draft.config().retention == stream::Retention::Interest)
+    }
+
     /// Changes a consumer's configuration and what the face has stored with it.
     ///
     /// # Errors

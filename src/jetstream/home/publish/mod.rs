@@ -558,7 +558,7 @@ impl StreamEntry {
             (message.subject, objection) = (b"", Some(errors::COUNTER_MISSING));
         }
         if config.retention == RetentionPolicy::Interest {
-            message.unwanted = !context.store.has_interest(of, publish.subject);
+            message.unwanted = context.store.is_unwanted(of, publish.subject);
         }
         Ok((message, objection))
     }

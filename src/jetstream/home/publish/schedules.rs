@@ -310,7 +310,7 @@ impl Home {
             payload: &content.payload,
             expires,
             rollup: if schedule.rolls_up { Rollup::Subject } else { Rollup::Nothing },
-            unwanted: is_interest && !context.store.has_interest(of, target),
+            unwanted: is_interest && context.store.is_unwanted(of, target),
             ends: if next.is_none() { subject } else { b"" },
             ..Inbound::default()
         };

@@ -120,7 +120,7 @@ impl<'a> MessageCopy<'a> {
                 .map(|ttl| ttl.after(stored)),
             rollup: if may_replace { rollup_of(&said) } else { Rollup::Nothing },
             id: said.id.filter(|_| !is_mirror).map(hash),
-            unwanted: needs_interest && !context.store.has_interest(of, &subject),
+            unwanted: needs_interest && context.store.is_unwanted(of, &subject),
             numbering: if is_mirror { Numbering::Copied(Stamp { seq, time }) } else { Numbering::default() },
             position,
             subject,
