@@ -93,6 +93,8 @@ pub(super) enum Command {
     Barrier {
         id: BarrierId,
         name: String,
+        /// See [`Assignment::barrier_token`].
+        token: Option<u64>,
         /// It came before the stream got its present leader.
         is_older: bool,
     },

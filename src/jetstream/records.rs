@@ -45,9 +45,9 @@ pub(crate) struct StreamRecord<'a> {
     /// Messages that may have a TTL, and were stored before the stream allowed those.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
-    /// In a cluster: it has the consumers that were asked for before the update to interest retention, which is yet to come.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_passed_barrier: bool,
+    /// In a cluster: that of the last [barrier](super::update_barriers) that it has passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) barrier_token: Option<u64>,
 }
 
 /// The same, read.
@@ -66,8 +66,7 @@ pub(crate) struct KnownStream {
     pub(crate) number: Option<u64>,
     pub(crate) revision: Option<u64>,
     pub(crate) earlier_ttls: Option<RangeInclusive<u64>>,
-    #[serde(default)]
-    pub(crate) has_passed_barrier: bool,
+    pub(crate) barrier_token: Option<u64>,
     /// It is a channel of NATS Streaming, see [`super::channels`].
     #[serde(skip)]
     pub(crate) is_channel: bool,
@@ -106,7 +105,7 @@ impl<'a> StreamRecord<'a> {
             number: None,
             revision: None,
             earlier_ttls: None,
-            has_passed_barrier: false,
+            barrier_token: None,
         }
     }
 

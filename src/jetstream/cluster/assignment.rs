@@ -35,6 +35,9 @@ pub(in crate::jetstream) struct Assignment {
     /// Until its heir has flushed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) inheritance: Option<Box<Inheritance>>,
+    /// A random number of the [barrier](super::update_barriers) behind which it has last got interest retention. A store that lacks it is older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::jetstream) barrier_token: Option<u64>,
 }
 
 /// A change of the servers of a stream that is under way. Its group's goal has the number of the assignment's revision.
@@ -76,6 +79,7 @@ impl Assignment {
             history: None,
             relocation: None,
             inheritance: None,
+            barrier_token: None,
         }
     }
 

@@ -53,6 +53,7 @@ pub(super) enum Purpose {
     Barrier {
         id: BarrierId,
         update: Vec<Fingerprint>,
+        token: u64,
         is_older: bool,
     },
     /// A part of one of the catalog's lists.
@@ -84,8 +85,8 @@ impl Purpose {
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
-            Self::Barrier { update, is_older, .. } => {
-                Some(Question::Barrier { update: update.clone(), is_older: *is_older })
+            Self::Barrier { update, token, is_older, .. } => {
+                Some(Question::Barrier { update: update.clone(), token: *token, is_older: *is_older })
             }
             Self::Delete(_) => None,
         }

@@ -60,6 +60,8 @@ pub(super) struct Draft {
     pub(super) errands: Vec<Errand>,
     /// Who may write the [definitions](super::definitions) of each stream.
     pub(super) writers: HashMap<u64, u64>,
+    /// By stream, of its last barrier, until an update takes it into the assignment.
+    pub(super) barrier_tokens: HashMap<u64, u64>,
 }
 
 #[derive(Debug)]
@@ -95,6 +97,7 @@ impl Leader {
                 unborn,
                 errands,
                 writers,
+                barrier_tokens: HashMap::new(),
             },
             offers_awaited: HashMap::new(),
             offers: Vec::new(),
@@ -284,6 +287,7 @@ impl Session<'_, '_> {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
         self.draft.unborn.remove(&number);
+        self.draft.barrier_tokens.remove(&number);
         let peers = self.peers;
         let is_awaited = |draft: &Draft, number| draft.unconfirmed(number).any(|server| peers.is_online(server));
         while let Some(spare) = self.draft.directory.spare_tombstone(|number| is_awaited(self.draft, number)) {

@@ -132,7 +132,7 @@ pub(super) enum Question {
     Restore(Vec<u8>),
     CancelMove,
     Describe,
-    Barrier { update: Vec<Fingerprint>, is_older: bool },
+    Barrier { update: Vec<Fingerprint>, token: u64, is_older: bool },
 }
 
 /// The end of a relocation.

@@ -53,6 +53,9 @@ impl Session<'_, '_> {
             // A server that comes back to a stream is no founder.
             boots.clear();
         }
+        if config.as_ref().is_some_and(|config| config.gets_interest_after(&assignment.config)) {
+            assignment.barrier_token = self.draft.barrier_tokens.remove(&number);
+        }
         config.into_iter().for_each(|config| assignment.config = config);
         self.record(number, Some(record));
     }

@@ -369,10 +369,10 @@ impl Replicas {
             Question::Update(reply) => (Call::UpdateStream(name), reply),
             Question::Restore(reply) => (Call::RestoreStream(name), reply),
             Question::CancelMove => (Call::Peers { action: PeerAction::CancelMove, stream: name }, Vec::new()),
-            Question::Barrier { is_older, .. } => {
+            Question::Barrier { token, is_older, .. } => {
                 self.questions.insert(number, (by, false));
                 let (id, name) = (BarrierId { account, number }, name.to_owned());
-                return desk.command(None, Command::Barrier { id, name, is_older });
+                return desk.command(None, Command::Barrier { id, name, token: Some(token), is_older });
             }
             Question::Describe => {
                 self.questions.insert(number, (by, false));

@@ -65,12 +65,14 @@ impl Cluster {
         name: &str,
         update: Passed<'_>,
     ) {
-        let draft = &self.leader.as_ref().expect("it has a catalog").draft;
+        let draft = &mut self.leader.as_mut().expect("it has a catalog").draft;
         let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
         let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
         let update = fingerprints(desk.server, update);
-        let purpose = Purpose::Barrier { id, update, is_older: false };
+        let token = fastrand::u64(..);
+        draft.barrier_tokens.insert(number, token);
+        let purpose = Purpose::Barrier { id, update, token, is_older: false };
         self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 

@@ -233,7 +233,7 @@ struct StreamEntry {
     served_since: Tick,
     /// In a cluster: until when requests may have been lost or refused, unless it is new or was handed over whole.
     interrupted_until: Option<Tick>,
-    has_passed_barrier: bool,
+    barrier_token: Option<u64>,
     widenings: Widenings,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,

@@ -132,7 +132,7 @@ impl StreamEntry {
             number: None,
             revision: None,
             earlier_ttls: None,
-            has_passed_barrier: false,
+            barrier_token: None,
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
@@ -171,7 +171,7 @@ impl StreamEntry {
         let mut entry = Self::new(None, account.into(), config, created, domain);
         (entry.salt, entry.restored, entry.began, entry.is_candidate) = (salt, restored, began, is_candidate);
         (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
-        (entry.earlier_ttls, entry.has_passed_barrier) = (known.earlier_ttls, known.has_passed_barrier);
+        (entry.earlier_ttls, entry.barrier_token) = (known.earlier_ttls, known.barrier_token);
         entry
     }
 
@@ -198,7 +198,7 @@ impl StreamEntry {
             number,
             revision,
             earlier_ttls: self.earlier_ttls.clone(),
-            has_passed_barrier: self.has_passed_barrier,
+            barrier_token: self.barrier_token,
         }
     }
 
@@ -265,7 +265,7 @@ impl Home {
             }
             Command::Create { asker, config, .. } => self.create_stream(context, asker, config),
             Command::Update { asker, config } => self.update_stream(context, asker, config),
-            Command::Barrier { id, is_older, .. } => self.asked_for_barrier(context, id, &name, is_older),
+            Command::Barrier { id, token, is_older, .. } => self.asked_for_barrier(context, id, &name, token, is_older),
             Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
             Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
             Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
@@ -404,7 +404,6 @@ impl Home {
         let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         entry.revision = revision;
-        entry.has_passed_barrier &= !gets_interest;
         let gets_ttls = config.allow_msg_ttl && !entry.config.allow_msg_ttl && context.draft(of).messages() > 0;
         if gets_ttls {
             entry.earlier_ttls = Some(1..=context.draft(of).last_seq());

@@ -7,7 +7,6 @@ use super::publish::Undecided;
 use super::{Asker, Context, Home};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
-use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
@@ -20,7 +19,8 @@ const RECENT_NS: i64 = 1_000_000_000;
 /// What goes on when a barrier has passed.
 #[derive(Debug)]
 pub(super) enum Waiter {
-    Catalog(BarrierId),
+    /// In a cluster with a token.
+    Catalog(BarrierId, Option<u64>),
     /// An update that was recorded without a barrier, in a cluster that is too old for them.
     Assignment(Option<Asker>),
 }
@@ -49,11 +49,18 @@ impl FencedBarriers {
 
 impl Home {
     /// It fails at once if its update may have been sent before the end of an interruption.
-    pub(super) fn asked_for_barrier(&mut self, context: &mut Context<'_>, id: BarrierId, name: &str, is_older: bool) {
+    pub(super) fn asked_for_barrier(
+        &mut self,
+        context: &mut Context<'_>,
+        id: BarrierId,
+        name: &str,
+        token: Option<u64>,
+        is_older: bool,
+    ) {
         let is_clear_of = |end: Tick| !is_older && end + RECENT_NS <= context.now.tick();
         match self.find(id.account, name.as_bytes()) {
             Some(of) if self.streams[&of].interrupted_until.is_none_or(is_clear_of) => {
-                self.raise_barrier(context, of, Waiter::Catalog(id));
+                self.raise_barrier(context, of, Waiter::Catalog(id, token));
             }
             _ => id.answer(context.out, false),
         }
@@ -114,11 +121,13 @@ impl Home {
     ) -> Result<(), Undecided> {
         match &barrier.waiter {
             _ if self.is_broken(of, barrier) => self.fail_barrier(context, of, barrier),
-            Waiter::Catalog(id) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
+            Waiter::Catalog(id, _) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
             _ if self.has_creations(of) => return Err(Undecided),
-            Waiter::Catalog(id) => {
+            Waiter::Catalog(id, token) => {
                 let entry = self.streams.get_mut(&of).expect("it is served");
-                if entry.number.is_some() && !std::mem::replace(&mut entry.has_passed_barrier, true) {
+                entry.barrier_token = *token;
+                // Its update may yet be refused, and must not use up what a full disk has in reserve.
+                if token.is_some() && context.store.has_room_to_grow() {
                     let pending = save_record(context, of, entry);
                     self.leader.answers.stream_changed(id.account, &entry.config.name, of, pending);
                 }
@@ -134,24 +143,14 @@ impl Home {
     }
 
     /// Whether a stream is to keep its messages although `config` has interest retention. A store that has not passed the barrier of that
-    /// update is restored from before it, and may lack consumers. That lasts until an update that changes nothing finds a durable one.
+    /// update is restored from before it, and may lack consumers. That lasts until it gets this retention anew.
     pub(super) fn defers_interest(&self, context: &Context<'_>, of: Incarnation, config: &StreamConfig) -> bool {
-        let (entry, draft) = (&self.streams[&of], context.draft(of));
-        if config.retention != RetentionPolicy::Interest
-            || draft.config().retention != Retention::Limits
-            || draft.messages() == 0
-        {
-            return false;
-        }
-        if config.gets_interest_after(&entry.config) {
-            // A store from before the upgrade may hear of the update before it hears of the cluster's version.
-            let has_barriers = context.server.membership.version >= ClusterVersion::UPDATE_BARRIERS;
-            let may_have_missed = |end: Tick| has_barriers || !entry.is_replica && context.now.tick() < end + RECENT_NS;
-            return entry.interrupted_until.is_some_and(may_have_missed) && !entry.has_passed_barrier;
-        }
-        let is_relocated = self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.relocation.as_ref()).is_some();
-        let mut consumers = context.store.consumers(of).filter_map(|key| self.consumers.get(&key));
-        is_relocated || *config != *entry.config || !consumers.any(|it| it.config.is_durable() && !it.config.copies())
+        let (token, draft) =
+            (self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.barrier_token), context.draft(of));
+        let would_remove = config.retention == RetentionPolicy::Interest
+            && draft.config().retention == Retention::Limits
+            && draft.messages() > 0;
+        would_remove && token.is_some() && token != self.streams[&of].barrier_token
     }
 
     pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
@@ -159,7 +158,7 @@ impl Home {
         if config.retention == RetentionPolicy::Interest && context.draft(of).config().retention == Retention::Limits {
             tracing::warn!(
                 "Stream '{account} > {}' is older than its interest retention, and keeps all messages; \
-                 create the consumers that it lacks, and then update it with the same configuration",
+                 create the consumers that it lacks, and then update its retention to limits and back",
                 config.name
             );
         }
@@ -167,7 +166,7 @@ impl Home {
 
     /// In a handover the next leader is asked instead. An assignment is applied by whoever serves the stream next.
     pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: Incarnation, barrier: &UpdateBarrier) {
-        if let Waiter::Catalog(id) = barrier.waiter
+        if let Waiter::Catalog(id, _) = barrier.waiter
             && !self.forwarding.is_forwarding(of)
         {
             id.answer(context.out, false);

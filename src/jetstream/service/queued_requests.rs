@@ -94,7 +94,7 @@ impl JetStream {
     fn send_barrier(&mut self, now: &Clock, logs: &mut [SharedLog], name: &str, update: Request<'_>, out: &mut Outbox) {
         let id = self.requests.begin_barrier(now.tick(), &self.server, update);
         if self.server.membership.mode == Mode::Standalone {
-            let command = Command::Barrier { id, name: name.to_owned(), is_older: false };
+            let command = Command::Barrier { id, name: name.to_owned(), token: None, is_older: false };
             command.send(now.tick(), &self.server, &self.places, None, out);
         } else {
             self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name, update.passed));

@@ -275,5 +275,8 @@ fn a_stream_that_is_restored_from_before_its_consumer_and_interest_retention_kee
     let last = json!({"durable_name": "c", "ack_policy": "explicit", "deliver_policy": "last"});
     caller.expect("CONSUMER.CREATE.S.c", &json!({"stream_name": "S", "config": last}));
     caller.expect("STREAM.UPDATE.S", &update);
+    assert_eq!(contents(&mut caller, "S"), texts(1..=4));
+    caller.expect("STREAM.UPDATE.S", &config("S", &json!({"num_replicas": 1})));
+    caller.expect("STREAM.UPDATE.S", &update);
     wait_until("only the last is wanted", ELECTION, || info(&mut caller, "S")["state"]["messages"] == 1);
 }
