@@ -35,7 +35,8 @@ pub(in crate::jetstream) struct Assignment {
     /// Until its heir has flushed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) inheritance: Option<Box<Inheritance>>,
-    /// A random number of the [barrier](super::update_barriers) behind which it has last got interest retention. A store that lacks it is older.
+    /// That of the [barrier](super::update_barriers) behind which it has last got interest retention. They rise, so a store with a lower
+    /// one is older than that update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::jetstream) barrier_token: Option<u64>,
 }

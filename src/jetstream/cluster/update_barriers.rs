@@ -3,6 +3,7 @@
 //! Each request reaches all servers, so the barrier waits there for that server's own copy of the update. The creations of the same
 //! client are ahead of the copy, however slow its route is. If the route is cut, neither comes.
 
+use super::directory::successor;
 use super::errands::{Errand, Purpose, unreachable};
 use super::expiring::Expiring;
 use super::messages::Question;
@@ -70,7 +71,8 @@ impl Cluster {
         let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
         let update = fingerprints(desk.server, update);
-        let token = fastrand::u64(..);
+        let last = record.assignment().and_then(|it| it.barrier_token).max(draft.barrier_tokens.get(&number).copied());
+        let token = successor(last.unwrap_or(0), desk.now.time().unsigned_abs());
         draft.barrier_tokens.insert(number, token);
         let purpose = Purpose::Barrier { id, update, token, is_older: false };
         self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());

@@ -150,7 +150,7 @@ impl Home {
         let would_remove = config.retention == RetentionPolicy::Interest
             && draft.config().retention == Retention::Limits
             && draft.messages() > 0;
-        would_remove && token.is_some() && token != self.streams[&of].barrier_token
+        would_remove && self.streams[&of].barrier_token < token
     }
 
     pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
