@@ -19,7 +19,7 @@ use crate::base::subject::is_valid_literal;
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
-use crate::jetstream::api::config::stream::StreamConfig;
+use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
@@ -192,7 +192,11 @@ impl Home {
             return self.leader.answers.refuse(context, &asker, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
-        let (stream, config, created) = (entry.config.name.clone(), entry.config.clone(), entry.shown_created());
+        let (stream, mut config, created) =
+            (entry.config.name.clone(), StreamConfig::clone(&entry.config), entry.shown_created());
+        if self.has_deferred_interest(context, of) {
+            config.retention = RetentionPolicy::Limits;
+        }
         self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, asker.account, &stream, &state);
         let mut archive = ArchiveWriter::new();

@@ -153,9 +153,14 @@ impl Home {
         would_remove && self.streams[&of].barrier_token < token
     }
 
+    pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: Incarnation) -> bool {
+        self.streams[&of].config.retention == RetentionPolicy::Interest
+            && context.draft(of).config().retention == Retention::Limits
+    }
+
     pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
         let (account, config) = (&self.streams[&of].account_name, &self.streams[&of].config);
-        if config.retention == RetentionPolicy::Interest && context.draft(of).config().retention == Retention::Limits {
+        if self.has_deferred_interest(context, of) {
             tracing::warn!(
                 "Stream '{account} > {}' is older than its interest retention, and keeps all messages; \
                  create the consumers that it lacks, and then update its retention to limits and back",

@@ -272,6 +272,8 @@ fn a_stream_that_is_restored_from_before_its_consumer_and_interest_retention_kee
     cluster.await_healthy();
     fill(&mut caller, "S", 4..=4);
     assert_eq!(contents(&mut caller, "S"), texts(1..=4));
+    let (backup, _) = crate::support::js_api::JsApi::new(cluster[home].requester()).backup("S");
+    assert_eq!(backup["config"]["retention"], "limits");
     let last = json!({"durable_name": "c", "ack_policy": "explicit", "deliver_policy": "last"});
     caller.expect("CONSUMER.CREATE.S.c", &json!({"stream_name": "S", "config": last}));
     caller.expect("STREAM.UPDATE.S", &update);
