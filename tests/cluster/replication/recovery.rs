@@ -214,6 +214,11 @@ fn a_rescue_gives_the_last_server_a_meta_leader_that_removes_the_others() {
     assert_eq!(rescue(1), 10224);
     lost.iter().for_each(|server| cluster.kill(*server));
     assert_eq!([-1, 0, 3].map(&mut rescue), [10224; 3]);
+    // A server that still seems to be online would stay a voter.
+    let mut prober = cluster.system_caller(last);
+    wait_until("it knows that both are gone", ELECTION, || {
+        prober.request("META.RESCUE", &json!({"quorum_needed": 2})).to_string().contains("fewer servers are online")
+    });
     wait_until("it knows that it has no leader", ELECTION, || rescue(1) == 0);
     assert_eq!(cluster.await_meta_leader(), last);
     for server in lost {
