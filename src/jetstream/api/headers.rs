@@ -23,11 +23,6 @@ pub(crate) enum Ttl {
 }
 
 impl Ttl {
-    /// Whether it holds for a copied or restored message. Every stream keeps what is never to expire.
-    pub(crate) fn applies(self, allows_ttl: bool) -> bool {
-        allows_ttl || self == Self::Never
-    }
-
     /// When a message that is stored then is to be removed.
     pub(crate) fn after(self, stored: Time) -> Time {
         match self {
@@ -173,6 +168,11 @@ impl<'a> PublishHeaders<'a> {
     /// How long it is to live, if that makes sense.
     pub(crate) fn ttl(&self) -> Result<Option<Ttl>, ApiError> {
         self.ttl.map(Ttl::parse).transpose()
+    }
+
+    /// When a message that is copied or restored with this time is to be removed. Every stream keeps what is never to expire.
+    pub(crate) fn expiry_of_copy(&self, stored: Time, allows_ttl: bool) -> Option<Time> {
+        self.ttl().ok().flatten().filter(|ttl| allows_ttl || *ttl == Ttl::Never).map(|ttl| ttl.after(stored))
     }
 }
 

@@ -256,8 +256,7 @@ fn take_message(
         return Err(Halt::Failed(format!("message {seq} {flaw}")));
     }
     let said = PublishHeaders::parse(headers);
-    let ttl = said.ttl().ok().flatten().filter(|ttl| ttl.applies(allows_ttl));
-    let (expires, id) = (ttl.map(|ttl| ttl.after(time)), said.id.map(hash));
+    let (expires, id) = (said.expiry_of_copy(time, allows_ttl), said.id.map(hash));
     let numbering = Numbering::Restored(Stamp { seq, time });
     let message = Inbound { subject, headers, payload, expires, id, numbering, ..Inbound::default() };
     Ok(apply(context, Change::Append(&message))?)

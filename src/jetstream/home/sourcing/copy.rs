@@ -112,12 +112,7 @@ impl<'a> MessageCopy<'a> {
         // A time to live counts from the time that the copy has.
         let stored = if is_mirror { time } else { context.now.time() };
         Ok(Self {
-            expires: said
-                .ttl()
-                .ok()
-                .flatten()
-                .filter(|ttl| ttl.applies(config.allow_msg_ttl))
-                .map(|ttl| ttl.after(stored)),
+            expires: said.expiry_of_copy(stored, config.allow_msg_ttl),
             rollup: if may_replace { rollup_of(&said) } else { Rollup::Nothing },
             id: said.id.filter(|_| !is_mirror).map(hash),
             unwanted: needs_interest && context.store.is_unwanted(of, &subject),

@@ -280,12 +280,7 @@ impl Home {
             subject,
             headers,
             payload,
-            expires: said
-                .ttl()
-                .ok()
-                .flatten()
-                .filter(|ttl| ttl.applies(config.allow_msg_ttl))
-                .map(|ttl| ttl.after(time)),
+            expires: said.expiry_of_copy(time, config.allow_msg_ttl),
             rollup: if config.allow_rollup_hdrs { rollup_of(&said) } else { Rollup::Nothing },
             id: said.id.map(hash),
             numbering: Numbering::Restored(Stamp { seq, time }),
