@@ -10,10 +10,8 @@ use super::quota::Held;
 use super::relocation::group_of;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
-use super::update_barriers::Waiter;
 use super::{Asker, Context, Home, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
-use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -110,7 +108,6 @@ impl Home {
             self.report_lag(context, of);
         }
         match asker {
-            Some(_) if self.newer_config(of).is_some() => self.raise_barrier(context, of, Waiter::Assignment(asker)),
             Some(asker) => self.answer_assigned(context, asker, of, number),
             None => self.tell_lead(context, of),
         }
@@ -252,19 +249,8 @@ impl Home {
         self.reconcile(context, of);
     }
 
-    /// Updates a stream that is served to the latest revision of its assignment, now or in its turn.
+    /// Updates a stream that is served to the latest revision of its assignment.
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let entry = &self.streams[&of];
-        let lacks_barrier = context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
-            && self.newer_config(of).is_some_and(|(config, _)| config.gets_interest_after(&entry.config));
-        if lacks_barrier && (!entry.intake.backlog.is_empty() || self.has_creations(of)) {
-            self.raise_barrier(context, of, Waiter::Assignment(None));
-        } else {
-            self.apply_assignment(context, of);
-        }
-    }
-
-    pub(super) fn apply_assignment(&mut self, context: &mut Context<'_>, of: Incarnation) {
         if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
         }

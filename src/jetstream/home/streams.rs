@@ -8,6 +8,7 @@ use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
 use super::quota::Charge;
 use super::sourcing::Occasion;
+use super::update_barriers::Waiter;
 use super::{Asker, Context, Home, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
@@ -443,7 +444,11 @@ impl Home {
         if gets_ttls {
             self.begin_ttl_scan(context, of);
         }
-        self.warn_of_deferred_interest(context, of);
+        if keeps_all && gets_interest && self.awaits_consumers(context, of) {
+            self.raise_barrier(context, of, Waiter::Retention);
+        } else {
+            self.warn_of_deferred_interest(context, of);
+        }
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
             self.clear(context, of);

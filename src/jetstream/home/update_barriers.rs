@@ -3,15 +3,17 @@
 
 use super::assigned::save_record;
 use super::forwarding::FenceWait;
+use super::operations::Operation;
 use super::publish::Undecided;
-use super::{Asker, Context, Home};
+use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
+use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
 use crate::storage::log::Incarnation;
-use crate::storage::stream::Retention;
+use crate::storage::stream::{self, Retention};
 
 /// An update that comes so soon after an interruption may have been paused, or sent with a creation that was refused.
 const RECENT_NS: i64 = 1_000_000_000;
@@ -21,8 +23,9 @@ const RECENT_NS: i64 = 1_000_000_000;
 pub(super) enum Waiter {
     /// In a cluster with a token.
     Catalog(BarrierId, Option<u64>),
-    /// An update that was recorded without a barrier, in a cluster that is too old for them.
-    Assignment(Option<Asker>),
+    /// The retention of an update that was recorded without a barrier, in a cluster that is too old for them. The rest of it is
+    /// applied, so a next leader finds nothing to do, and keeps the messages: also one of Leat 0.1.0.
+    Retention,
 }
 
 #[derive(Debug)]
@@ -57,9 +60,11 @@ impl Home {
         token: Option<u64>,
         is_older: bool,
     ) {
-        let is_clear_of = |end: Tick| !is_older && end + RECENT_NS <= context.now.tick();
+        let is_clear = |entry: &StreamEntry| {
+            entry.interrupted_until.is_none() || !is_older && !entry.was_just_interrupted(context.now.tick())
+        };
         match self.find(id.account, name.as_bytes()) {
-            Some(of) if self.streams[&of].interrupted_until.is_none_or(is_clear_of) => {
+            Some(of) if is_clear(&self.streams[&of]) => {
                 self.raise_barrier(context, of, Waiter::Catalog(id, token));
             }
             _ => id.answer(context.out, false),
@@ -134,23 +139,53 @@ impl Home {
                 let pending = self.leader.answers.consumers_pending(id.account, &self.streams[&of].config.name);
                 self.leader.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
             }
-            Waiter::Assignment(asker) => {
-                self.apply_assignment(context, of);
-                asker.iter().for_each(|asker| self.show(context, asker.clone(), of));
-            }
+            Waiter::Retention => self.apply_deferred_interest(context, of),
         }
         Ok(())
     }
 
     /// Whether a stream is to keep its messages although `config` has interest retention. A store that has not passed the barrier of that
-    /// update is restored from before it, and may lack consumers. That lasts until it gets this retention anew.
+    /// update is restored from before it, and may lack consumers; so may one in a cluster without barriers.
+    /// That lasts until it gets this retention anew.
     pub(super) fn defers_interest(&self, context: &Context<'_>, of: Incarnation, config: &StreamConfig) -> bool {
-        let (token, draft) =
-            (self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.barrier_token), context.draft(of));
+        let draft = context.draft(of);
         let would_remove = config.retention == RetentionPolicy::Interest
             && draft.config().retention == Retention::Limits
             && draft.messages() > 0;
-        would_remove && self.streams[&of].barrier_token < token
+        let entry = &self.streams[&of];
+        let may_lack_consumers = self.has_missed_barrier(of)
+            || is_without_barriers(context, entry)
+                && (entry.was_just_interrupted(context.now.tick()) || self.has_waiting_work(of));
+        would_remove && (may_lack_consumers || self.has_deferred_interest(context, of))
+    }
+
+    fn has_missed_barrier(&self, of: Incarnation) -> bool {
+        self.streams[&of].barrier_token < self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.barrier_token)
+    }
+
+    fn has_waiting_work(&self, of: Incarnation) -> bool {
+        !self.streams[&of].intake.backlog.is_empty() || self.has_creations(of)
+    }
+
+    /// Whether the consumers that an update may have overtaken are all still to come.
+    pub(super) fn awaits_consumers(&self, context: &Context<'_>, of: Incarnation) -> bool {
+        let entry = &self.streams[&of];
+        is_without_barriers(context, entry)
+            && !entry.was_just_interrupted(context.now.tick())
+            && !self.has_missed_barrier(of)
+    }
+
+    fn apply_deferred_interest(&mut self, context: &mut Context<'_>, of: Incarnation) {
+        if !self.has_deferred_interest(context, of) {
+            return;
+        }
+        let config = stream::Config { retention: Retention::Interest, ..context.draft(of).config().clone() };
+        context
+            .store
+            .force(context.now, Operation::UpdateStream { of, config, meta: &self.streams[&of].record().encode() });
+        if self.streams[&of].consumers.is_empty() {
+            self.clear(context, of);
+        }
     }
 
     pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: Incarnation) -> bool {
@@ -159,22 +194,35 @@ impl Home {
     }
 
     pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
-        let (account, config) = (&self.streams[&of].account_name, &self.streams[&of].config);
         if self.has_deferred_interest(context, of) {
-            tracing::warn!(
-                "Stream '{account} > {}' is older than its interest retention, and keeps all messages; \
-                 create the consumers that it lacks, and then update its retention to limits and back",
-                config.name
-            );
+            warn_of_kept_messages(&self.streams[&of]);
         }
     }
 
-    /// In a handover the next leader is asked instead. An assignment is applied by whoever serves the stream next.
+    /// In a handover the next leader is asked instead.
     pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: Incarnation, barrier: &UpdateBarrier) {
-        if let Waiter::Catalog(id, _) = barrier.waiter
-            && !self.forwarding.is_forwarding(of)
-        {
-            id.answer(context.out, false);
+        match (&barrier.waiter, self.streams.get(&of)) {
+            (Waiter::Catalog(id, _), _) if !self.forwarding.is_forwarding(of) => id.answer(context.out, false),
+            (Waiter::Retention, Some(entry)) => warn_of_kept_messages(entry),
+            _ => {}
         }
     }
+}
+
+impl StreamEntry {
+    fn was_just_interrupted(&self, now: Tick) -> bool {
+        self.interrupted_until.is_some_and(|end| now < end + RECENT_NS)
+    }
+}
+
+fn is_without_barriers(context: &Context<'_>, entry: &StreamEntry) -> bool {
+    entry.number.is_some() && context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
+}
+
+fn warn_of_kept_messages(StreamEntry { account_name, config, .. }: &StreamEntry) {
+    tracing::warn!(
+        "Stream '{account_name} > {}' is older than its interest retention, and keeps all messages; \
+         create the consumers that it lacks, and then update its retention to limits and back",
+        config.name
+    );
 }

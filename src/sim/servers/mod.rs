@@ -32,6 +32,7 @@ mod load;
 mod network;
 mod operator;
 mod server;
+mod slow_leader;
 mod streams;
 mod topology;
 mod witness;
@@ -156,6 +157,16 @@ fn mixed_versions() {
         world.take(steps![upgrade], 1);
         world.take(steps![kill_all, restore_all_volumes], 1);
         world.end();
+    }
+}
+
+#[test]
+fn interest_retention_stays_behind_creations_in_an_old_cluster() {
+    for seed in seeds(2) {
+        let mut world = World::new(seed);
+        world.version = ClusterVersion::FIRST;
+        world.found(Routes::ToAll);
+        slow_leader::update_behind_creations(&mut world, seed.is_multiple_of(2));
     }
 }
 
