@@ -44,6 +44,23 @@ pub(crate) fn failure(answer_type: &str, error: &ApiError) -> Vec<u8> {
     answer
 }
 
+/// What a publisher is told instead of an acknowledgement.
+pub(crate) fn publish_failure(stream: &str, error: &ApiError) -> Vec<u8> {
+    let error = serde_json::to_string(error).expect("plain strings and numbers always serialise");
+    let name = serde_json::to_string(stream).expect("a string always serialises");
+    format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}").into_bytes()
+}
+
+/// The failure that takes the place of an answer to a request or to a publish. Other replies have no form for errors.
+pub(crate) fn failure_instead_of(answer: &[u8], stream: &str, error: &ApiError) -> Option<Vec<u8>> {
+    let (member, rest) = str::from_utf8(answer).ok()?.strip_prefix("{\"")?.split_once("\":")?;
+    match member {
+        "type" => Some(failure(rest.split('"').nth(1)?.strip_prefix(TYPES)?, error)),
+        "stream" | "error" => Some(publish_failure(stream, error)),
+        _ => None,
+    }
+}
+
 /// Adds the members of an object to one that is not closed yet, and closes it.
 fn append_members(answer: &mut Vec<u8>, object: &[u8]) {
     if object.len() > 2 {

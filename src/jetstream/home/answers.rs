@@ -14,7 +14,7 @@ use super::{Asker, Context};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::Advisory;
 use crate::jetstream::api::answers;
-use crate::jetstream::api::errors::ApiError;
+use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::audit;
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::storage::log::{Incarnation, Pending};
@@ -66,6 +66,19 @@ impl Answers {
         if let Some(of) = self.replicas.remove(&(account, name.into())) {
             self.replicated.abandon(of);
         }
+    }
+
+    /// The cluster has deleted the stream of a replica, so the outcome of all that waits is known.
+    pub(super) fn refuse_deleted(&mut self, out: &mut Outbox, name: &str, of: Incarnation) {
+        self.replicated.withdraw(of, |head, text| {
+            let (to, body) = text.split_at(head.subject_bytes as usize);
+            let answer = &body[head.header_bytes as usize..];
+            if head.purpose == Purpose::Reply
+                && let Some(refusal) = answers::failure_instead_of(answer, name, &errors::STREAM_NOT_FOUND)
+            {
+                post(out, head.account, to, 0, &refusal);
+            }
+        });
     }
 
     /// Whether answers about replicas can be sent.

@@ -316,13 +316,14 @@ impl Home {
         }
         // Its group commits nothing more, so all that is said of the deletion waits for the log.
         let restored_for = self.end_restore(context, of);
+        self.refuse_backlog(context, of);
         if let Some(entry) = self.streams.get(&of)
             && let Some(account) = entry.account.or(restored_for)
         {
+            self.leader.answers.refuse_deleted(context.out, &entry.config.name, of);
             self.leader.answers.close_replica(account, &entry.config.name);
         }
         self.leader.held.abandon(context, of);
-        self.refuse_backlog(context, of);
         self.end_throttle(context, of);
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;

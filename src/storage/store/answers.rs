@@ -89,6 +89,15 @@ impl<H> WaitingAnswers<H> {
         self.queues.swap_remove(&of);
     }
 
+    /// Takes the answers about a stream out without a proof, so that refusals can be sent in their place.
+    pub(crate) fn withdraw(&mut self, of: Incarnation, mut take: impl FnMut(H, &[u8])) {
+        let Some(Queue { mut waiting, text, mut used }) = self.queues.swap_remove(&of) else { return };
+        for (head, bytes) in waiting.abandon() {
+            take(head, &text[used..][..bytes as usize]);
+            used += bytes as usize;
+        }
+    }
+
     /// Gives back memory that only work needs.
     pub(crate) fn rest(&mut self) {
         self.queues.shrink_to_fit();

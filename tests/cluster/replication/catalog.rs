@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{MOMENT, config, create, fill, info};
+use super::{MOMENT, config, create, fill, info, servers_of};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::js_api::error_of;
 use crate::support::{skip_on_peer, wait_until};
@@ -105,4 +105,22 @@ fn a_creation_is_answered_although_its_leader_does_not_know_the_inbox() {
     });
     let info = create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1, "placement": {"tags": ["deaf"]}}));
     assert_eq!(info["cluster"]["leader"], "n1");
+}
+
+#[test]
+fn the_deletion_of_a_stream_refuses_what_waits_for_its_commit() {
+    skip_on_peer("it drops that");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    let meta_leader = cluster.await_meta_leader();
+    let servers = servers_of(&create(&mut cluster.caller(0), "S", &json!({"num_replicas": 2})));
+    let [leader, follower] = if servers[1] == meta_leader { [1, 0] } else { [0, 1] }.map(|it| servers[it]);
+    cluster.make_leader("S", leader);
+    let mut caller = cluster.caller(leader);
+    cluster.pause(follower);
+    let inboxes = ["S", "$JS.API.STREAM.PURGE.S", "$JS.API.STREAM.INFO.S"].map(|it| caller.send(it, &[], ""));
+    caller.send("$JS.API.STREAM.DELETE.S", &[], "");
+    for answer in std::iter::repeat_with(|| caller.client.next_msg()).filter(|it| inboxes.contains(&it.subject)).take(3)
+    {
+        assert!(answer.text().contains(":10059"), "{}", answer.text());
+    }
 }

@@ -19,6 +19,7 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::subject::has_wildcard;
 use crate::base::work::WorkMeter;
+use crate::jetstream::api::answers::publish_failure;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
@@ -358,10 +359,8 @@ impl Home {
         if entry.config.no_ack {
             return;
         }
-        let error = serde_json::to_string(error).expect("plain strings and numbers always serialise");
-        let name = serde_json::to_string(&entry.config.name).expect("a string always serialises");
-        let answer = format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}");
-        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
+        let answer = publish_failure(&entry.config.name, error);
+        self.leader.answers.push(context, of, after, publish.account, publish.reply, &answer);
     }
 
     /// What a publisher is told.
