@@ -56,8 +56,12 @@ fn wrong_rates_are_refused_with_the_cause() {
 #[test]
 fn denied_messages_use_up_no_bytes_of_the_account() {
     skip_on_peer("it has no rate limits");
-    let denied = r#"user: slow, permissions: {publish: {deny: ">"}},"#;
-    let config = Config::new(&text("{bytes: 1KB}").replace("user: slow,", denied));
+    [r#"publish: {deny: ">"}"#, "allow_responses: true"].into_iter().for_each(publish_beside_a_denied_user);
+}
+
+fn publish_beside_a_denied_user(permissions: &str) {
+    let denied = format!("user: slow, permissions: {{{permissions}}},");
+    let config = Config::new(&text("{bytes: 1KB}").replace("user: slow,", &denied));
     let server = config.server().shards(1).start();
     let mut denied = server.user("slow");
     denied.send(format!("PUB $NRG.a 500000\r\n{}\r\nPUB a 500000\r\n", "x".repeat(500_000)));

@@ -247,19 +247,20 @@ impl Permits {
 
     /// Whether the connection owes a reply on `subject` at `now` nanoseconds. Counts it.
     pub(crate) fn may_reply(&mut self, subject: &[u8], now: u64) -> bool {
-        let Some(limits) = self.rules.responses else { return false };
-        let Some(owed) = self.replies.get_mut(subject) else { return false };
-        owed.sent += 1;
-        let is_late = limits.expires.is_some_and(|time| u128::from(now - owed.since) > time.as_nanos());
-        if is_late || limits.messages.is_some_and(|max| owed.sent > max) {
-            self.replies.remove(subject);
-            return false;
+        let is_owed = self.owes_reply(subject, now);
+        match self.replies.get_mut(subject) {
+            Some(owed) if is_owed => owed.sent += 1,
+            _ => _ = self.replies.remove(subject),
         }
-        true
+        is_owed
     }
 
-    pub(crate) fn allows_responses(&self) -> bool {
-        self.rules.responses.is_some()
+    /// The same without counting.
+    pub(crate) fn owes_reply(&self, subject: &[u8], now: u64) -> bool {
+        self.rules.responses.zip(self.replies.get(subject)).is_some_and(|(limits, owed)| {
+            limits.expires.is_none_or(|time| u128::from(now - owed.since) <= time.as_nanos())
+                && limits.messages.is_none_or(|max| owed.sent < max)
+        })
     }
 
     /// A message with `reply` is delivered to the connection: it may be answered.

@@ -70,6 +70,8 @@ pub(crate) struct RateLimit {
     /// From how many of them its next message has its tokens, and when the last of those are earned.
     paid: usize,
     due: u64,
+    /// That message was not allowed when it began, so it cannot pass as the reply to a request that has come since.
+    pub(super) spares_account: bool,
 }
 
 impl RateLimit {
@@ -92,7 +94,7 @@ impl Shard {
         if !former.map(Arc::as_ptr).eq(buckets.iter().map(Arc::as_ptr)) {
             self.lift_rates(slot);
             self.local.conns[slot].rate_limit =
-                (!buckets.is_empty()).then(|| Box::new(RateLimit { buckets, paid: 0, due: 0 }));
+                (!buckets.is_empty()).then(|| Box::new(RateLimit { buckets, paid: 0, due: 0, spares_account: false }));
         }
     }
 
@@ -111,6 +113,7 @@ impl Shard {
         let spares_account = self.local.conns[slot].rate_limit.is_some() && self.will_deny(slot, subject_of(publish));
         let (now, conn) = (self.now, &mut self.local.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
+        limit.spares_account = spares_account;
         while limit.due <= now {
             let Some(bucket) = limit.buckets.get(limit.paid).filter(|it| !(it.is_of_account && spares_account)) else {
                 return false;
