@@ -411,6 +411,13 @@ impl Server {
         reply.json()
     }
 
+    /// The memory that an account is charged.
+    pub(crate) fn charged_bytes(&self, account: &str) -> u64 {
+        let (metrics, series) =
+            (self.get("/metrics").body, format!("leat_account_memory_bytes{{account={account:?}}} "));
+        metrics.lines().find_map(|line| line.strip_prefix(&series)).map_or(0, |bytes| bytes.parse().expect("a number"))
+    }
+
     /// The text of a file in the server's directory; empty when there is none.
     pub(crate) fn file(&self, name: &str) -> String {
         read_text(&self.dir.path().join(name))

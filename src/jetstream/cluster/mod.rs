@@ -607,12 +607,12 @@ impl Cluster {
             Message::Claims(claims) => self.learn_claims(desk, claims),
             Message::Pulls(changes) => {
                 if self.peers.entry(from).leads.contains(&changes.number) && !self.peers.is_foreign(from) {
-                    self.pulls.update(desk.now.tick(), from, changes);
+                    self.pulls.update(desk, &self.directory, from, changes);
                 }
             }
             _ if !self.peers.is_online(from) => {}
             Message::Requester { request, client } => self.requesters.learn(desk, request, client),
-            Message::LeftPulls(left) => self.pulls.take_left(desk.now.tick(), &self.directory, &self.peers, from, left),
+            Message::LeftPulls(left) => self.pulls.take_left(desk, &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
                 self.asked(desk, ((from, ticket), assignment, question));
             }

@@ -12,6 +12,7 @@ use super::Desk;
 use super::directory::Directory;
 use super::messages::Message;
 use super::peers::Peers;
+use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::catalog::Command;
@@ -27,6 +28,7 @@ const ORPHANED_NS: i64 = 10_000_000_000;
 type PullId = (u32, u64);
 /// `None` for one that has ended.
 pub(in crate::jetstream) type PullChange = (PullId, Option<WaitingPull>);
+type KnownPulls = BTreeMap<PullId, (WaitingPull, MemoryCharge)>;
 
 /// What is left of a request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,14 +59,14 @@ struct Orphans {
     kept_until: Tick,
     /// They were told after their leader had gone.
     is_late: bool,
-    pulls: BTreeMap<PullId, WaitingPull>,
+    pulls: KnownPulls,
 }
 
 /// See the module. Streams go by their numbers.
 #[derive(Debug, Default)]
 pub(super) struct WaitingPulls {
     /// With the leader's term.
-    by_leader: BTreeMap<(u64, ServerId), (u64, BTreeMap<PullId, WaitingPull>)>,
+    by_leader: BTreeMap<(u64, ServerId), (u64, KnownPulls)>,
     /// Those whose leader has gone, by stream and term.
     orphans: BTreeMap<(u64, u64), Orphans>,
     /// The last term whose requests a leader has adopted. That news may overtake the requests, which another server tells.
@@ -76,8 +78,10 @@ pub(super) struct WaitingPulls {
 }
 
 impl WaitingPulls {
-    pub(super) fn update(&mut self, now: Tick, from: ServerId, changes: PullChanges) {
+    pub(super) fn update(&mut self, desk: &Desk<'_>, directory: &Directory, from: ServerId, changes: PullChanges) {
         let PullChanges { number, term, at, pulls, adopted } = changes;
+        let (now, accounts) = (desk.now.tick(), &desk.server.accounts);
+        let load = directory.assignment(number).and_then(|it| accounts.load(accounts.number_of(&it.account)?));
         self.adopted.extend(adopted.max(self.adopted.get(&number).copied()).map(|term| (number, term)));
         // Only its link had gone.
         self.orphans.remove(&(number, term));
@@ -86,7 +90,10 @@ impl WaitingPulls {
             known.remove(&id);
             if let Some(mut pull) = pull {
                 pull.request.expires = pull.request.expires.map(|end| now + (end - at));
-                known.insert(id, pull);
+                let mut memory = MemoryCharge::default();
+                // Nodes of the map are half empty.
+                memory.set(2 * size_of::<WaitingPull>() + pull.consumer.len() + pull.reply.len(), || load);
+                known.insert(id, (pull, memory));
             }
         }
         if known.is_empty() {
@@ -96,14 +103,13 @@ impl WaitingPulls {
 
     /// Repeats this server's own to one whose link has come up.
     pub(super) fn brief(&self, at: Tick, directory: &Directory, peers: &Peers, to: ServerId, out: &mut Outbox) {
-        let mut tell =
-            |message: fn(PullChanges) -> Message, (number, leader, term), known: &BTreeMap<PullId, WaitingPull>| {
-                if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
-                    let pulls = known.iter().map(|(id, pull)| (*id, Some(pull.clone()))).collect();
-                    let adopted = self.adopted.get(&number).copied();
-                    peers.send(to, &message(PullChanges { number, term, at, pulls, adopted }), out);
-                }
-            };
+        let mut tell = |message: fn(PullChanges) -> Message, (number, leader, term), known: &KnownPulls| {
+            if leader == peers.me && directory.assignment(number).is_some_and(|it| it.servers.contains(&to)) {
+                let pulls = known.iter().map(|(id, (pull, _))| (*id, Some(pull.clone()))).collect();
+                let adopted = self.adopted.get(&number).copied();
+                peers.send(to, &message(PullChanges { number, term, at, pulls, adopted }), out);
+            }
+        };
         for (&(number, term), orphans) in &self.orphans {
             tell(Message::LeftPulls, (number, orphans.leader, term), &orphans.pulls);
         }
@@ -115,7 +121,7 @@ impl WaitingPulls {
     /// A server has handed these over. This one may have been restarted since, and be elected next.
     pub(super) fn take_left(
         &mut self,
-        now: Tick,
+        desk: &Desk<'_>,
         directory: &Directory,
         peers: &Peers,
         from: ServerId,
@@ -123,8 +129,8 @@ impl WaitingPulls {
     ) {
         let (number, term) = (left.number, left.term);
         if directory.assignment(number).is_none_or(|it| peers.leaders(it).all(|leader| leader == peers.me)) {
-            self.update(now, from, left);
-            self.resigned(now, from, number);
+            self.update(desk, directory, from, left);
+            self.resigned(desk.now.tick(), from, number);
             self.orphans.get_mut(&(number, term)).into_iter().for_each(|orphans| orphans.is_late = true);
         }
     }
@@ -186,7 +192,7 @@ impl WaitingPulls {
                         number,
                         term,
                         is_late: orphans.is_late,
-                        pulls: orphans.pulls.into_values().collect(),
+                        pulls: orphans.pulls.into_values().map(|(pull, _)| pull).collect(),
                     },
                 );
             }

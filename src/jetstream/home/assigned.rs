@@ -94,6 +94,8 @@ impl Home {
         if context.store.stream(of).map(|it| (it.config().max_age.unwrap_or(0), it.config().sealed)) == latest {
             context.store.release_aging(of);
         }
+        // A follower knows only now whom to charge.
+        self.note_growth(of);
         self.follow_relocation(context, of);
         self.check_members(context, of);
         if !self.streams.contains_key(&of) {

@@ -213,7 +213,7 @@ impl Home {
             } else if let Some(assigned) = self.assigned.get_mut(&of) {
                 assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
                 let account = || accounts.load(accounts.number_of(&assigned.assignment.as_ref()?.account)?);
-                assigned.held.memory.set(memory_bytes, account);
+                assigned.held.memory.set(memory_bytes + context.store.committed_consumer_bytes(of), account);
             }
         }
     }

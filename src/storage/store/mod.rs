@@ -285,6 +285,8 @@ struct ConsumerSlot {
     holds: Option<u64>,
     /// The audience knows that it waits for the next message.
     waits: bool,
+    /// Its part of what the committed consumers of a replica take in memory.
+    counted_bytes: u32,
     dirty: bool,
     armed: Option<Tick>,
 }
@@ -652,6 +654,7 @@ impl ConsumerSlot {
             count: None,
             holds: None,
             waits: false,
+            counted_bytes: 0,
             dirty: false,
             armed: None,
         })

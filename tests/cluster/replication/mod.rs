@@ -16,6 +16,7 @@ mod handovers;
 mod histories;
 mod late_routes;
 mod manual;
+mod memory;
 mod monitoring;
 mod placement;
 mod purposes;

@@ -19,6 +19,8 @@ pub(in crate::storage::store) struct Committed {
     pub(super) meta: Box<[u8]>,
     /// They are never opened.
     pub(super) consumers: BTreeMap<u32, Box<ConsumerSlot>>,
+    /// What those take in memory, each as of its last record.
+    pub(super) consumer_bytes: usize,
     pub(super) next_consumer: u32,
     pub(super) doubtful: Candidates,
     pub(super) values: Set,
@@ -41,6 +43,7 @@ impl Committed {
         Self {
             meta: meta.into(),
             consumers: BTreeMap::new(),
+            consumer_bytes: 0,
             next_consumer: 1,
             doubtful: Candidates::default(),
             values: Set::new(),
@@ -62,7 +65,13 @@ impl Committed {
         let Self { meta, consumers, next_consumer, doubtful, values, changed, may_owe_less, owes_more, .. } = self;
         match kind {
             Kind::StreamMeta => *meta = decode_meta(content)?.1.into(),
-            Kind::Consumer => ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content, now)?,
+            Kind::Consumer => {
+                let number = Reader::new(content).small().ok()?;
+                let before = consumers.get(&number).map_or(0, |slot| slot.counted_bytes as usize);
+                ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(content, now)?;
+                self.consumer_bytes += consumers.get_mut(&number).map_or(0, |slot| count_bytes(slot));
+                self.consumer_bytes -= before;
+            }
             Kind::Face => key_values::apply(values, content, &mut |key| {
                 changed.as_mut().map(|changed| changed.insert(key.to_vec()));
             })?,
@@ -73,6 +82,11 @@ impl Committed {
             _ => {}
         }
         Some(())
+    }
+
+    /// For consumers that have not come by records.
+    pub(super) fn count_consumers(&mut self) {
+        self.consumer_bytes = self.consumers.values_mut().map(|slot| count_bytes(slot)).sum();
     }
 
     /// Appends all of it. Nothing tells it of messages that go, so it forgets those now.
@@ -115,6 +129,7 @@ impl Committed {
             let consumer = Consumer::restore(reader.bytes().ok()?).ok()?;
             committed.consumers.insert(number, ConsumerSlot::new(consumer, meta));
         }
+        committed.count_consumers();
         committed.doubtful.replay(reader.bytes().ok()?)?;
         for _ in 0..reader.count().ok()? {
             committed.values.insert(reader.bytes().ok()?.to_vec(), reader.bytes().ok()?.to_vec());
@@ -139,4 +154,10 @@ impl Committed {
             changed
         });
     }
+}
+
+fn count_bytes(slot: &mut ConsumerSlot) -> usize {
+    let bytes = size_of::<ConsumerSlot>() + slot.meta.len() + slot.consumer.heap_bytes();
+    slot.counted_bytes = bytes.try_into().unwrap_or(u32::MAX);
+    slot.counted_bytes as usize
 }

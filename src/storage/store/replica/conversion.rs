@@ -47,6 +47,7 @@ impl Store {
             (std::mem::take(&mut slot.consumers), std::mem::take(&mut slot.doubtful));
         (committed.next_consumer, committed.values) = (slot.next_consumer, values.clone());
         committed.consumers.values_mut().for_each(|entry| entry.consumer.stop_for_replica());
+        committed.count_consumers();
         slot.replica = Some(replica);
         let ending = slot.end_of_transfer(EndingIds::All);
         assert!(slot.end_transfer(FIRST, &ending, &mut Unobserved).is_ok(), "{of:?} has its own messages");

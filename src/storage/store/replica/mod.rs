@@ -593,6 +593,11 @@ impl Store {
         Some((&slot.meta, &slot.consumer))
     }
 
+    /// What all of them take in memory, about.
+    pub(crate) fn committed_consumer_bytes(&self, of: Incarnation) -> usize {
+        self.replica(of).map_or(0, |replica| replica.committed.consumer_bytes)
+    }
+
     /// The values of a replica as far as they are committed, in order of their keys.
     pub fn committed_values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
         let values = self.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
