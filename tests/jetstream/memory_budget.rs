@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::lead_here;
-use crate::support::{PATIENCE, Server, wait_until};
+use crate::support::{PATIENCE, Server, free_port, wait_until};
 
 const CONFIG: &str = "write_deadline: 60s, jetstream { store_dir: jetstream }, leat { memory_limit: 64MB }";
 const MIB: u64 = 1 << 20;
@@ -417,10 +417,7 @@ fn the_tenant_that_has_filled_the_memory_is_refused_and_another_goes_on() {
 #[test]
 fn unacknowledged_messages_and_waiting_pulls_are_charged_and_bounded() {
     let (server, mut api, _config) = start(&[]);
-    let charged = || -> Option<usize> {
-        let metrics = server.get("/metrics").body;
-        metrics.lines().find_map(|line| line.strip_prefix("leat_account_memory_bytes{account=\"$G\"} "))?.parse().ok()
-    };
+    let charged = || server.charged_bytes("$G");
     let mut worker = server.requester();
     api.create_stream("S", &json!({}));
     lead_here(server.requester(), "S");
@@ -429,12 +426,34 @@ fn unacknowledged_messages_and_waiting_pulls_are_charged_and_bounded() {
     worker.subscribe("jobs.*", "1");
     worker.send("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.all 5\r\n10000\r\n");
     worker.next_msgs(10_000);
-    wait_until("they are charged", PATIENCE, || charged() > Some(200_000));
+    wait_until("they are charged", PATIENCE, || charged() > 200_000);
 
     let pulls = format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.{} 0\r\n\r\n", "x".repeat(3000)).repeat(50);
     let refusal = (0..2000).find_map(|_| {
         worker.send(&pulls);
         worker.messages_to_fence().pop()
     });
-    assert!(refusal.is_some_and(|it| super::worker::status(&it).contains("409")) && charged() > Some(4 << 20));
+    assert!(refusal.is_some_and(|it| super::worker::status(&it).contains("409")) && charged() > 4 << 20);
+}
+
+#[test]
+fn the_subscriptions_of_a_leafnode_are_charged_and_bounded() {
+    let address = format!("127.0.0.1:{}", free_port());
+    let config = Config::new(&format!("leat {{ memory_limit: 64MB }}, leafnodes {{ listen: \"{address}\" }}"));
+    let hub = config.server().shards(2).monitor().start();
+    let remotes = Config::new(&format!("leafnodes {{ remotes: [{{ url: \"nats://{address}\" }}] }}"));
+    let leafnode = remotes.server().shards(1).start();
+    wait_until("it is connected", PATIENCE, || hub.get_json("/leafz")["leafnodes"] == 1);
+    let (mut client, padding, mut sids) = (leafnode.requester(), "x".repeat(3000), 0..100_000);
+    wait_until("the hub refuses", PATIENCE, || {
+        sids.by_ref().take(1000).for_each(|sid| client.subscribe(&format!("{sid}{padding}"), &sid.to_string()));
+        hub.stderr().contains("maximum subscriptions exceeded")
+    });
+    let (mut bystander, mut publisher) = (leafnode.requester(), hub.requester());
+    bystander.subscribe("news", "1");
+    drop(client);
+    wait_until("the leafnode is served again", PATIENCE, || {
+        publisher.publish("news", "");
+        !bystander.messages_to_fence().is_empty() && hub.charged_bytes("$G") == 0
+    });
 }

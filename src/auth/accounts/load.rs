@@ -41,6 +41,14 @@ impl MemoryCharge {
             self.bytes = bytes;
         }
     }
+
+    /// The same for an amount that changes often, since all shards write to the account's counter.
+    pub(crate) fn set_in_steps<'a>(&mut self, bytes: usize, account: impl FnOnce() -> Option<&'a Arc<AccountLoad>>) {
+        const STEP_BYTES: usize = 64 << 10;
+        self.set(bytes / STEP_BYTES * STEP_BYTES, account);
+        // Even a charge of nothing would hold the account.
+        self.load.take_if(|_| self.bytes == 0);
+    }
 }
 
 impl Drop for MemoryCharge {

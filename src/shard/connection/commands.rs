@@ -29,9 +29,13 @@ const SHORT_SUBJECT_BYTES: usize = 64;
 
 /// What a subscription takes on all shards, about.
 fn memory_bytes(sub: &Sub, shards: u16) -> isize {
-    let nodes = if subject::has_wildcard(&sub.subject) { subject::tokens(&sub.subject).count() } else { 1 };
-    let pattern = 80 * nodes + sub.subject.len() + sub.queue.as_ref().map_or(0, |queue| queue.len());
-    (128 + sub.sid.len() + pattern * (1 + usize::from(shards))) as isize
+    (sub.sid.len() + interest_bytes(&sub.subject, sub.queue.as_deref(), shards)) as isize
+}
+
+/// The same for one of another server, which has no id.
+pub(crate) fn interest_bytes(subject: &[u8], queue: Option<&[u8]>, shards: u16) -> usize {
+    let nodes = if subject::has_wildcard(subject) { subject::tokens(subject).count() } else { 1 };
+    128 + (80 * nodes + subject.len() + queue.map_or(0, <[u8]>::len)) * (1 + usize::from(shards))
 }
 
 impl Shard {

@@ -14,20 +14,24 @@ use super::card::{Card, Holder, Stake};
 use super::handover::{Role, RouteAccounts, RouteSettings};
 use super::sort_if_simulated;
 use super::telling::{LOOP_PREFIX, is_between_servers};
-use crate::auth::AccountNo;
+use crate::auth::accounts::load::MemoryCharge;
+use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::{self, REST};
-use crate::shard::Shard;
+use crate::shard::connection::commands::interest_bytes;
 use crate::shard::connection::new_accounts::{MENTION, OF_ACCOUNT};
 use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{InterestMode, InterestSnapshot, SubSnapshot};
+use crate::shard::{Local, Shard};
 use crate::wire::cluster::{Interest, ModeSwitch};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 
 /// Subjects that a cluster in optimistic mode may refuse in one account; it gets further ones all the same. Servers
 /// leave that mode after a thousand.
 const REFUSED_MAX: usize = 10_000;
+/// A leafnode may subscribe to this part of `memory_limit` although its account has used up its memory.
+const ASSURED_SHARE: usize = 256;
 
 /// The interest of one neighbour, by the name of the account.
 #[derive(Debug, Default)]
@@ -48,6 +52,15 @@ struct AccountInterest {
     assumed: Option<Arc<Holder>>,
     is_refused: bool,
     refused: HashSet<Box<[u8]>, RandomState>,
+    /// What `origins` take on all shards, and the account's charge for that while it is attached.
+    bytes: usize,
+    memory: MemoryCharge,
+}
+
+impl AccountInterest {
+    fn charge(&mut self, access: &AccessTable) {
+        self.memory.set_in_steps(self.bytes, || Some(&access.accounts().get(self.number?)?.load));
+    }
 }
 
 #[derive(Debug)]
@@ -117,6 +130,19 @@ pub(super) fn is_optimistic(card: &Card) -> bool {
     matches!(card.settings.role, Role::OutboundGateway { is_interest_only: false, .. })
 }
 
+impl Local {
+    fn account_interest(&mut self, access: &AccessTable, slot: ConnSlot, name: &[u8]) -> &mut AccountInterest {
+        let neighbour = self.neighbour(slot);
+        let is_new = !neighbour.heard.accounts.contains_key(name);
+        let interest = neighbour.heard.account(name, &neighbour.card);
+        if is_new {
+            access.need(name);
+            interest.number = access.account_named(name);
+        }
+        interest
+    }
+}
+
 impl Shard {
     /// A neighbour wants something, or no longer does.
     pub(super) fn hear_interest<I: Io>(&mut self, io: &mut I, slot: ConnSlot, interest: &Interest<'_>) {
@@ -144,7 +170,21 @@ impl Shard {
         if weight > 0 && subject == OF_ACCOUNT || subject == MENTION {
             self.config.access.need(account);
         }
-        let known = self.account_interest(slot, account);
+        let config = &self.config;
+        let known = self.local.account_interest(&config.access, slot, account);
+        // The other connections are the operator's.
+        let is_of_tenant = card.side.is_leaf() && !card.settings.has_dialled;
+        if let Some(number) = known.number.filter(|_| is_of_tenant && weight > 0)
+            && known.bytes > config.budget.limit() / ASSURED_SHARE
+            && !config.budget.has_room_for_subscriptions(|| config.access.account(number).load.memory_bytes())
+        {
+            // Its clients would not hear of a refusal, and it would never repeat the subscription.
+            tracing::error!(
+                "{} - maximum subscriptions exceeded: its account has used up its part of memory_limit",
+                self.local.conns[slot].label()
+            );
+            return self.close(io, slot, CloseReason::MaximumSubscriptions);
+        }
         if known.mode == InterestMode::Optimistic && queue.is_none() {
             if weight > 0 {
                 known.refused.remove(subject);
@@ -165,21 +205,13 @@ impl Shard {
         if weights.is_empty() && !origin.is_empty() {
             known.origins.remove(origin);
         }
+        let bytes = interest_bytes(subject, queue, config.shards);
+        known.bytes = known.bytes + usize::from(weight > 0) * bytes - old.map_or(0, |_| bytes);
+        known.charge(&config.access);
         if let Some(number) = known.number {
             self.set_interest(number, &holder, &key, old.unwrap_or(0), weight);
             self.feed_all(slot);
         }
-    }
-
-    fn account_interest(&mut self, slot: ConnSlot, name: &[u8]) -> &mut AccountInterest {
-        let neighbour = self.local.neighbour(slot);
-        let is_new = !neighbour.heard.accounts.contains_key(name);
-        let interest = neighbour.heard.account(name, &neighbour.card);
-        if is_new {
-            self.config.access.need(name);
-            interest.number = self.config.access.account_named(name);
-        }
-        interest
     }
 
     fn break_loop<I: Io>(&mut self, io: &mut I, slot: ConnSlot, account: AccountNo) {
@@ -212,10 +244,10 @@ impl Shard {
     fn change_mode(&mut self, slot: ConnSlot, account: &[u8], change: impl FnOnce(&mut AccountInterest)) {
         let card = self.local.neighbour(slot).card.clone();
         if matches!(card.settings.role, Role::OutboundGateway { .. }) {
-            let mut interest = std::mem::take(self.account_interest(slot, account));
+            let mut interest = std::mem::take(self.local.account_interest(&self.config.access, slot, account));
             change(&mut interest);
             self.assume(&card, &mut interest);
-            *self.account_interest(slot, account) = interest;
+            *self.local.account_interest(&self.config.access, slot, account) = interest;
         }
     }
 
@@ -247,6 +279,7 @@ impl Shard {
             interest.number = self.config.access.account_named(name);
             let Some(number) = interest.number else { continue };
             interest.was_retired = false;
+            interest.charge(&self.config.access);
             for (origin, of_origin) in &mut interest.origins {
                 of_origin.holder = Holder::new(&card, Stake::Interest { origin: origin.clone() });
                 self.set_all(number, of_origin, |weight| (0, weight));
@@ -265,6 +298,7 @@ impl Shard {
 
     fn detach(&mut self, interest: &mut AccountInterest) {
         let Some(number) = interest.number.take() else { return };
+        interest.memory = MemoryCharge::default();
         for of_origin in interest.origins.values() {
             self.set_all(number, of_origin, |weight| (weight, 0));
         }

@@ -286,15 +286,10 @@ impl Account {
         is_watched || !self.index.is_empty() || self.interest.has_changes()
     }
 
-    /// A subscription has come or gone. The charge changes in steps, because all shards write to its counter.
+    /// A subscription has come or gone.
     pub(crate) fn charge_subscription(&mut self, facts: &AccountFacts, bytes: isize) {
-        const STEP_BYTES: usize = 64 << 10;
         self.subscription_bytes = self.subscription_bytes.checked_add_signed(bytes).expect("it was charged before");
-        self.memory.set(self.subscription_bytes / STEP_BYTES * STEP_BYTES, || Some(&facts.load));
-        if self.subscription_bytes == 0 {
-            // Even a charge of nothing would hold the account.
-            self.memory = MemoryCharge::default();
-        }
+        self.memory.set_in_steps(self.subscription_bytes, || Some(&facts.load));
     }
 
     /// What it shares with all accounts of its shard.
