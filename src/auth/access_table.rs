@@ -356,12 +356,13 @@ impl AccessTable {
         let (access, former) = (&options.access, before.trust.as_deref());
         let kept = former.filter(|_| self.has_options_of(before)).cloned();
         let mut trust = kept.unwrap_or_else(|| Trust::new(access, &self.resolved.wanted));
+        let now = unix_seconds(SystemTime::now());
         let tokens = if access.operators.resolves_later() {
             self.resolved.tokens.clone()
         } else {
-            Arc::new(access.operators.preload.iter().map(|(key, token)| (key.as_str().into(), token.clone())).collect())
+            Arc::new(self.resolved.in_memory(access, former, now))
         };
-        trust.update(access, &tokens, former, unix_seconds(SystemTime::now()), |name| self.number(name));
+        trust.update(access, &tokens, former, now, |name| self.number(name));
         trust
     }
 

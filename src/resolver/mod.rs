@@ -36,7 +36,7 @@ use crate::config::access::resolver::{self as config, Deletion, Kind};
 use crate::wire::jwt::claims::{Account, AccountLimits};
 use crate::wire::jwt::{self, Token, is_key, unix_seconds};
 
-pub(crate) use store::{Hash, Rejection};
+pub(crate) use store::{Hash, Rejection, check_push};
 
 /// A full resolver asks for a pack this soon after news, and then at gaps that double up to its interval.
 const SYNC_GAP_MIN: Duration = Duration::from_millis(250);

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant, SystemTime};
 use nkeys::KeyPairType;
 use sha2::{Digest as _, Sha256};
 
-use crate::auth::accounts::trust::AccountTokens;
+use crate::auth::accounts::trust::{AccountTokens, CLOCK_SKEW};
+use crate::config::Options;
 use crate::config::access::claims;
 use crate::config::access::operators::AccountToken;
 use crate::config::access::resolver::{Deletion, Directory, INTERVAL, Kind};
@@ -30,8 +31,6 @@ const DELETED: &str = ".jwt.deleted";
 const SUPERSEDED_MAX: usize = 64;
 /// So many accounts that are missing can be wanted.
 const MISSING_MAX: usize = 1 << 16;
-/// Seconds by which clocks may differ. An `iat` that is further in the future says nothing of the order of two JWTs.
-const CLOCK_SKEW: i64 = 60;
 
 /// SHA-256 of a JWT, or the exclusive or of those of several.
 pub(crate) type Hash = [u8; 32];
@@ -63,6 +62,24 @@ pub(crate) enum Rejection {
     Full,
     /// It is in force, and will be forgotten at a restart.
     Unsaved(String),
+}
+
+/// Whether a JWT is earlier than one with that `iat`. What was signed by a clock that is ahead must not keep a revocation out.
+fn is_earlier(token: &AccountToken, origin: Origin, issued_at: i64, now: i64) -> bool {
+    // The margin keeps two pushes of one wrong clock in their order.
+    let may_overrule = origin == Origin::Push && token.issued_at <= now + CLOCK_SKEW;
+    token.issued_at < issued_at && !(may_overrule && issued_at > now + 2 * CLOCK_SKEW)
+}
+
+/// Judges a push to the resolver `MEMORY`, which has no store.
+pub(crate) fn check_push(options: &Options, token: &AccountToken, in_force: &AccountToken) -> Result<(), Rejection> {
+    if !options.access.operators.keys().any(|key| key == token.issuer) {
+        return Err(Rejection::Untrusted);
+    }
+    if is_earlier(token, Origin::Push, in_force.issued_at, unix_seconds(SystemTime::now())) {
+        return Err(Rejection::Outdated);
+    }
+    claims::account(token).map(drop).map_err(Rejection::Invalid)
 }
 
 impl std::fmt::Display for Rejection {
@@ -459,13 +476,9 @@ impl Store {
         if !self.trusts(&token.issuer) {
             return Err(Rejection::Untrusted);
         }
-        // What was signed by a clock that is ahead must not keep a revocation out.
         let now = unix_seconds(SystemTime::now());
-        // The margin keeps two pushes of one wrong clock in their order.
-        let may_overrule = origin == Origin::Push && token.issued_at <= now + CLOCK_SKEW;
-        let precedes =
-            |issued_at: i64| token.issued_at < issued_at && !(may_overrule && issued_at > now + 2 * CLOCK_SKEW);
-        // Nor must it come back from another server, and undo one.
+        let precedes = |issued_at: i64| is_earlier(token, origin, issued_at, now);
+        // What was signed by a clock that is ahead must not come back from another server, and undo a revocation.
         let is_ahead = origin == Origin::Copy && token.issued_at > now + CLOCK_SKEW;
         let (kind, count) = (self.kind(), self.entries.len());
         let is_full = matches!(kind, Some(Kind::Full { .. }));

@@ -27,6 +27,8 @@ const EVERYBODY: &str = "*";
 /// Pairs of an import and an export that covers it, for one account. There is one for each import, unless wildcards of
 /// exports overlap; then there can be millions, and each change of the account or its exporters looks at them all.
 const COVERS_MAX: usize = 50_000;
+/// Seconds by which clocks may differ. An `iat` that is further in the future says nothing of the order of two JWTs.
+pub(crate) const CLOCK_SKEW: i64 = 60;
 
 /// The JWTs of accounts, by public key.
 pub(crate) type AccountTokens = BTreeMap<Arc<str>, AccountToken>;
@@ -34,9 +36,42 @@ pub(crate) type AccountTokens = BTreeMap<Arc<str>, AccountToken>;
 /// The accounts of a resolver that finds them while the server runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resolved {
+    /// With the resolver `MEMORY`, only what has just been pushed.
     pub(crate) tokens: Arc<AccountTokens>,
+    /// What that resolver was last configured with.
+    preload: Arc<AccountTokens>,
     /// The same for all tables of a server.
     pub(crate) wanted: Arc<WantedAccounts>,
+}
+
+impl Resolved {
+    /// The accounts of the resolver `MEMORY`. A push holds until `resolver_preload` gets a later JWT for its account, so that
+    /// a reload undoes no revocation.
+    pub(crate) fn in_memory(&mut self, access: &Access, before: Option<&Trust>, now: i64) -> AccountTokens {
+        let preload = access.operators.preload.iter().map(|(key, token)| (key.as_str().into(), token.clone()));
+        let former = std::mem::replace(&mut self.preload, Arc::new(preload.collect()));
+        let (pushed, mut tokens) = (std::mem::take(&mut self.tokens), AccountTokens::clone(&self.preload));
+        for (key, token) in &mut tokens {
+            let latest = pushed.get(key).or_else(|| Some(&before?.known(key)?.token));
+            let Some((push, former)) = latest.zip(former.get(key)) else { continue };
+            if push.text() == former.text() || push.text() == token.text() {
+                continue;
+            }
+            // A push from a clock that is far ahead must not keep the configuration out.
+            let is_outdated = token.issued_at < push.issued_at && push.issued_at <= now + CLOCK_SKEW;
+            if token.text() == former.text() {
+                token.clone_from(push);
+            } else if is_outdated {
+                tracing::warn!(
+                    "Account [{key}] of resolver_preload: a pushed JWT that was issued later stays in force"
+                );
+                token.clone_from(push);
+            } else if token.issued_at <= push.issued_at {
+                tracing::warn!("Account [{key}] of resolver_preload replaces a pushed JWT that was issued no earlier");
+            }
+        }
+        tokens
+    }
 }
 
 /// Whose users may log in.

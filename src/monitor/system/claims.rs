@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 use super::System;
 use super::subjects::{Topic, token};
+use crate::config::access::operators::AccountToken;
 use crate::config::access::resolver::Kind;
-use crate::resolver::{Question, Rejection, Resolver};
+use crate::resolver::{Question, Rejection, Resolver, check_push};
 use crate::shard::system::{Mail, Senders};
 use crate::wire::jwt::Token;
 use crate::wire::jwt::claims::{Account, Deletion};
@@ -42,8 +43,8 @@ pub(super) struct HeldAnswers {
 }
 
 /// The subjects that a resolver of the server with this id listens to.
-pub(super) fn subscriptions(resolver: &Resolver, id: &str) -> impl Iterator<Item = (String, Topic)> {
-    let (has_directory, is_full) = (resolver.kind().is_some(), matches!(resolver.kind(), Some(Kind::Full { .. })));
+pub(super) fn subscriptions(kind: Option<Kind>, id: &str) -> impl Iterator<Item = (String, Topic)> {
+    let (has_directory, is_full) = (kind.is_some(), matches!(kind, Some(Kind::Full { .. })));
     let all = [
         (true, "$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE".to_owned(), Claims::Update(Some(3))),
         (true, "$SYS.ACCOUNT.*.CLAIMS.UPDATE".to_owned(), Claims::Update(Some(2))),
@@ -88,12 +89,20 @@ impl Claims {
 impl System {
     /// Acts on a message for the resolver.
     pub(super) fn handle_claims(&mut self, what: Claims, mail: &Mail) {
-        let resolver = self.resolver.as_mut().expect("only a resolver has these subscriptions");
         let text = String::from_utf8_lossy(&mail.payload);
+        let named = if let Claims::Update(Some(index)) = what { Some(token(&mail.subject, index)) } else { None };
+        let Some(resolver) = &mut self.resolver else {
+            let answer = update(None, named, text.trim(), |token| self.push_to_memory(token));
+            return self.answer_change(&mail.reply, answer, false);
+        };
         match what {
-            Claims::Update(index) => {
-                let named = index.map(|index| token(&mail.subject, index));
-                let (answer, changes_account) = update(resolver, named, text.trim());
+            Claims::Update(_) => {
+                // Logins to a new account wait by themselves until it is in force.
+                let mut changes_account = false;
+                let answer = update(resolver.kind(), named, text.trim(), |token| {
+                    changes_account = resolver.get(&token.subject).is_some();
+                    resolver.push(token)
+                });
                 self.answer_change(&mail.reply, answer, changes_account);
             }
             Claims::Delete => {
@@ -120,6 +129,20 @@ impl System {
                 self.send(&mail.reply, b"", b"", b"");
             }
         }
+    }
+
+    /// Puts a JWT in force in place of one of `resolver_preload`. Gives `false` if that lacks the account.
+    fn push_to_memory(&mut self, token: AccountToken) -> Result<bool, Rejection> {
+        let Some(in_force) = self.facts.access.token(&token.subject) else { return Ok(false) };
+        check_push(&self.facts.options, &token, in_force)?;
+        let is_in_force = self.broker.set_accounts(Arc::new([(token.subject.as_str().into(), token)].into()));
+        self.follow_accounts();
+        Ok(is_in_force)
+    }
+
+    fn follow_accounts(&mut self) {
+        self.facts = Arc::new(self.reporter.source.facts());
+        self.review_audience();
     }
 
     fn answer_change(&mut self, reply: &[u8], mut answer: Value, is_held: bool) {
@@ -150,8 +173,7 @@ impl System {
             has_changed
         });
         if has_changed {
-            self.facts = Arc::new(self.reporter.source.facts());
-            self.review_audience();
+            self.follow_accounts();
         }
         if is_awaited {
             // The shard of each request has to have told the others of the subscription to its answer.
@@ -178,27 +200,29 @@ impl System {
     }
 }
 
-/// The answer to a push, and whether it has changed an account that was there before. Logins to a new one wait by
-/// themselves until it is in force.
-fn update(resolver: &mut Resolver, named: Option<String>, jwt: &str) -> (Value, bool) {
-    let cache = if matches!(resolver.kind(), Some(Kind::Cache { .. })) { " cache" } else { "" };
+/// The answer to a push.
+fn update(
+    kind: Option<Kind>,
+    named: Option<String>,
+    jwt: &str,
+    push: impl FnOnce(AccountToken) -> Result<bool, Rejection>,
+) -> Value {
+    let cache = if matches!(kind, Some(Kind::Cache { .. })) { " cache" } else { "" };
     let failed = format!("jwt update{cache} resulted in error");
     let token = match (Token::<Account>::decode(jwt), named) {
-        (Err(error), _) => return (failure(Some("n/a"), &failed, &error), false),
+        (Err(error), _) => return failure(Some("n/a"), &failed, &error),
         (Ok(token), Some(named)) if token.subject != named => {
-            return (failure(Some(&named), &failed, &"subject does not match jwt content"), false);
+            return failure(Some(&named), &failed, &"subject does not match jwt content");
         }
         (Ok(token), _) => Arc::new(token),
     };
     let key = token.subject.clone();
-    let was_there = resolver.get(&key).is_some();
-    let answer = match resolver.push(token) {
+    match push(token) {
         Ok(true) => success(Some(&key), &format!("jwt updated{cache}")),
         Ok(false) => success(Some(&key), &format!("jwt update{cache} skipped")),
         Err(rejection @ Rejection::Invalid(_)) => failure(Some(&key), "jwt validation failed", &rejection),
         Err(rejection) => failure(Some(&key), &failed, &rejection),
-    };
-    (answer, was_there)
+    }
 }
 
 fn delete(resolver: &mut Resolver, jwt: &str) -> Value {

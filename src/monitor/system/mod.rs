@@ -83,7 +83,7 @@ impl SystemThread {
     /// Starts the thread. When this returns, every shard has its subscriptions.
     pub(crate) fn start(reporter: Arc<Reporter>, broker: impl Broker, resolver: Option<Resolver>) -> io::Result<Self> {
         let facts = Arc::new(reporter.source.facts());
-        let (patterns, topics) = subjects::subscriptions(&facts.server_id, resolver.as_ref());
+        let (patterns, topics) = subjects::subscriptions(&facts, resolver.as_ref());
         let [(counts_changed, counts), (audience_changed, audience)] = [bounded(1), bounded(1)];
         let mailbox = Arc::new(Mailbox {
             account: facts.access.system_account(),

@@ -2,6 +2,7 @@
 
 use super::claims::{self, Claims};
 use super::options::{self, PageOptions};
+use crate::monitor::Facts;
 use crate::resolver::Resolver;
 use crate::shard::system::{COUNT_SUBSCRIBERS, Senders, counts_subjects};
 
@@ -89,8 +90,9 @@ pub(super) fn poll_inbox(id: &str, poll: impl std::fmt::Display) -> String {
     format!("$SYS._INBOX.{id}.{poll}")
 }
 
-/// The patterns of the server with this id, and what each is for.
-pub(super) fn subscriptions(id: &str, resolver: Option<&Resolver>) -> (Vec<(String, Senders)>, Vec<Topic>) {
+/// The patterns of this server, and what each is for.
+pub(super) fn subscriptions(facts: &Facts, resolver: Option<&Resolver>) -> (Vec<(String, Senders)>, Vec<Topic>) {
+    let id = &*facts.server_id;
     let mut all = vec![
         ("$SYS.REQ.SERVER.PING".to_owned(), Topic::Service(Service::Statistics)),
         ("$SYS.REQ.SERVER.PING.IDZ".to_owned(), Topic::Identity),
@@ -116,7 +118,9 @@ pub(super) fn subscriptions(id: &str, resolver: Option<&Resolver>) -> (Vec<(Stri
             services.iter().map(|(name, what)| (format!("$SYS.REQ.{kind}.{whom}.{name}"), Topic::Service(*what))),
         );
     }
-    all.extend(resolver.into_iter().flat_map(|resolver| claims::subscriptions(resolver, id)));
+    if facts.options.access.operators.resolver().is_some() {
+        all.extend(claims::subscriptions(resolver.and_then(Resolver::kind), id));
+    }
     all.into_iter().map(|(pattern, topic)| ((pattern, topic.senders()), topic)).unzip()
 }
 

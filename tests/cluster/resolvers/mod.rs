@@ -5,6 +5,7 @@ mod fields;
 mod first_requests;
 mod lookups;
 mod pushes;
+mod reloads;
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
