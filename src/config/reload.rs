@@ -58,6 +58,10 @@ pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloa
         let KeyChange { field, old: old_value, new: new_value, .. } = change;
         let is_live = match change.key {
             "no_auth_user" => closes_to_strangers(old, new),
+            "resolver" => {
+                let [old, new] = [old, new].map(|options| options.access.operators.resolver());
+                old.zip(new).is_some_and(|(old, new)| old.can_become(&new))
+            }
             "store_dir" => old.jetstream.is_none() || new.jetstream.is_none(),
             _ => change.reload == Reload::Live,
         };

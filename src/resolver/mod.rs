@@ -153,14 +153,24 @@ impl Resolver {
         Ok(Some(resolver))
     }
 
-    /// Reads directory, `resolver_preload` and certificates again, and has other servers or the web server asked anew.
+    /// Reads settings, directory, `resolver_preload` and certificates again, and has other servers or the web server asked anew.
     ///
     /// # Errors
     /// The directory or the certificates cannot be read. What the resolver had stays.
     pub(crate) fn reload(&mut self, options: &Options) -> Result<(), String> {
         let (operators, now) = (&options.access.operators, Instant::now());
-        if let Some(fetcher) = &mut self.fetcher {
-            fetcher.load_tls(operators.resolver_tls.as_ref()).map_err(|error| format!("resolver_tls: {error}"))?;
+        match (operators.resolver(), &mut self.fetcher) {
+            (Some(config::Resolver::Url(url)), Some(fetcher)) => {
+                fetcher
+                    .configure(url, operators.resolver_tls.as_ref())
+                    .map_err(|error| format!("resolver_tls: {error}"))?;
+            }
+            (Some(config::Resolver::Directory(directory)), None) => {
+                self.timeout = directory.timeout;
+                self.store.configure(directory);
+            }
+            // The JWT of the operator has ceased to name a URL.
+            _ => return Err("the resolver is gone from the configuration".to_owned()),
         }
         // Another cluster sees that some server here listens in an account, and cannot wait until the leader does.
         if options.jetstream.is_some() && options.gateway.is_some() {

@@ -191,6 +191,11 @@ impl Store {
         }
     }
 
+    /// Takes other settings for the same directory.
+    pub(super) fn configure(&mut self, directory: Directory) {
+        self.directory = Some(directory);
+    }
+
     pub(super) fn kind(&self) -> Option<Kind> {
         Some(self.directory.as_ref()?.kind)
     }

@@ -49,12 +49,12 @@ impl Fetcher {
         Ok(Self { base, tls: None, jobs, fetched })
     }
 
-    /// Reads certificates for the requests from now on. A URL without TLS needs them only after a redirect.
+    /// Takes the URL and reads certificates for the requests from now on. A URL without TLS needs them only after a redirect.
     ///
     /// # Errors
     /// They cannot be used; the ones before stay.
-    pub(super) fn load_tls(&mut self, options: Option<&TlsOptions>) -> Result<(), LoadError> {
-        let is_secure = self.base.expose().starts_with("https");
+    pub(super) fn configure(&mut self, base: Secret, options: Option<&TlsOptions>) -> Result<(), LoadError> {
+        let is_secure = base.expose().starts_with("https");
         let context = match options.or(is_secure.then(TlsOptions::default).as_ref()).map(ClientContext::load) {
             Some(Err(error)) if !is_secure => {
                 tracing::warn!("resolver_tls cannot be used, so no redirect to HTTPS is followed: {error}");
@@ -63,7 +63,7 @@ impl Fetcher {
             }
             context => context,
         };
-        self.tls = context.transpose()?.map(Arc::new);
+        (self.tls, self.base) = (context.transpose()?.map(Arc::new), base);
         self.tls.iter().flat_map(|tls| &tls.warnings).for_each(|warning| tracing::warn!("{warning}"));
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Where the JWTs of accounts come from: the key `resolver`.
 
+use std::mem::discriminant;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +30,18 @@ pub(crate) enum Resolver {
     Url(Secret),
     /// A directory, and other servers.
     Directory(Directory),
+}
+
+impl Resolver {
+    /// Whether a reload can make it `other`. Its type decides what the server subscribes to, and its directory what it has.
+    pub(crate) fn can_become(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Directory(old), Self::Directory(new)) => {
+                old.path == new.path && discriminant(&old.kind) == discriminant(&new.kind)
+            }
+            _ => discriminant(self) == discriminant(other),
+        }
+    }
 }
 
 /// A resolver that keeps JWTs in files.

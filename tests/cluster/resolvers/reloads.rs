@@ -6,7 +6,7 @@ use serde_json::json;
 use super::Realm;
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::Site;
-use crate::support::side_by_side;
+use crate::support::{PATIENCE, side_by_side, wait_until};
 
 #[test]
 fn a_push_replaces_a_preloaded_account_until_that_changes() {
@@ -38,4 +38,18 @@ fn a_push_replaces_a_preloaded_account_until_that_changes() {
         site.reload(&text(&realm.account(&account, &json!({}))));
         realm.log_in(&site.server, &account);
     });
+}
+
+#[test]
+fn a_reload_changes_the_settings_of_a_resolver_but_not_its_type() {
+    let (realm, account) = (Realm::new(), KeyPair::new_account());
+    let site = Site::start(Leat(1), &realm.text("type: full", ""));
+    let mut admin = realm.admin(&site.server);
+    realm.push(&mut admin, &realm.account(&account, &json!({})));
+    let mut deletes = || admin.insist("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account))["error"].is_null();
+    assert!(!deletes());
+    assert!(site.try_reload(&realm.text("type: cache", "")).contains("not supported for AccountResolver"));
+    site.reload(&realm.text("type: full, allow_delete: true, interval: \"5s\"", ""));
+    wait_until("it deletes", PATIENCE, deletes);
+    realm.expect_refused(&site.server, &account);
 }
