@@ -34,10 +34,19 @@ pub(in crate::jetstream::home) type FastBatches = HashMap<Box<[u8]>, FastBatch, 
 pub(in crate::jetstream::home) struct FastBatch {
     /// The number of the last message that was looked at.
     last: u64,
+    acknowledged: u64,
     flow: u64,
     /// The number that the stream has given last.
     stored: u64,
     pub(super) active_at: Tick,
+}
+
+impl FastBatch {
+    /// The answer that lets its publisher send more.
+    fn acknowledge(&mut self) -> String {
+        self.acknowledged = self.last - self.last % self.flow;
+        format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, self.acknowledged, self.flow)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +129,8 @@ impl Home {
             return Ok(());
         };
         let is_new = known.is_none();
-        let mut batch = known.unwrap_or(FastBatch { last: 0, flow: part.flow, stored: 0, active_at: Tick::MIN });
+        let mut batch =
+            known.unwrap_or(FastBatch { last: 0, acknowledged: 0, flow: part.flow, stored: 0, active_at: Tick::MIN });
         let expected = batch.last + 1;
         let is_ping = part.operation == Operation::Ping;
         let begins_again = !is_new && part.operation == Operation::Start;
@@ -129,7 +139,7 @@ impl Home {
         let is_known = !is_ping && part.operation != Operation::End && part.number < expected;
         let mut said: Vec<(Pending, String)> = Vec::new();
         if is_new && part.operation == Operation::Start && !entry.config.no_ack {
-            said.push((Pending::NONE, format!(r#"{{"type":"ack","seq":0,"msgs":{}}}"#, batch.flow)));
+            said.push((Pending::NONE, batch.acknowledge()));
         }
         if has_gap {
             let behind = part.number + u64::from(is_ping);
@@ -140,8 +150,7 @@ impl Home {
             // What came before counts.
         } else if is_ping {
             batch.last = batch.last.max(part.number);
-            let told = batch.last - batch.last % batch.flow;
-            said.push((latest(context, of), format!(r#"{{"type":"ack","seq":{told},"msgs":{}}}"#, batch.flow)));
+            said.push((latest(context, of), batch.acknowledge()));
         } else if is_known {
             is_over = part.operation == Operation::Commit;
         } else if part.operation == Operation::End {
@@ -156,11 +165,9 @@ impl Home {
                 Ok((admitted, _)) => {
                     (batch.last, batch.stored) = (part.number, admitted.seq);
                     is_over = part.operation == Operation::Commit;
-                    if !is_over && part.number.is_multiple_of(batch.flow) {
-                        said.push((
-                            latest(context, of),
-                            format!(r#"{{"type":"ack","seq":{},"msgs":{}}}"#, batch.last, batch.flow),
-                        ));
+                    // The message that was due an acknowledgement may have been lost or refused.
+                    if !is_over && batch.last >= batch.acknowledged + batch.flow {
+                        said.push((latest(context, of), batch.acknowledge()));
                     }
                 }
                 Err(Objection::Later) => return Err(Undecided),
