@@ -420,11 +420,6 @@ KNOWN = [
         ),
     ),
     Known(
-        "a purge beyond the last message forgets its id",
-        OUTCOME,
-        lambda case: case.leat.startswith("10070 wrong last msg ID:  ") and case.after("STREAM.PURGE", "seq"),
-    ),
-    Known(
         "new filters then bring earlier messages",
         DELIVERIES,
         lambda case: (

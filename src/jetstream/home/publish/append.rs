@@ -110,7 +110,9 @@ impl Home {
             self.grown.push(of);
         }
         let with_id = all.last().filter(|last| last.id.is_some());
-        entry.note_last_id(with_id.and_then(|last| header_value(last.headers, "Nats-Msg-Id")));
+        if !matches!(origin, Origin::Gap) {
+            entry.note_last_id(with_id.and_then(|last| header_value(last.headers, "Nats-Msg-Id")));
+        }
         if !planned.is_empty() {
             planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
             entry.schedules.await_next(context.now, &mut self.leader.timers, of);

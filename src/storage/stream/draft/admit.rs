@@ -164,7 +164,11 @@ impl Decider<'_> {
         } else {
             draft.doomed.insert_range(skipped);
         }
-        (draft.last, draft.last_time, draft.last_id) = (seq, Some(time), message.id);
+        (draft.last, draft.last_time) = (seq, Some(time));
+        // Numbers that no message has come for leave the last id, until a restart, as on nats-server.
+        if !message.subject.is_empty() {
+            draft.last_id = message.id;
+        }
         if let Some(id) = message.id.filter(|_| draft.config.duplicate_window > 0) {
             draft.ids.insert(id, (seq, time));
         }
