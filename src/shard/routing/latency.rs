@@ -39,6 +39,8 @@ const HEADER_BYTES_MAX: usize = 2 << 10;
 /// How long the other half is waited for behind the answer, nanoseconds. A leafnode sends none unless it shares the
 /// system account.
 const HALF_TIME: u64 = 1_000_000_000;
+/// How often the requestor of an open measurement is looked for, nanoseconds.
+const CHECK_TIME: u64 = 500_000_000;
 
 /// Header fields by their names as Go's `net/http` spells them.
 type Fields = BTreeMap<String, Vec<String>>;
@@ -69,7 +71,9 @@ struct Measurement {
     /// When it came, by the calendar and in nanoseconds of the shared clock.
     start: SystemTime,
     started: u64,
+    /// When it is looked at next, and when the service has timed out.
     deadline: u64,
+    timeout: u64,
     /// The answer has come from another server: after how long, and over which link.
     relayed: Option<(u64, Asker)>,
     half: Option<Box<Half>>,
@@ -218,6 +222,7 @@ impl Shard {
         let is_drawn = settings.sampling.is_some_and(|percent| self.rng.u8(..100) < percent);
         let header = if is_drawn { Some(Fields::new()) } else { sampled_by(&message.body()[..message.header_bytes]) };
         let Some(header) = header else { return false };
+        let timeout = self.now.saturating_add(crate::shard::nanos(service.response_time));
         let measurement = Measurement {
             exporter: service.to,
             settings: settings.clone(),
@@ -226,7 +231,8 @@ impl Shard {
             inbox: (asking, message.reply().into()),
             start: SystemTime::now(),
             started: self.now,
-            deadline: self.now.saturating_add(crate::shard::nanos(service.response_time)),
+            deadline: timeout.min(self.now + CHECK_TIME),
+            timeout,
             relayed: None,
             half: None,
         };
@@ -295,7 +301,12 @@ impl Shard {
             let ending = match measurement.relayed.take() {
                 Some((elapsed, link)) => Ending::Answered(elapsed, Half::new(link, elapsed)),
                 None if self.is_requestor_gone(&measurement) => Ending::RequestorGone,
-                None => Ending::TimedOut,
+                None if measurement.timeout <= self.now => Ending::TimedOut,
+                None => {
+                    measurement.deadline = measurement.timeout.min(self.now + CHECK_TIME);
+                    self.local.latencies.keep(id, measurement);
+                    continue;
+                }
             };
             self.conclude(&measurement, &ending);
         }

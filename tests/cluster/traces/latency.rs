@@ -81,8 +81,6 @@ fn each_ending_of_a_request_has_its_document() {
         }
         send(&mut requestor, "all.a inbox", &[]);
         requestor.send("UNSUB 0\r\n");
-        requestor.expect_nothing();
-        answer(&mut responder);
         outcomes.push(result(&mut listener));
         outcomes
     });
