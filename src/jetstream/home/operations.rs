@@ -262,6 +262,7 @@ forward! {
     fn hold(of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold>;
     fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
     fn frees_as_much(of: Incarnation, message: &Inbound<'_>) -> bool;
+    fn foresee(now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<bool, RefusalReason>;
     fn grows_indexes(now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool;
     fn last_on(of: Incarnation, subject: &[u8]) -> Option<u64>;
     fn first_match(of: Incarnation, filter: &[u8], from: &mut u64) -> Search;

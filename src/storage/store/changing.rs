@@ -217,6 +217,16 @@ impl Store {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
     }
 
+    /// Whether a message would be a duplicate, or why its stream would refuse it whatever room there is.
+    pub(crate) fn foresee(
+        &mut self,
+        now: &Clock,
+        of: Incarnation,
+        message: &Inbound<'_>,
+    ) -> Result<bool, RefusalReason> {
+        self.streams.get_mut(&of).map_or(Ok(false), |slot| slot.draft.on(&slot.stream).foresee(now, message))
+    }
+
     /// Whether storing a message would make the indexes of its stream take more memory.
     pub(crate) fn grows_indexes(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))

@@ -257,3 +257,20 @@ async fn a_client_library_gets_a_compressed_event() {
     flate2::read::GzDecoder::new(&event.payload[..]).read_to_string(&mut text).expect("gzip");
     assert_eq!(records(&serde_json::from_str(&text).expect("JSON"))[1]["to"], "plain");
 }
+
+#[test]
+fn a_message_that_is_only_traced_shows_duplicates_and_wrong_expectations() {
+    let outcomes = compare(|Site { server, .. }| {
+        let mut api = JsApi::new(server.user("A"));
+        api.create_stream("S", &json!({"subjects": ["kept"]}));
+        let mut sender = client(server, 0, "A", "sender", &["trace"]);
+        send(&mut sender, "kept trace", &["Nats-Msg-Id: 1"]);
+        sender.next_msg();
+        let names = ["Msg-Id", "Expected-Last-Msg-Id", "Expected-Last-Subject-Sequence"];
+        let fields = names.iter().flat_map(|name| [1, 2].map(|value| format!("Nats-{name}: {value}")));
+        let events = Vec::from_iter(fields.flat_map(|field| trace(&mut sender, "kept", &[ONLY[0], ONLY[1], &field])));
+        assert_eq!(api.messages("S"), 1);
+        events.iter().map(|event| records(event)[1]["error"].is_string().into()).collect()
+    });
+    assert_eq!(outcomes, [true, false, false, true, false, true]);
+}

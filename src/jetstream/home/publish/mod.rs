@@ -30,6 +30,9 @@ use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
 use crate::wire::headers::header_value;
 
+/// What a trace says of a message whose id is known.
+const DUPLICATE: &str = "msgid is duplicate";
+
 /// A publish that cannot be decided yet.
 #[derive(Debug)]
 pub(super) struct WaitingPublish {
@@ -171,31 +174,34 @@ impl Home {
         }
     }
 
-    /// What a stream would make of a message, as far as its settings and its last sequence number decide that.
+    /// What a stream would make of a message, as far as it can tell at once.
     pub(in crate::jetstream) fn foresee(
         &self,
         context: &mut Context<'_>,
         of: Incarnation,
         mail: &ServiceMessage<'_>,
     ) -> Option<StreamOutcome> {
-        let (entry, last) = (self.streams.get(&of)?, context.store.draft(of)?.last_seq());
+        let entry = self.streams.get(&of).filter(|_| context.store.draft(of).is_some())?;
         let mapped = entry.mapped(mail.subject, context.random);
         let publish = Publish { subject: mapped.as_deref().unwrap_or(mail.subject), ..Publish::from(mail) };
         let said = PublishHeaders::parse(publish.headers);
         let inbound =
             entry.early_error(&publish, &said).map_or_else(|| entry.inbound(context, of, &publish, &said), Err);
         let (nointerest, error) = match inbound {
-            Err(error) => (false, Some(error)),
-            Ok(_) if said.expected_last_seq.is_some_and(|expected| expected != last) => {
-                (false, Some(ApiError::wrong_last_sequence(last)))
-            }
-            Ok((message, objection)) => (message.unwanted, objection),
+            Err(error) => (false, Some(error.description)),
+            Ok((message, objection)) => match context.store.foresee(context.now, of, &message) {
+                Ok(true) => (false, Some(DUPLICATE.into())),
+                Ok(false) | Err(RefusalReason::Unsettled | RefusalReason::BadSubject) => {
+                    (message.unwanted, objection.map(|error| error.description))
+                }
+                Err(why) => (false, Some(self.refusal(context, of, why).description)),
+            },
         };
         Some(StreamOutcome {
             stream: entry.config.name.to_string(),
             subject: Some(String::from_utf8_lossy(publish.subject).into_owned()),
             nointerest,
-            error: error.map(|error| error.description.into_owned()),
+            error: error.map(Into::into),
         })
     }
 
@@ -230,7 +236,7 @@ impl Home {
         }
         match self.store_one(context, of, publish) {
             Ok((Admitted { seq, after, duplicate: true, .. }, _)) => {
-                self.leader.refusal = Some("msgid is duplicate".into());
+                self.leader.refusal = Some(DUPLICATE.into());
                 self.acknowledge(context, of, publish, seq, after, b",\"duplicate\": true}");
             }
             Ok((Admitted { seq, after, .. }, None)) => self.acknowledge(context, of, publish, seq, after, b"}"),

@@ -2,7 +2,7 @@
 
 use super::queue::Subject;
 use super::*;
-use crate::base::subject::SubjectList;
+use crate::base::subject::{SubjectList, has_wildcard};
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::dedup::DISTANCE_MAX;
 
@@ -96,6 +96,13 @@ impl Decider<'_> {
         let stamp = Stamp { seq: self.draft.last + 1, time: self.time(now.time()) };
         let outcome = self.append(stamp, messages, None, recorder);
         outcome.map_err(|why| BatchRefused { index: 0, refused: self.draft.refused(why) })
+    }
+
+    /// Whether a message would be a duplicate, or what it expects in vain. Nothing is searched for or read.
+    pub(crate) fn foresee(&mut self, now: &Clock, message: &Inbound<'_>) -> Result<bool, RefusalReason> {
+        let mut probe = Inbound { unwanted: true, ..*message };
+        probe.checks.last_subject_seq.take_if(|expected| has_wildcard(expected.filter));
+        self.check(now, &probe, None).map(|passed| matches!(passed, Passed::Duplicate { .. }))
     }
 
     /// Timestamps never go back within a stream.
