@@ -166,6 +166,8 @@ pub struct Config {
     pub has_other_servers: bool,
     /// By which streams are placed on this server.
     pub server_tags: Vec<String>,
+    /// For the events of traces.
+    pub server_metadata: std::collections::BTreeMap<String, String>,
     /// How many shards there are.
     pub shards: u16,
     /// The memory of the process: the same one for all shards, and after each reload.
@@ -207,6 +209,7 @@ impl Config {
             proxy_protocol: options.proxy_protocol,
             no_fast_producer_stall: options.no_fast_producer_stall,
             server_tags: options.server_tags.clone(),
+            server_metadata: options.server_metadata.iter().cloned().collect(),
             access,
             info,
             rates: Arc::new(options.rates.clone()),

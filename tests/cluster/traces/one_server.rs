@@ -274,3 +274,14 @@ fn a_message_that_is_only_traced_shows_duplicates_and_wrong_expectations() {
     });
     assert_eq!(outcomes, [true, false, false, true, false, true]);
 }
+
+#[test]
+fn an_event_describes_its_server() {
+    side_by_side([Leat(1), Reference], |kind| {
+        let (site, _store) = start(kind, "server_metadata { rack: r7 }");
+        let mut sender = client(&site.server, 0, "A", "sender", &["trace"]);
+        send(&mut sender, "plain", ONLY);
+        let server = &document(&sender.next_msg())["server"];
+        assert!(server["metadata"]["rack"] == "r7" && server["flags"].as_u64().unwrap() & 1 == 1, "{server}");
+    });
+}

@@ -127,7 +127,11 @@ struct Server<'a> {
     ver: &'static str,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     tags: &'a [String],
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: &'a BTreeMap<String, String>,
     jetstream: bool,
+    /// What the server can do: 1 is JetStream.
+    flags: u32,
     time: String,
 }
 
@@ -222,7 +226,9 @@ impl Trace {
             domain: info.domain.as_deref(),
             ver: COMPATIBLE_WITH,
             tags: &config.server_tags,
+            metadata: &config.server_metadata,
             jetstream: info.jetstream,
+            flags: info.jetstream.into(),
             time: timestamp(SystemTime::now()),
         };
         let mut document = Document { server, request, hops: (hops > 0).then_some(hops), events };
