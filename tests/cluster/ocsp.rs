@@ -125,3 +125,27 @@ fn a_revocation_in_the_cache_of_the_reference_holds_until_it_is_taken_back() {
     responder.answer(Answer::Timed { age: 50, lifetime: 3600 });
     assert_eq!(get_in(&site), [true, true]);
 }
+
+#[test]
+fn the_system_account_hears_of_a_revoked_peer() {
+    let responder = Responder::start();
+    responder.issue("revoked", |_| ());
+    responder.revoke("revoked");
+    let tls = |name| responder.tls(name, "verify: true, ocsp_peer { verify: true, ca_timeout: 9 }");
+    let events = side_by_side([Leat(1), Reference], |kind| {
+        let address = format!("127.0.0.1:{}", free_port());
+        let accounts = "accounts { SYS { users: [{user: SYS, password: x}] } }, system_account: SYS";
+        let hub = Site::start(kind, &format!("{accounts}\nleafnodes {{ listen: {address:?}\n{} }}", tls("server")));
+        let mut listener = hub.server.user("SYS");
+        listener.subscribe("$SYS.SERVER.*.OCSP.>", "1");
+        let remote = format!("{{ url: \"nats-leaf://{address}\"\n{} }}", tls("revoked"));
+        let _leaf = Site::start(Leat(1), &format!("leafnodes {{ remotes: [ {remote} ] }}"));
+        ["PEER.LINK.INVALID", "PEER.CONN.REJECT"].map(|end| {
+            let message = listener.next_msg();
+            let event: serde_json::Value = message.text().parse().expect("JSON");
+            assert!(message.subject.ends_with(end) && event["reason"].is_string(), "{message:?}");
+            ["type", "kind", "peer", "link"].map(|name| event[name].clone())
+        })
+    });
+    assert_eq!(events[0], events[1]);
+}

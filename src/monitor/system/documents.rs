@@ -15,6 +15,7 @@ use crate::monitor::go_json::{self, is_default};
 use crate::monitor::pages::accstatz::{AccountStat, Amount};
 use crate::monitor::pages::routez::Rules;
 use crate::shard::snapshot::ConnSnapshot;
+use crate::wire::tls::ocsp::{CertificateInfo, PeerRefusal};
 
 /// A document on one line.
 pub(super) fn text(document: &impl Serialize) -> Vec<u8> {
@@ -149,6 +150,34 @@ impl<'a> ConnDocument<'a> {
             client,
             end,
         }
+    }
+}
+
+/// The event of a peer that OCSP has refused, or of the certificate in its chain that is the cause.
+#[derive(Serialize)]
+pub(super) struct OcspDocument<'a> {
+    #[serde(flatten)]
+    head: Head,
+    #[serde(skip_serializing_if = "is_default")]
+    kind: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    link: Option<&'a CertificateInfo>,
+    peer: &'a CertificateInfo,
+    reason: &'a str,
+}
+
+impl<'a> OcspDocument<'a> {
+    pub(super) fn of_peer(server: Origin, PeerRefusal { kind, peer, reason, .. }: &'a PeerRefusal) -> Self {
+        Self { head: Head::new("ocsp_peer_reject", server), kind, link: None, peer, reason }
+    }
+
+    pub(super) fn of_link(
+        server: Origin,
+        peer: &'a CertificateInfo,
+        link: &'a CertificateInfo,
+        reason: &'a str,
+    ) -> Self {
+        Self { head: Head::new("ocsp_peer_link_invalid", server), kind: "", link: Some(link), peer, reason }
     }
 }
 

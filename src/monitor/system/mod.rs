@@ -24,7 +24,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError
 use serde::Serialize;
 
 use self::claims::HeldAnswers;
-use self::documents::{ConnDocument, Origin};
+use self::documents::{ConnDocument, OcspDocument, Origin};
 use self::reports::Schedule;
 use self::servers::Servers;
 use self::subjects::Topic;
@@ -173,6 +173,7 @@ impl System {
                 let document = documents::text(&ConnDocument::new(self.origin(), &conn, &user, reason.as_deref()));
                 self.post(Letter::publication(account, &subject), b"", &document);
             }
+            self.advise_ocsp_refusal();
             match signals.announced.try_recv() {
                 Ok((Announcement::Reloaded, _)) => self.follow_reload(),
                 Ok((Announcement::AccountsChanged, _)) => self.review_audience(),
@@ -205,6 +206,17 @@ impl System {
         }
     }
 
+    fn advise_ocsp_refusal(&mut self) {
+        let Ok(refusal) = self.facts.ocsp_cache.refusals.receiver.try_recv() else { return };
+        let prefix = format!("$SYS.SERVER.{}.OCSP.PEER", self.facts.server_id);
+        if let Some((link, reason)) = &refusal.link {
+            let document = OcspDocument::of_link(self.origin(), &refusal.peer, link, reason);
+            self.publish(format!("{prefix}.LINK.INVALID"), &document);
+        }
+        let document = OcspDocument::of_peer(self.origin(), &refusal);
+        self.publish(format!("{prefix}.CONN.REJECT"), &document);
+    }
+
     fn follow_reload(&mut self) {
         // Those of this round may have been read before the announcement was made.
         self.facts = Arc::new(self.reporter.source.facts());
@@ -223,6 +235,7 @@ impl System {
         select.recv(self.mailbox.reports.waiting());
         select.recv(self.mailbox.jwts.waiting());
         select.recv(self.mailbox.events.waiting());
+        select.recv(&self.facts.ocsp_cache.refusals.receiver);
         self.resolver.iter().for_each(|resolver| resolver.watch(&mut select));
         if self.schedule.takes_changes() {
             select.recv(&signals.counts);

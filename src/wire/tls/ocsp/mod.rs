@@ -8,11 +8,13 @@ mod inherited;
 mod options;
 mod peers;
 mod query;
+mod refusals;
 mod staple;
 
 pub(crate) use inherited::Inherited;
 pub(crate) use options::{CacheOptions, PeerOptions, StaplingMode, StaplingOptions};
 pub(crate) use peers::{Cache, Entry, Failure, PeerCheck};
 pub(crate) use query::{Query, Response, Status};
+pub(crate) use refusals::{CertificateInfo, PeerRefusal, PeerRefusals};
 pub(super) use staple::check_staple;
 pub(crate) use staple::{OwnCertificate, Staple};

@@ -11,7 +11,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest, Sha256};
 
 use super::query::responders;
-use super::{CacheOptions, Inherited, PeerOptions, Query, Response, Status};
+use super::{CacheOptions, Inherited, PeerOptions, PeerRefusals, Query, Response, Status};
 use crate::wire::tls::chain::{Purpose, Verifier};
 use crate::wire::tls::link::Link;
 
@@ -23,6 +23,8 @@ const ENTRIES_MAX: usize = 1 << 16;
 pub(crate) struct PeerCheck {
     pub(crate) options: PeerOptions,
     pub(crate) cache: Cache,
+    /// What events call such a connection.
+    pub(crate) kind: &'static str,
     paths: Arc<Verifier>,
     purpose: Purpose,
     /// Set if it stands in for a staple, with the responders that replace the certificate's. Then the peer's own
@@ -33,7 +35,7 @@ pub(crate) struct PeerCheck {
 impl PeerCheck {
     /// The check of `ocsp_peer`.
     pub(in crate::wire::tls) fn new(options: PeerOptions, paths: Arc<Verifier>, purpose: Purpose) -> Self {
-        Self { options, cache: Cache::default(), paths, purpose, for_staple: None }
+        Self { options, cache: Cache::default(), kind: "", paths, purpose, for_staple: None }
     }
 
     /// The check of a server that dials this one, and could not staple.
@@ -68,6 +70,7 @@ impl PeerCheck {
 pub(crate) struct Cache {
     pub(crate) options: CacheOptions,
     pub(crate) inherited: Option<Arc<Inherited>>,
+    pub(crate) refusals: PeerRefusals,
     entries: Arc<Mutex<HashMap<[u8; 32], SharedEntry>>>,
     hits: Arc<AtomicU64>,
     misses: Arc<AtomicU64>,

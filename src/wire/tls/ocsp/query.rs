@@ -31,6 +31,7 @@ const SHA_256: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.16.840.1.101.3
 /// The question whether a certificate is revoked.
 #[derive(Debug)]
 pub(crate) struct Query {
+    pub(crate) certificate: Vec<u8>,
     /// Whom the certificate names.
     pub(crate) subject: String,
     /// URLs of those who can tell.
@@ -75,6 +76,7 @@ impl Query {
         let request =
             OcspRequest { tbs_request: TbsRequest { request_list, ..TbsRequest::default() }, optional_signature: None };
         Ok(Self {
+            certificate: certificate.der.to_vec(),
             subject: Subject::of(certificate.certificate.subject()).to_string().replace(char::is_control, " "),
             responders: if urls.is_empty() { responders(&certificate) } else { urls.to_vec() },
             request: request.to_der().map_err(unfit)?,

@@ -95,7 +95,7 @@ impl Ocsp {
         if self.staple(context.certificates(), tls, kind)? && kind != Kind::Client {
             context.demand_status(&self.options.urls);
         }
-        self.share_cache(&mut context.peer_checks);
+        self.share_cache(&mut context.peer_checks, kind);
         Ok(context)
     }
 
@@ -108,7 +108,7 @@ impl Ocsp {
         if self.staple(context.certificates(), tls, kind)? {
             context.demand_staple(kind.name());
         }
-        self.share_cache(&mut context.peer_checks);
+        self.share_cache(&mut context.peer_checks, kind);
         Ok(context)
     }
 
@@ -144,9 +144,9 @@ impl Ocsp {
         }
     }
 
-    fn share_cache(&self, checks: &mut [PeerCheck]) {
+    fn share_cache(&self, checks: &mut [PeerCheck], kind: Kind) {
         for check in checks {
-            check.cache = self.cache.clone();
+            (check.cache, check.kind) = (self.cache.clone(), kind.name());
             check.cache.inherited.clone_from(self.cache_file.get_or_init(|| read_cache_file(&self.cache.options)));
         }
     }

@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::task::spawn_blocking;
 
 use super::{responder, save};
-use crate::wire::tls::ocsp::{Entry, Failure, PeerCheck, Query, Response, Status};
+use crate::wire::tls::ocsp::{CertificateInfo, Entry, Failure, PeerCheck, PeerRefusal, Query, Response, Status};
 
 /// Applies the checks of a context to the certificates that a peer has presented.
 ///
@@ -18,7 +18,13 @@ use crate::wire::tls::ocsp::{Entry, Failure, PeerCheck, Query, Response, Status}
 /// The peer is refused; the log has a warning that says why.
 pub(crate) async fn check_peer(checks: &[PeerCheck], presented: Option<&[CertificateDer<'_>]>) -> io::Result<()> {
     for check in checks {
-        let refused = || Err(io::Error::other(format!("{} not OCSP valid", check.peer())));
+        let refused = |link| {
+            let reason = format!("{} not OCSP valid", check.peer());
+            if let Some(peer) = presented.and_then(|chain| CertificateInfo::of(chain.first()?)) {
+                check.cache.refusals.push(PeerRefusal { kind: check.kind, peer, reason: reason.clone(), link });
+            }
+            Err(io::Error::other(reason))
+        };
         let queries = match check.queries(presented.unwrap_or_default()) {
             Ok(queries) => queries,
             Err(reason) => {
@@ -26,14 +32,14 @@ pub(crate) async fn check_peer(checks: &[PeerCheck], presented: Option<&[Certifi
                 if check.options.warn_only {
                     continue;
                 }
-                return refused();
+                return refused(None);
             }
         };
         for query in &queries {
             let Err(reason) = judge(check, query).await else { continue };
             tracing::warn!("{reason}");
             if !check.options.warn_only {
-                return refused();
+                return refused(CertificateInfo::of(&query.certificate).map(|link| (link, reason)));
             }
             tracing::warn!("OCSP verify fail for [{}] but WarnOnly is true so allowing", query.subject);
         }
