@@ -15,7 +15,7 @@ use super::grant::Grant;
 use super::proxies::ProxyProof;
 use super::user_token::{Objection, Presented};
 use crate::config::Secret;
-use crate::wire::errors::ProxyFault;
+use crate::wire::errors::{CloseReason, ProxyFault};
 
 /// A login that is not decided yet.
 #[derive(Debug)]
@@ -51,6 +51,19 @@ pub enum Refusal {
         /// Who the service was told that the client is.
         user: Option<String>,
     },
+}
+
+impl Refusal {
+    /// The account that is told, why the connection ends, and what more there is to say.
+    pub(crate) fn outcome(&self) -> (AccountNo, CloseReason, Option<String>) {
+        match self {
+            Self::ByCallout { account, reason, .. } => {
+                (*account, CloseReason::AuthorizationViolation, Some(reason.clone()))
+            }
+            Self::ByProxy(account, fault) => (*account, CloseReason::Proxy(*fault), None),
+            Self::ByTable | Self::UnknownAccount => (AccountNo::DEFAULT, CloseReason::AuthorizationViolation, None),
+        }
+    }
 }
 
 /// Whether a client still waits for the verdict about its login: what its shard tells those who compute it.

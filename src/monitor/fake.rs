@@ -129,37 +129,8 @@ pub(super) fn at(seconds: u64) -> Moment {
 }
 
 pub(super) fn conn(cid: u64) -> ConnSnapshot {
-    let start = at(900);
-    ConnSnapshot {
-        cid,
-        kind: ConnKind::Client,
-        shard: 0,
-        peer: SocketAddr::from(([127, 0, 0, 1], 39984)),
-        start,
-        last_activity: start,
-        stop: None,
-        reason: None,
-        rtt_ns: 0,
-        pending_bytes: 0,
-        in_msgs: 0,
-        out_msgs: 0,
-        in_bytes: 0,
-        out_bytes: 0,
-        stalls: 0,
-        subscription_count: 0,
-        name: String::new(),
-        lang: String::new(),
-        version: String::new(),
-        authorized_user: None,
-        account: "$G".into(),
-        name_tag: "$G".into(),
-        token_user: None,
-        proxy: None,
-        permissions: None,
-        websocket: false,
-        tls: None,
-        subscriptions: Vec::new(),
-    }
+    let conn = ConnSnapshot::new(cid, ConnKind::Client, SocketAddr::from(([127, 0, 0, 1], 39984)), at(900));
+    ConnSnapshot { account: "$G".into(), name_tag: "$G".into(), ..conn }
 }
 
 pub(super) fn sub(sid: &str, subject: &str, queue: Option<&str>) -> SubSnapshot {

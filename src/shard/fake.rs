@@ -255,6 +255,7 @@ impl Rig {
 
 pub(crate) fn leaf_role(account: AccountNo, cluster: &str, is_spoke: bool) -> Role {
     Role::Leafnode(LeafSettings {
+        version: String::new(),
         account,
         cluster: cluster.to_owned(),
         is_spoke,

@@ -22,7 +22,7 @@ use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
 use super::snapshot::{ConnKind, ConnSnapshot, Want};
-use crate::auth::{AccountNo, UserInfo};
+use crate::auth::{AccountNo, Refusal, UserInfo};
 use crate::base::clock::Moment;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
@@ -126,6 +126,8 @@ pub(crate) enum Task {
     Close(Arc<[u64]>, CloseReason, Sender<()>),
     /// Tell a client that the server is about to go; answered, if it is here, with whether it understands that.
     LameDuck(u64, Sender<bool>),
+    /// Publish the events of a leafnode whose login was refused, and which no shard has had.
+    AdviseRefusal(Box<ConnSnapshot>, Refusal),
 }
 
 /// What a shard keeps for the thread.
@@ -274,6 +276,10 @@ impl Shard {
                     let _ = found.try_send(());
                 }
             }
+            Task::AdviseRefusal(conn, refusal) => {
+                self.look(io);
+                self.advise_refused_leafnode(&conn, &refusal);
+            }
             Task::LameDuck(cid, found) => {
                 for slot in self.slots_of(&[cid]) {
                     let _ = found.send(self.send_away(slot));
@@ -344,10 +350,9 @@ impl Shard {
         }
         let name = self.accounts[account].name.clone();
         let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
-        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], slot, account, end, None);
+        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], described(slot), account, end, None);
         if matches!(end, Some(CloseReason::AuthorizationViolation | CloseReason::Proxy(_))) {
-            let info = self.config.info.clone();
-            self.advise(system, &["$SYS.SERVER.", &info.server_id, ".CLIENT.AUTH.ERR"], slot, account, end, None);
+            self.advise(system, &[&self.refusals_subject()], described(slot), account, end, None);
         }
         let subjects = counts_subjects(&name);
         let is_heard =
@@ -369,7 +374,23 @@ impl Shard {
         end: CloseReason,
         reason: Option<String>,
     ) {
-        self.advise(account, &[REFUSED], slot, account, Some(end), reason);
+        self.advise(account, &[REFUSED], described(slot), account, Some(end), reason);
+    }
+
+    fn advise_refused_leafnode(&mut self, conn: &ConnSnapshot, refusal: &Refusal) {
+        let describe = |_: &Self| (conn.clone(), UserInfo::new(conn.authorized_user.as_deref(), None));
+        let (account, end, reason) = refusal.outcome();
+        if self.config.access.accounts().get(account).is_some() {
+            self.advise(account, &[REFUSED], describe, account, Some(end), reason);
+        }
+        if let Some(system) = self.mailbox().and_then(|mailbox| mailbox.account) {
+            self.advise(system, &[&self.refusals_subject()], describe, AccountNo::DEFAULT, Some(end), None);
+        }
+    }
+
+    /// Where the system account hears of all who are refused for their credentials.
+    fn refusals_subject(&self) -> String {
+        format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", self.config.info.server_id)
     }
 
     /// Has an event about a connection of account `of` published in account `to`, if anybody listens.
@@ -377,7 +398,7 @@ impl Shard {
         &mut self,
         to: AccountNo,
         subject: &[&str],
-        slot: ConnSlot,
+        describe: impl FnOnce(&Self) -> (ConnSnapshot, UserInfo),
         of: AccountNo,
         end: Option<CloseReason>,
         reason: Option<String>,
@@ -387,12 +408,11 @@ impl Shard {
             return;
         }
         let Some(mailbox) = self.mailbox() else { return };
-        let mut conn = self.conn_snapshot(slot, &Want::default());
+        let (mut conn, mut user) = describe(self);
         let of = self.config.access.account(of);
         (conn.account, conn.name_tag) = (of.name.to_string(), of.name_tag.clone());
         (conn.stop, conn.reason) = end.map(|reason| (Moment::now(), reason.monitor_text())).unzip();
         // Events name the account where headers name the user.
-        let mut user = self.local.conns[slot].user_info();
         user.name_tag = Some(of.name_tag.to_string());
         let texts = [&conn.name, &conn.lang, &conn.version].into_iter();
         let bytes = subject.len() + user.bytes() + texts.chain(&reason).map(String::len).sum::<usize>();
@@ -419,6 +439,10 @@ impl Shard {
             let _ = which(mailbox).try_send(());
         }
     }
+}
+
+fn described(slot: ConnSlot) -> impl FnOnce(&Shard) -> (ConnSnapshot, UserInfo) {
+    move |shard| (shard.conn_snapshot(slot, &Want::default()), shard.local.conns[slot].user_info())
 }
 
 /// The parts of the two subjects on which an account's connections are counted. Servers listen to the first.

@@ -11,6 +11,7 @@ use tokio::task::spawn_local;
 use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
+use crate::auth::Refusal;
 use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
 use crate::io::net::sockets::Link;
@@ -19,6 +20,7 @@ use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
 use crate::shard::peers::EstablishedLink;
 use crate::shard::service::{Letter, Outbox, Roster};
+use crate::shard::snapshot::ConnSnapshot;
 use crate::shard::system::Task;
 
 /// Events of one connection that wait for this thread. The shard closes a connection that has more.
@@ -181,6 +183,10 @@ impl Node {
         let mut outbox = Outbox::default();
         outbox.post(&letter, |bytes| bytes.extend_from_slice(payload));
         self.shards.order(0, Order::System(Task::Publish(outbox, crossbeam_channel::bounded(1).0)));
+    }
+
+    pub(super) fn advise_refusal(&self, conn: ConnSnapshot, refusal: Refusal) {
+        self.shards.order(0, Order::System(Task::AdviseRefusal(Box::new(conn), refusal)));
     }
 
     /// Decides a login that takes long, such as one with a password hash, on another thread. `None` if that is ending.

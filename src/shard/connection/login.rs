@@ -10,7 +10,6 @@ use std::time::SystemTime;
 use super::conn::{ClientIdentity, ClientOptions, Input, Stage, Undecided};
 use super::input::RULED_READ_BYTES;
 use super::timers::Timer;
-use crate::auth::AccountNo;
 use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
 use crate::shard::Shard;
 use crate::shard::io::Io;
@@ -150,13 +149,7 @@ impl Shard {
             (connect.nkey, connect.user) = (None, Some(user.clone()));
         }
         self.identify(slot, connect);
-        let (account, end, reason) = match refusal {
-            Refusal::ByCallout { account, reason, .. } => (account, CloseReason::AuthorizationViolation, Some(reason)),
-            Refusal::ByProxy(account, fault) => (account, CloseReason::Proxy(fault), None),
-            Refusal::ByTable | Refusal::UnknownAccount => {
-                (AccountNo::DEFAULT, CloseReason::AuthorizationViolation, None)
-            }
-        };
+        let (account, end, reason) = refusal.outcome();
         self.advise_refusal(slot, account, end, reason);
         self.close(io, slot, end);
     }

@@ -130,6 +130,8 @@ pub(crate) struct LeafSettings {
     pub(crate) is_isolated: bool,
     /// Who it has logged in as.
     pub(crate) user: Arc<UserInfo>,
+    /// What its CONNECT has said; empty for one that was dialled.
+    pub(crate) version: String,
     /// Limits of its account and its user.
     pub(crate) max_payload: Option<usize>,
     pub(crate) max_subscriptions: Option<usize>,

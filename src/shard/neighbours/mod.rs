@@ -141,9 +141,9 @@ impl Neighbour {
     /// Adds to what monitoring shows of any connection.
     pub(crate) fn describe(&self, conn: &mut ConnSnapshot, lists_subscriptions: bool) {
         let settings = &self.card.settings;
-        (conn.name, conn.authorized_user) = match &settings.role {
-            Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.user.user.clone()),
-            _ => (settings.server_id.clone(), None),
+        (conn.name, conn.version, conn.authorized_user) = match &settings.role {
+            Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.version.clone(), leaf.user.user.clone()),
+            _ => (settings.server_id.clone(), String::new(), None),
         };
         if lists_subscriptions {
             conn.subscriptions

@@ -310,6 +310,40 @@ pub struct ConnSnapshot {
 }
 
 impl ConnSnapshot {
+    /// Of a connection that has no account and has done nothing.
+    pub(crate) fn new(cid: u64, kind: ConnKind, peer: SocketAddr, start: Moment) -> Self {
+        Self {
+            cid,
+            kind,
+            shard: 0,
+            peer,
+            start,
+            last_activity: start,
+            stop: None,
+            reason: None,
+            rtt_ns: 0,
+            pending_bytes: 0,
+            in_msgs: 0,
+            out_msgs: 0,
+            in_bytes: 0,
+            out_bytes: 0,
+            stalls: 0,
+            subscription_count: 0,
+            name: String::new(),
+            lang: String::new(),
+            version: String::new(),
+            authorized_user: None,
+            account: String::new(),
+            name_tag: Arc::default(),
+            token_user: None,
+            proxy: None,
+            permissions: None,
+            websocket: false,
+            tls: None,
+            subscriptions: Vec::new(),
+        }
+    }
+
     pub(crate) fn flow(&self) -> Flow {
         Flow { in_msgs: self.in_msgs, out_msgs: self.out_msgs, in_bytes: self.in_bytes, out_bytes: self.out_bytes }
     }

@@ -104,6 +104,7 @@ impl Layout {
     fn add_leafnode(&mut self, spoke: usize, hub: usize, account: AccountNo) {
         let end = |here: usize, there: usize| {
             let settings = LeafSettings {
+                version: String::new(),
                 account,
                 cluster: self.nodes[there].cluster.clone(),
                 is_spoke: here == spoke,

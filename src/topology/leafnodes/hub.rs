@@ -13,6 +13,7 @@ use super::peer::{Flows, Joined, Peer};
 use super::seats::{Occupant, Seat};
 use super::{Connect, KIND, LOOP, Leafnodes, SAME_CLUSTER, TOO_OLD, own_cluster};
 use crate::auth::{self, Check, Client, Decision, Grant, LoginVerdict, Refusal, Review, UserInfo};
+use crate::base::clock::Moment;
 use crate::base::subject::overlaps;
 use crate::config::access::authorization::ConnectionType;
 use crate::config::access::permissions::{SubjectRule, SubjectRules};
@@ -22,6 +23,7 @@ use crate::config::leafnodes::Version;
 use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::upgrades::Upgraded;
 use crate::shard::neighbours::handover::Event;
+use crate::shard::snapshot::{ConnKind, ConnSnapshot};
 use crate::shard::system::TUNNEL_PREFIX;
 use crate::topology::documents::{Info, Rules};
 use crate::topology::extension::{Crossing, JetStreamId, Terms};
@@ -252,13 +254,17 @@ impl Hub {
             }
         };
         decision.map_err(|refusal| {
-            let end = match refusal {
-                Refusal::ByProxy(_, fault) => CloseReason::Proxy(fault),
-                _ => CloseReason::AuthorizationViolation,
-            };
+            let (_, end, _) = refusal.outcome();
             // A token comes as the name of the user, too.
             connect.user.take_if(|_| connect.auth_token.is_some());
             let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
+            let conn = ConnSnapshot {
+                authorized_user: connect.claim().map(|claim| claim.shown().to_owned()),
+                name: connect.name,
+                version: connect.version,
+                ..ConnSnapshot::new(greeting.id, ConnKind::Leafnode, greeting.connection.peer(), Moment::now())
+            };
+            self.node().advise_refusal(conn, refusal);
             Failure::logged(end.monitor_text(), format!("authentication error{claim}"))
                 .telling("Authorization Violation")
         })
@@ -427,6 +433,7 @@ fn peer(connect: Connect, grant: &Grant, compression: &'static str) -> Peer {
     Peer {
         server_id: connect.server_id,
         server_name: connect.name,
+        version: connect.version,
         cluster: connect.cluster,
         domain: connect.domain,
         headers: connect.headers,

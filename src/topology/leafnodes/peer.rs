@@ -27,6 +27,7 @@ const FOREIGN_REPLICATION_SUBJECTS: [&str; 2] = ["$JSC.>", "$NRG.*.*"];
 pub(super) struct Peer {
     pub(super) server_id: String,
     pub(super) server_name: String,
+    pub(super) version: String,
     pub(super) cluster: String,
     /// The domain of its JetStream.
     pub(super) domain: String,
@@ -108,6 +109,7 @@ impl Peer {
                 is_spoke: self.is_spoke,
                 is_isolated: self.is_isolated || options.leafnodes.isolates,
                 user: self.user.clone(),
+                version: self.version.clone(),
                 max_payload: least([Some(options.max_payload), limits.max_payload, self.limits.max_payload]),
                 max_subscriptions: least([
                     Some(options.max_subscriptions).filter(|max| *max > 0),

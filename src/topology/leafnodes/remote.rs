@@ -198,6 +198,7 @@ impl Keeper {
             denied: Flows { imports: remote.deny_imports.clone(), exports: remote.deny_exports.clone() },
             server_id: info.server_id,
             server_name: info.server_name,
+            version: String::new(),
             cluster: info.cluster,
             domain: info.domain,
             headers,

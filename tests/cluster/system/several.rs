@@ -162,3 +162,21 @@ fn links_are_not_counted_as_clients() {
         assert_eq!(varz.pointer(count), Some(&json!(0)), "{count}");
     }
 }
+
+#[test]
+fn events_describe_leafnodes_that_are_let_in_or_refused() {
+    let [own, expected] = [Leat(2), Reference].map(|kind| {
+        let hub = Site::start(kind, "hub", HUB_BLOCK);
+        [("$SYS.ACCOUNT.B.CONNECT", ":x@"), ("$SYS.SERVER.*.CLIENT.AUTH.ERR", ":wrong@")].map(|(subject, password)| {
+            let mut events = listener(&hub, subject);
+            let _leaf = Site::start(Reference, "leaf", &leaf_block(&hub, &["b"]).replace(":x@", password));
+            let event = event(&mut events, |it| it["server"]["name"] == "hub");
+            json!([
+                event["type"],
+                event["reason"],
+                (["kind", "name", "user", "ver"].map(|name| &event["client"][name]))
+            ])
+        })
+    });
+    assert_eq!(own, expected);
+}
