@@ -4,12 +4,15 @@
 //! notices nothing, or only what has changed for him: a subscription that he may not have any more is taken from him,
 //! and he is told. Limits are those of the new configuration from the next command on.
 
+use std::sync::Arc;
+
 use super::Config;
 use super::Shard;
 use super::connection::conn::Stage;
 use super::connection::timers::Timer;
 use super::io::Io;
 use super::rules::{Rule, broken};
+use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccessTable, Grant, Permits, Receives, Review};
 use crate::host::logging;
 use crate::shard::slots::ConnSlot;
@@ -152,6 +155,7 @@ impl Shard {
         if broken(Rule::RightsNotRenewed) {
             return;
         }
+        let former = conn.permits.as_ref().map(|permits| permits.rules().clone());
         let differ = match (&mut conn.permits, grant.permissions) {
             (Some(permits), Some(rules)) => permits.renew(&rules),
             (permits, rules) => {
@@ -161,30 +165,30 @@ impl Shard {
             }
         };
         if differ && !broken(Rule::SubsNotReviewed) {
-            self.review_subs(slot);
+            self.review_subs(slot, former.as_ref());
         }
     }
 
-    /// Takes away the subscriptions that a client may not have any more.
-    fn review_subs(&mut self, slot: ConnSlot) {
+    /// Takes away the subscriptions that a client may not have any more, and filters the others by its new rules.
+    fn review_subs(&mut self, slot: ConnSlot, former: Option<&Arc<Permissions>>) {
         let conn = &self.local.conns[slot];
-        let mut revoked = Vec::new();
-        for &sub_slot in &conn.subs {
+        let rules = conn.permits.as_ref().map(|permits| permits.rules());
+        let (mut subs, mut revoked) = (Vec::from_iter(conn.subs.iter().copied()), Vec::new());
+        // The order of a hash table differs from run to run.
+        subs.sort_unstable();
+        for sub_slot in subs {
             let sub = &mut self.local.subs[sub_slot];
-            let verdict = match &conn.permits {
+            let verdict = match rules {
                 None => Some(Receives::All),
-                Some(permits) => {
-                    permits.rules().may_subscribe(&sub.subject, sub.queue.as_deref(), &mut self.local.looks)
-                }
+                Some(rules) => rules.may_subscribe(&sub.subject, sub.queue.as_deref(), &mut self.local.looks),
             };
-            match verdict {
-                Some(_) if broken(Rule::SubsLost) => revoked.push(sub_slot),
-                Some(receives) => sub.is_filtered = receives == Receives::Some,
-                None => revoked.push(sub_slot),
+            self.siblings.push_filter(conn.account, sub, former, false);
+            sub.is_filtered = verdict == Some(Receives::Some);
+            self.siblings.push_filter(conn.account, sub, rules, true);
+            if verdict.is_none() || broken(Rule::SubsLost) {
+                revoked.push(sub_slot);
             }
         }
-        // The order of a hash table differs from run to run.
-        revoked.sort_unstable();
         for sub_slot in revoked {
             self.feed_all(slot);
             let sub = &self.local.subs[sub_slot];

@@ -169,9 +169,12 @@ impl Shard {
     /// Applies the interest of other shards. It may have waited for long, so this comes before any work between turns.
     pub(crate) fn take_interest(&mut self) {
         let accounts = &mut self.accounts;
-        self.siblings.take_interest(|pos, SiblingInterest { account, holder, old, new, key }| match holder {
-            None => accounts[account].sibling_interest(pos, key, old, new),
-            Some(holder) => accounts[account].neighbour_interest(holder, key, old, new),
+        self.siblings.take_interest(|pos, SiblingInterest { account, holder, filter, old, new, key }| {
+            match (holder, filter) {
+                (None, None) => accounts[account].sibling_interest(pos, key, old, new),
+                (None, Some(rules)) => accounts[account].sibling_filter(pos, key, rules, new > old),
+                (Some(holder), _) => accounts[account].neighbour_interest(holder, key, old, new),
+            }
         });
     }
 

@@ -297,3 +297,27 @@ fn the_right_to_answer_opens_no_api(shards: usize) {
         service.expect("PONG\r\n");
     }
 }
+
+#[test]
+fn a_queue_group_keeps_the_order_beside_members_that_are_denied_a_subject() {
+    let text = |denied: &str| {
+        let few = format!("{{user: few, password: x, permissions: {{subscribe: {{deny: {denied}}}}}}}");
+        format!("authorization {{ users: [{{user: all, password: x}}, {few}] }}")
+    };
+    let config = Config::new(&text("s.a"));
+    let server = config.server().shards(3).monitor().start();
+    let client = |(shard, user)| server.connect_on(shard).login(&json!({"verbose": false, "user": user, "pass": "x"}));
+    let (mut publisher, mut members) = (client((0, "all")), [(0, "all"), (1, "few"), (2, "few")].map(client));
+    members.iter_mut().for_each(|member| member.subscribe("s.* workers", "1"));
+    let numbers = Vec::from_iter((1000..2000).map(|number: u32| number.to_string()));
+    for [denied, allowed] in [["s.a", "s.b"], ["s.b", "s.a"]] {
+        let mut spread = |subject: &str| {
+            publisher.send(String::from_iter(numbers.iter().map(|it| format!("PUB {subject} 4\r\n{it}\r\n"))));
+            publisher.fence();
+            members.each_mut().map(|it| Vec::from_iter(it.messages_to_fence().iter().map(|it| it.text().to_owned())))
+        };
+        assert_eq!(spread(denied), [numbers.clone(), Vec::new(), Vec::new()]);
+        assert!(spread(allowed).iter().all(|texts| !texts.is_empty()));
+        config.reload(&server, &text(allowed));
+    }
+}

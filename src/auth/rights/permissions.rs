@@ -92,6 +92,11 @@ impl Permissions {
         self.publish == other.publish && self.subscribe == other.subscribe && self.responses == other.responses
     }
 
+    /// Whether [`Permissions::may_receive`] says the same of both.
+    pub(crate) fn receive_alike(&self, other: &Self) -> bool {
+        self.id == other.id || self.subscribe.deny == other.subscribe.deny
+    }
+
     /// Whether the rules allow to publish to `subject`. Replies that are allowed for a while are not among them.
     fn may_publish(&self, subject: &[u8], looks: &mut Looks) -> bool {
         let Directed { allow, deny } = &self.publish;

@@ -240,6 +240,7 @@ impl Shard {
             self.accounts[account].charge_subscription(facts, memory_bytes(&sub, self.config.shards));
             let sub_slot = self.local.insert_sub(sub);
             self.accounts[account].subscribe(subject, queue, sub_slot);
+            self.tell_filter(sub_slot, true);
             self.accounts[account].usage.inserts += 1;
             self.feed_all(slot);
         }
@@ -307,7 +308,14 @@ impl Shard {
         }
     }
 
+    fn tell_filter(&mut self, sub_slot: SubSlot, begins: bool) {
+        let sub = &self.local.subs[sub_slot];
+        let conn = &self.local.conns[sub.conn];
+        self.siblings.push_filter(conn.account, sub, conn.permits.as_ref().map(|permits| permits.rules()), begins);
+    }
+
     pub(crate) fn remove_sub(&mut self, sub_slot: SubSlot) {
+        self.tell_filter(sub_slot, false);
         let sub = self.local.remove_sub(sub_slot);
         let conn = &self.local.conns[sub.conn];
         if self.local.traces {

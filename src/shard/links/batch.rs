@@ -36,6 +36,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::auth::AccountNo;
+use crate::auth::rights::permissions::Permissions;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::neighbours::card::Holder;
 use crate::shard::routing::traced::Scope;
@@ -574,29 +575,34 @@ pub(crate) struct SiblingInterest<'a> {
     pub(crate) account: AccountNo,
     /// `None` for the shard's own subscribers.
     pub(crate) holder: Option<&'a Arc<Holder>>,
+    /// If it is about a member of a queue group that these rules filter, which is counted by a change of its own.
+    pub(crate) filter: Option<&'a Arc<Permissions>>,
     pub(crate) old: u32,
     pub(crate) new: u32,
     pub(crate) key: &'a [u8],
 }
 
 /// Changes of interest of one turn, which all siblings share. Each: account, place of the holder, old and new weight,
-/// key length (`u32` little endian), key.
+/// key length, place of the filter (`u32` little endian), key.
 #[derive(Debug, Default)]
 pub(crate) struct InterestBatch {
     bytes: Vec<u8>,
     holders: Vec<Arc<Holder>>,
+    filters: Vec<Arc<Permissions>>,
 }
 
 impl InterestBatch {
     pub(crate) fn push(&mut self, change: &SiblingInterest<'_>) {
-        let SiblingInterest { account, holder, old, new, key } = *change;
+        let SiblingInterest { account, holder, filter, old, new, key } = *change;
         let place = holder.map_or(u32::MAX, |holder| {
             if self.holders.last().is_none_or(|last| last.number != holder.number) {
                 self.holders.push(holder.clone());
             }
             self.holders.len() as u32 - 1
         });
-        for number in [account.0, place, old, new, key.len() as u32] {
+        let filter_place = filter.map_or(u32::MAX, |_| self.filters.len() as u32);
+        self.filters.extend(filter.cloned());
+        for number in [account.0, place, old, new, key.len() as u32, filter_place] {
             self.bytes.extend_from_slice(&number.to_le_bytes());
         }
         self.bytes.extend_from_slice(key);
@@ -610,12 +616,12 @@ impl InterestBatch {
     pub(crate) fn changes(&self) -> impl Iterator<Item = SiblingInterest<'_>> {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
-            let (raw, after) = rest.split_first_chunk::<20>()?;
+            let (raw, after) = rest.split_first_chunk::<24>()?;
             let number = |n: usize| u32::from_le_bytes([raw[4 * n], raw[4 * n + 1], raw[4 * n + 2], raw[4 * n + 3]]);
             let (key, after) = after.split_at(number(4) as usize);
             rest = after;
-            let holder = self.holders.get(number(1) as usize);
-            Some(SiblingInterest { account: AccountNo(number(0)), holder, old: number(2), new: number(3), key })
+            let (holder, filter) = (self.holders.get(number(1) as usize), self.filters.get(number(5) as usize));
+            Some(SiblingInterest { account: AccountNo(number(0)), holder, filter, old: number(2), new: number(3), key })
         })
     }
 }
@@ -711,8 +717,22 @@ mod tests {
     #[test]
     fn interest_comes_out_as_it_went_in() {
         let mut batch = InterestBatch::default();
-        batch.push(&SiblingInterest { account: AccountNo(1), holder: None, old: 0, new: 1, key: b"foo.>" });
-        batch.push(&SiblingInterest { account: AccountNo(0), holder: None, old: 7, new: 2, key: b"foo q" });
+        batch.push(&SiblingInterest {
+            account: AccountNo(1),
+            holder: None,
+            filter: None,
+            old: 0,
+            new: 1,
+            key: b"foo.>",
+        });
+        batch.push(&SiblingInterest {
+            account: AccountNo(0),
+            holder: None,
+            filter: None,
+            old: 7,
+            new: 2,
+            key: b"foo q",
+        });
         let all: Vec<_> = batch.changes().map(|change| (change.account, change.old, change.new, change.key)).collect();
         assert_eq!(all, [(AccountNo(1), 0, 1, &b"foo.>"[..]), (AccountNo(0), 7, 2, &b"foo q"[..])]);
     }

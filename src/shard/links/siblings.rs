@@ -26,13 +26,15 @@ use foldhash::fast::FixedState;
 
 use super::batch::{Batch, InterestBatch, SiblingInterest};
 use crate::auth::AccountNo;
+use crate::auth::rights::permissions::Permissions;
 use crate::base::ring::{Consumer, Horizon, Producer, Senders, Sleeper, ring, ring_with_budget};
 use crate::base::subject::has_wildcard;
 use crate::config::values::SHARDS_MAX;
+use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::card::Holder;
-use crate::shard::routing::tally::split_key;
+use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::routing::traced::Scope;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
@@ -294,7 +296,22 @@ impl Siblings {
         new: u32,
         key: &[u8],
     ) {
-        self.interest.push(&SiblingInterest { account, holder, old, new, key });
+        self.interest.push(&SiblingInterest { account, holder, filter: None, old, new, key });
+    }
+
+    /// The rules of its client begin or cease to apply to a subscription. That is told if they filter a member of a queue group.
+    pub(crate) fn push_filter(
+        &mut self,
+        account: AccountNo,
+        sub: &Sub,
+        filter: Option<&Arc<Permissions>>,
+        begins: bool,
+    ) {
+        if sub.is_filtered && sub.queue.is_some() && filter.is_some() && !self.is_empty() {
+            let (old, new, key) =
+                (u32::from(!begins), u32::from(begins), &join_key(&sub.subject, sub.queue.as_deref()));
+            self.interest.push(&SiblingInterest { account, holder: None, filter, old, new, key });
+        }
     }
 
     /// Publishes the interest gathered so far to every sibling.

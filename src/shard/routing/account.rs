@@ -5,6 +5,7 @@
 //! that subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
 
 pub(crate) mod abroad;
+mod filtered_members;
 mod interest_index;
 
 use std::cell::Cell;
@@ -16,6 +17,7 @@ use smallvec::SmallVec;
 
 use crate::auth::access_table::AccountFacts;
 use crate::auth::accounts::load::MemoryCharge;
+use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::{self, Matches};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
@@ -29,6 +31,7 @@ use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
 use crate::shard::neighbours::card::{Holder, Passage, Stake};
 use abroad::{Abroad, JournalEntry, Journalled};
+use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
 
 /// A receiver of the messages of a pattern.
@@ -113,6 +116,8 @@ pub(crate) struct QueueMembers {
     pub(crate) siblings: SmallVec<[(SiblingPos, u32); 2]>,
     /// Sum of `siblings`.
     pub(crate) sibling_weight: u32,
+    /// None of those may have the subject.
+    pub(crate) is_denied: bool,
 }
 
 /// How the index of an account has been used, for `/subsz`.
@@ -153,6 +158,7 @@ pub(crate) struct Account {
     /// Own interest, as the other shards are told it; empty if there are none.
     interest: Tally,
     has_siblings: bool,
+    filtered: FilteredMembers,
     /// Of other servers' interest, by number, each with the count of its entries in the index.
     holders: HashMap<u32, (Arc<Holder>, usize), foldhash::fast::RandomState>,
     pub(crate) journalled: Journalled,
@@ -259,6 +265,7 @@ impl Account {
             matches: Matches::default(),
             interest: Tally::default(),
             has_siblings,
+            filtered: FilteredMembers::default(),
             holders: HashMap::default(),
             journalled: Journalled::Nobody,
             journal: Vec::new(),
@@ -406,6 +413,7 @@ impl Account {
                 local: Vec::new(),
                 siblings: SmallVec::new(),
                 sibling_weight: 0,
+                is_denied: false,
             };
             for target in &group.members {
                 match *target {
@@ -419,6 +427,10 @@ impl Account {
                     }
                     Target::Neighbour { .. } => {}
                 }
+            }
+            // The destinations of one acknowledgement stand for those of others.
+            if behind_acks(subject).is_none() {
+                self.filtered.exclude(&mut queue, subject);
             }
             if !queue.local.is_empty() || queue.sibling_weight > 0 {
                 destinations.queues.push(queue);
@@ -561,6 +573,13 @@ impl Account {
                 true
             });
         }
+    }
+
+    /// A member of a queue group on another shard begins or ceases to be filtered by these rules.
+    pub(crate) fn sibling_filter(&mut self, pos: SiblingPos, key: &[u8], rules: &Arc<Permissions>, begins: bool) {
+        let (pattern, queue) = split_key(key);
+        self.filtered.change(pos, (pattern, queue.expect("only members are told")), rules, begins);
+        (self.last, self.generation) = (None, self.generation + 1);
     }
 
     /// Replaces the weight of somebody else's interest in the index.

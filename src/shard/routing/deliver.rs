@@ -532,7 +532,7 @@ impl Local {
                 && (publisher.echo || publisher.here != Some(sub.conn))
                 && permits.is_none_or(|permits| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
         };
-        queue.sibling_weight > 0 || queue.local.iter().any(takes)
+        queue.sibling_weight > 0 && !queue.is_denied || queue.local.iter().any(takes)
     }
 
     /// Delivers to one member of a group, beginning with `first` and walking on while members cannot take it.
