@@ -29,6 +29,7 @@ use super::service::signals::Signal;
 use super::slots::ConnSlot;
 use super::{Local, Shard};
 use crate::base::sys;
+use crate::storage::stream::MemorySupply;
 use crate::wire::errors::CloseReason;
 
 /// A shard tells the budget of a figure when that has changed by so much, or has become zero.
@@ -250,6 +251,14 @@ impl Budget {
     /// Few clients expect a subscription to fail, so only those of large accounts do.
     pub(crate) fn has_room_for_subscriptions(&self, charged_bytes: impl Fn() -> usize) -> bool {
         self.has_room_for_account(&charged_bytes) || self.has_room_for_consumers() || charged_bytes() < self.limit / 16
+    }
+
+    pub(crate) fn supply(&self) -> MemorySupply {
+        match (self.has_room_to_grow(), self.is_nearly_outgrown()) {
+            (false, _) => MemorySupply::Exhausted,
+            (true, true) => MemorySupply::Low,
+            (true, false) => MemorySupply::Plentiful,
+        }
     }
 
     fn is_nearly_outgrown(&self) -> bool {

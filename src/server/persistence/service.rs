@@ -190,7 +190,7 @@ impl Service for Persistence {
         for (index, (log, size)) in self.logs.iter_mut().zip(&mut self.cache_sizes).enumerate() {
             let streaming = self.streaming.as_mut().map(|streaming| streaming.outlet(index));
             let jetstream = self.jetstream.as_mut().map(|jetstream| jetstream.outlet(index, now));
-            log.store.set_short_of_memory(!self.budget.has_room_to_grow());
+            log.store.set_memory_supply(self.budget.supply());
             let next = outlet::turn(log, now, around, streaming, jetstream, out);
             self.places.report_load(now.tick(), log);
             let cache = log.store.cache_figures();

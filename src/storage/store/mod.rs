@@ -90,7 +90,7 @@ use crate::storage::log::{
     DiskFault, Durable, FreeSpace, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo,
     StoreId,
 };
-use crate::storage::stream::{self, Draft, Refused, Stream};
+use crate::storage::stream::{self, Draft, MemorySupply, Refused, Stream};
 use checkpoint::{Snapshots, Stopping};
 use cleaning::Cleaner;
 use delivery::audience::{Audience, Removed};
@@ -353,6 +353,7 @@ pub struct Store {
     withholds: bool,
     /// While memory is short: the consumers that hold too many messages to get new ones.
     awaiting_memory: Option<BTreeSet<ConsumerKey>>,
+    memory_supply: MemorySupply,
     /// Whoever was told to ask again may get further now.
     has_found: bool,
     /// A transfer goes on in the next turn, and no read is under way that would bring one.
@@ -416,6 +417,7 @@ impl Store {
             get_reads: reads::views::GetReads::default(),
             withholds: false,
             awaiting_memory: None,
+            memory_supply: MemorySupply::default(),
             has_found: false,
             searches_ids: false,
             access: Access::ReadWrite,

@@ -51,6 +51,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 pub use config::{Accounting, AllIds, Config, ConfigError, Counted, Discard, Durability, Marker, Parts, Retention};
+pub(crate) use draft::MemorySupply;
 pub(crate) use draft::SubjectSearch;
 pub use draft::{Changes, Decider, Draft};
 pub(crate) use index::places::{ENTRY_LOG_BYTES, entry_covers};

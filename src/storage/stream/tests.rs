@@ -456,3 +456,23 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
     assert_eq!(log.0, [(1, 3_000_000), (2, 2_000_000), (3, 1_000_000)].into());
     assert_eq!(stream.occupied().count(), 0);
 }
+
+#[test]
+fn a_subject_behind_a_long_beginning_keeps_its_limit_on_spare_memory() {
+    let mut world = stream(Config { max_per_subject: Some(100), ..Config::default() });
+    let publish =
+        |world: &mut World, subject: u8| world.admit(&Inbound { subject: &[subject], ..Inbound::default() }).unwrap();
+    for subject in (b'a'..=b'h').flat_map(|subject| [subject; 100]).chain([b'h']) {
+        publish(&mut world, subject);
+        world.flush_all();
+    }
+    world.settle();
+    for _ in 0..200 {
+        publish(&mut world, b'h');
+        assert_eq!(world.draft.messages(), 800);
+    }
+    world.draft.set_memory_supply(MemorySupply::Exhausted);
+    assert_eq!(world.draft.index_bytes(), 0);
+    publish(&mut world, b'h');
+    world.finish();
+}

@@ -15,7 +15,7 @@ use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
 use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
 use crate::storage::log::{Incarnation, Pending, Urgency};
-use crate::storage::stream::{Block, Inbound, Lookup, Retention};
+use crate::storage::stream::{Block, Inbound, Lookup, MemorySupply, Retention};
 
 /// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
 const SLICE: u32 = 1024;
@@ -205,10 +205,15 @@ impl Store {
         self.tell(now, key, Consumer::next_deadline, outlet);
     }
 
-    /// Limits what consumers hold while memory is short, and lets them go on afterwards.
-    pub(crate) fn set_short_of_memory(&mut self, is_short: bool) {
-        if is_short {
+    /// Limits what consumers and drafts hold while memory is short, and lets them go on afterwards.
+    pub(crate) fn set_memory_supply(&mut self, supply: MemorySupply) {
+        if std::mem::replace(&mut self.memory_supply, supply) == supply {
+            return;
+        }
+        if supply == MemorySupply::Exhausted {
             self.awaiting_memory.get_or_insert_default();
+            let listing = self.streams.iter().filter(|(_, slot)| slot.draft.index_bytes() > 0);
+            Vec::from_iter(listing.map(|(of, _)| *of)).into_iter().for_each(|of| self.wake_stream(of));
         } else {
             self.awaiting_memory.take().into_iter().flatten().for_each(|key| self.wake_consumer(key));
         }

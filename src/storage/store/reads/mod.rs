@@ -482,6 +482,7 @@ impl Store {
     pub(super) fn settle(&mut self, now: &Clock, of: Incarnation) {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
+            slot.draft.set_memory_supply(self.memory_supply);
             if slot.is_follower() {
                 return self.forget_ids_of_follower(now, of);
             }

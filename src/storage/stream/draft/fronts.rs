@@ -1,9 +1,9 @@
 //! The oldest messages of each subject, under a limit per subject that is too high for the stream to list them.
 //!
 //! When the first subject is full, the draft reads the stream once from its beginning, for all subjects together. Having reached
-//! the end it follows the publishes, so that each removes what it replaces in its own entry, whatever the limit. In a stream
-//! that is too large for that, it reads on as old messages go. Subjects that begin behind what it has room for are searched
-//! one by one (`limits.rs`).
+//! the end it follows the publishes, so that each removes what it replaces in its own entry, whatever the limit. Publishes wait
+//! only for the beginning of a large stream. The rest is read beside them once a subject has needed it, if memory is plentiful, and
+//! else as old messages go. Subjects that begin behind what is known are searched one by one (`limits.rs`).
 //!
 //! None of this is in checkpoints or on followers, and a stream whose subjects stay below the limit pays nothing.
 
@@ -13,10 +13,11 @@ use super::*;
 use crate::storage::stream::change::Cause;
 use crate::storage::stream::learning::Reading;
 
-/// The memory for one stream, and what a subject takes beside its text and its messages.
+/// The memory that one stream may always have. Its subjects never take more, since their table grows in one turn.
 const MEMORY_MAX: usize = if cfg!(test) { 4 << 10 } else { 32 << 20 };
+/// What a subject takes beside its text and its messages.
 const SUBJECT_BYTES: usize = 128;
-/// Nothing more is read while the known messages have so many bytes. That bounds the wait of a publish.
+/// No publish waits for a read while the known messages have so many bytes.
 const READ_BYTES_MAX: u64 = 256 << 20;
 /// Removed messages that may stay listed beside as many as live.
 const STALE_MAX: u64 = if cfg!(test) { 4 } else { 1024 };
@@ -33,6 +34,18 @@ pub(super) struct Fronts {
     messages: u64,
     message_bytes: u64,
     subject_bytes: usize,
+    /// A full subject has had no known message.
+    has_missed: bool,
+    memory: MemorySupply,
+}
+
+/// How much memory the server has left for indexes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum MemorySupply {
+    #[default]
+    Plentiful,
+    Low,
+    Exhausted,
 }
 
 impl Fronts {
@@ -41,13 +54,21 @@ impl Fronts {
         self.subject_bytes + self.messages as usize * size_of::<Kept>() * 3 / 2
     }
 
-    fn has_room_to_read(&self) -> bool {
+    fn is_short(&self) -> bool {
         self.memory_bytes() < MEMORY_MAX && self.message_bytes < READ_BYTES_MAX
+    }
+
+    fn has_room(&self) -> bool {
+        self.memory_bytes() < MEMORY_MAX || self.memory == MemorySupply::Plentiful && self.subject_bytes < MEMORY_MAX
+    }
+
+    fn has_room_to_read(&self) -> bool {
+        self.is_short() || self.has_missed && self.has_room()
     }
 
     /// A message is stored, and the stream's last number was `before`.
     pub(super) fn follow(&mut self, before: u64, subject: &[u8], message: Kept) {
-        if self.upto == before && self.memory_bytes() < MEMORY_MAX {
+        if self.upto == before && self.has_room() {
             self.push(subject, message);
         }
     }
@@ -82,6 +103,17 @@ impl Draft {
     pub(crate) fn index_bytes(&self) -> usize {
         self.fronts.as_deref().map_or(0, Fronts::memory_bytes)
     }
+
+    /// Lists that have grown on spare memory are dropped when that is needed.
+    pub(crate) fn set_memory_supply(&mut self, memory: MemorySupply) {
+        self.fronts.take_if(|fronts| memory == MemorySupply::Exhausted && fronts.memory_bytes() > 2 * MEMORY_MAX);
+        self.fronts.iter_mut().for_each(|fronts| fronts.memory = memory);
+    }
+
+    /// Whether publishes may be waiting for the next read.
+    pub(super) fn has_short_fronts(&self) -> bool {
+        self.fronts.as_deref().is_some_and(Fronts::is_short)
+    }
 }
 
 impl Decider<'_> {
@@ -90,7 +122,8 @@ impl Decider<'_> {
     pub(super) fn awaits_front(&mut self, subject: &[u8], earlier: u64) -> bool {
         self.draft.fronts.get_or_insert_default();
         // While subjects are searched, as after a lower limit, the end of that is not in sight.
-        let may_come = self.advance_fronts().is_some() && self.draft.crowded.is_empty();
+        let may_come =
+            self.advance_fronts().is_some() && self.draft.crowded.is_empty() && self.draft.has_short_fronts();
         may_come && self.front_of(subject).filter(|kept| self.is_live(kept.seq)).nth(earlier as usize).is_none()
     }
 
@@ -131,22 +164,26 @@ impl Decider<'_> {
         self.draft.fronts = Some(fronts);
     }
 
-    /// Removes the `excess` oldest messages of a subject that come before its `last`, as far as they are known. Returns whether
-    /// they were.
+    /// Removes the `excess` oldest messages of a subject that come before its `last`, as far as they are known and fit into a slice.
+    /// Returns whether all are gone.
     pub(super) fn remove_front(&mut self, subject: &[u8], last: u64, mut excess: u64) -> bool {
         // Owed messages still count on their subjects, and may be those that are too many.
-        if !self.draft.owed.is_empty() || excess > PUBLISH_SLICE as u64 {
+        if !self.draft.owed.is_empty() {
             return false;
         }
-        while excess > 0 {
-            let Some(oldest) = self.front_of(subject).next().filter(|oldest| oldest.seq < last) else { return false };
+        let left = excess.saturating_sub(PUBLISH_SLICE as u64);
+        while excess > left {
+            let Some(oldest) = self.front_of(subject).next().filter(|oldest| oldest.seq < last) else {
+                self.draft.fronts.iter_mut().for_each(|fronts| fronts.has_missed = true);
+                return false;
+            };
             self.draft.fronts.iter_mut().for_each(|fronts| fronts.pop(subject));
             if self.is_live(oldest.seq) {
                 self.evict(oldest.seq, Some(Details::listed(subject, oldest)), Cause::Other);
                 excess -= 1;
             }
         }
-        true
+        left == 0
     }
 
     /// Forgets the listed messages that have gone for other reasons, when they are most.
@@ -160,6 +197,6 @@ impl Decider<'_> {
         for (subject, list) in &stale.lists {
             list.iter().filter(|kept| self.is_live(kept.seq)).for_each(|kept| fronts.push(subject, *kept));
         }
-        self.draft.fronts = Some(Box::new(Fronts { upto: stale.upto, ..fronts }));
+        self.draft.fronts = Some(Box::new(Fronts { upto: stale.upto, memory: stale.memory, ..fronts }));
     }
 }

@@ -38,6 +38,7 @@ use smallvec::SmallVec;
 
 use self::expectations::Expectations;
 use self::fronts::Fronts;
+pub(crate) use self::fronts::MemorySupply;
 use self::limits::Lag;
 use self::overlay::Overlay;
 use self::owed::OwedFilters;

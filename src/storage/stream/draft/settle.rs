@@ -243,8 +243,9 @@ impl Decider<'_> {
         if self.draft.lag != Lag::Endless && !self.draft.crowded.is_empty() {
             return self.wanted_for_crowd();
         }
-        if let Some(from) = self.advance_fronts() {
-            return Some((Target::Fronts, stream.block_from(from, stream.last)));
+        let fronts = self.advance_fronts().map(|from| (Target::Fronts, stream.block_from(from, stream.last)));
+        if fronts.is_some() && self.draft.has_short_fronts() {
+            return fronts;
         }
         if let Some(place) =
             self.draft.gathers.iter().position(|gather| !self.is_gathered(gather) && !gather.has_slice())
@@ -268,7 +269,7 @@ impl Decider<'_> {
             return Some((Target::Head, block.filter(|_| is_near)));
         }
         let recount = self.uncounted().map(|rest| (Target::Recount, stream.block_from(*rest.start(), *rest.end())));
-        self.wanted_for_crowd().or(vague.map(|id| (Target::Last(id), None))).or(recount)
+        fronts.or_else(|| self.wanted_for_crowd()).or(vague.map(|id| (Target::Last(id), None))).or(recount)
     }
 
     fn wanted_for_crowd(&mut self) -> Option<(Target, Option<Block>)> {
