@@ -28,6 +28,7 @@ use super::io::Io;
 use super::service::signals::Signal;
 use super::slots::ConnSlot;
 use super::{Local, Shard};
+use crate::auth::accounts::load::AccountLoad;
 use crate::base::sys;
 use crate::storage::stream::MemorySupply;
 use crate::wire::errors::CloseReason;
@@ -253,6 +254,11 @@ impl Budget {
         self.has_room_for_account(&charged_bytes) || self.has_room_for_consumers() || charged_bytes() < self.limit / 16
     }
 
+    /// The same if the other servers of the cluster count too, which get each subscription.
+    pub(crate) fn takes_subscriptions_of(&self, account: &AccountLoad) -> bool {
+        self.has_room_for_subscriptions(|| account.memory_bytes()) && !account.is_oversized_on_peer()
+    }
+
     pub(crate) fn supply(&self) -> MemorySupply {
         match (self.has_room_to_grow(), self.is_nearly_outgrown()) {
             (false, _) => MemorySupply::Exhausted,
@@ -271,7 +277,7 @@ impl Budget {
     }
 
     /// Samples the resident size if that is due, and no other shard does it. Returns whether services have to know:
-    /// caches have too little room now, or indexes have room again, or none.
+    /// caches have too little room now, or indexes or consumers have room again, or none.
     fn sample<I: Io>(&self, io: &mut I, now: u64) -> bool {
         let due = self.next_sample.load(Relaxed);
         if now < due || self.next_sample.compare_exchange(due, now + RARE_SAMPLE_NS, Relaxed, Relaxed).is_err() {
@@ -291,10 +297,13 @@ impl Budget {
         } else {
             beyond_figures(resident).min(known)
         };
+        let had_room_for_consumers = self.has_room_for_consumers();
         self.resident.store(resident, Relaxed);
         self.unaccounted.store(unaccounted, Relaxed);
         self.hurry_sample(now);
-        self.review_growth(unaccounted, now) || unaccounted > known && self.has_excess_caches()
+        self.review_growth(unaccounted, now)
+            || self.has_room_for_consumers() != had_room_for_consumers
+            || unaccounted > known && self.has_excess_caches()
     }
 
     /// Stops growth, or allows it again. Returns whether that has changed.

@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 pub(crate) struct AccountLoad {
     /// The sum of its [`MemoryCharge`]s.
     memory_bytes: AtomicU64,
+    /// The number of its [`OversizedOnPeer`]s.
+    full_peers: AtomicU64,
     /// How long its clients have waited for rate limits.
     pub(crate) rate_wait_ns: AtomicU64,
     pub(crate) dropped_republishes: AtomicU64,
@@ -20,6 +22,28 @@ impl AccountLoad {
     pub(crate) fn memory_bytes(&self) -> usize {
         self.memory_bytes.load(Relaxed) as usize
     }
+
+    #[inline]
+    pub(crate) fn is_oversized_on_peer(&self) -> bool {
+        self.full_peers.load(Relaxed) > 0
+    }
+}
+
+/// Until this is dropped, an account has used up the memory of another server of its JetStream cluster.
+#[derive(Debug)]
+pub(crate) struct OversizedOnPeer(Arc<AccountLoad>);
+
+impl OversizedOnPeer {
+    pub(crate) fn new(load: &Arc<AccountLoad>) -> Self {
+        load.full_peers.fetch_add(1, Relaxed);
+        Self(Arc::clone(load))
+    }
+}
+
+impl Drop for OversizedOnPeer {
+    fn drop(&mut self) {
+        self.0.full_peers.fetch_sub(1, Relaxed);
+    }
 }
 
 /// An estimate of memory that counts for an account until this is dropped.
@@ -30,6 +54,11 @@ pub(crate) struct MemoryCharge {
 }
 
 impl MemoryCharge {
+    #[inline]
+    pub(crate) fn load(&self) -> Option<&AccountLoad> {
+        self.load.as_deref()
+    }
+
     /// Charges so many bytes in all. The account is asked for until there is one.
     pub(crate) fn set<'a>(&mut self, bytes: usize, account: impl FnOnce() -> Option<&'a Arc<AccountLoad>>) {
         if bytes == self.bytes {

@@ -111,6 +111,9 @@ pub(super) struct Hello {
     pub(super) room_to_grow: u64,
     /// Leat 0.1.0 does not tell.
     pub(super) memory_limit: Option<u64>,
+    /// The [accounts that have used that up](super::oversized).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) oversized: BTreeSet<String>,
     /// It is about to stop.
     pub(super) is_leaving: bool,
     /// It has heard of its removal from the cluster, and has given up all streams and the lead.

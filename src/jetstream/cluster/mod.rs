@@ -28,7 +28,7 @@
 //! | `replicas.rs` | this server's share of the directory |
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
-//! | `messages.rs`, `peers.rs`, `usage.rs` | what servers tell each other |
+//! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
@@ -51,6 +51,7 @@ mod leader;
 mod membership;
 mod messages;
 mod mirrors;
+mod oversized;
 mod peers;
 mod placement;
 mod pulls;
@@ -91,6 +92,7 @@ pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
+use self::oversized::OversizedAccounts;
 use self::peers::Peers;
 use self::pulls::WaitingPulls;
 pub(super) use self::pulls::{PullChange, PullChanges, WaitingPull};
@@ -345,6 +347,7 @@ pub(super) struct Cluster {
     /// Of all servers.
     claims: Claims,
     reporter: Reporter,
+    oversized: OversizedAccounts,
 }
 
 impl Cluster {
@@ -412,6 +415,7 @@ impl Cluster {
             delayed: Delayed::default(),
             claims: Claims::default(),
             reporter: Reporter::default(),
+            oversized: OversizedAccounts::default(),
         }
     }
 
@@ -813,7 +817,9 @@ impl Cluster {
         let questions = self.replicas.pass_questions(desk, &self.directory, interest);
         let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
-        let is_outdated = told.is_some_and(|told| told != condition);
+        let oversized = self.oversized.review(desk.now.tick(), desk.server, &self.peers);
+        let is_outdated = told.is_some_and(|told| told != condition)
+            || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
         let seat = self.replica.and_then(|of| desk.log.groups.seat(of)).unwrap_or_default();
         self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(desk.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
@@ -856,6 +862,7 @@ impl Cluster {
         self.report_unknown_streams(desk);
         let deadlines = [
             errands,
+            oversized,
             self.delayed.release(desk),
             self.requesters.turn(desk),
             self.update_copies.expire(desk.now.tick()),
@@ -1128,6 +1135,7 @@ impl Cluster {
             is_full,
             room_to_grow: room_to_grow(desk),
             memory_limit: Some(desk.server.budget.limit() as u64),
+            oversized: self.oversized.own.clone(),
             is_leaving,
             has_left,
             has_offers: self.replicas.has_offers(),

@@ -76,7 +76,13 @@ impl Charge {
 
     #[inline]
     pub(super) fn has_room_to_grow(&self, server: &Server) -> bool {
-        server.budget.has_room_to_grow() || self.account.is_some_and(|account| server.has_room_to_grow(account))
+        (server.budget.has_room_to_grow() || self.account.is_some_and(|account| server.has_room_to_grow(account)))
+            && self.has_room_on_followers()
+    }
+
+    #[inline]
+    pub(super) fn has_room_on_followers(&self) -> bool {
+        self.replicas == 1 || self.memory.load().is_none_or(|load| !load.is_oversized_on_peer())
     }
 
     pub(super) fn assign_to(&mut self, account: AccountNo) {

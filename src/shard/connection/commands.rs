@@ -218,7 +218,7 @@ impl Shard {
         }
         let facts = self.config.access.account(conn.account);
         let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS && subject.len() <= SHORT_SUBJECT_BYTES
-            || self.config.budget.has_room_for_subscriptions(|| facts.load.memory_bytes());
+            || self.config.budget.takes_subscriptions_of(&facts.load);
         if !has_room || self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
             return self.violation(slot, &Violation::MaximumSubscriptions);
         }

@@ -176,7 +176,7 @@ impl Shard {
         let is_of_tenant = card.side.is_leaf() && !card.settings.has_dialled;
         if let Some(number) = known.number.filter(|_| is_of_tenant && weight > 0)
             && known.bytes > config.budget.limit() / ASSURED_SHARE
-            && !config.budget.has_room_for_subscriptions(|| config.access.account(number).load.memory_bytes())
+            && !config.budget.takes_subscriptions_of(&config.access.account(number).load)
         {
             // Its clients would not hear of a refusal, and it would never repeat the subscription.
             tracing::error!(

@@ -373,7 +373,9 @@ impl Home {
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
             Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
         }
-        if !context.server.has_room_for_consumers(creation.asker.account) {
+        if !context.server.has_room_for_consumers(creation.asker.account)
+            || !self.streams[&creation.of].charge.has_room_on_followers()
+        {
             return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
