@@ -1,7 +1,11 @@
 //! Which servers of a cluster get the messages of a queue group.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 
+use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::sites::{Site, cluster, sync};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::{Client, PATIENCE, free_port, skip_on_peer, wait_until};
@@ -56,4 +60,26 @@ fn members_on_all_servers_get_their_share_unless_local_ones_are_preferred() {
 fn what_the_members_of_another_server_may_not_have_comes_back() {
     let denied = r#"no_auth_user: u, authorization { users: [{user: u, permissions: {subscribe: {deny: "work.a"}}}] }"#;
     assert_eq!(shares_at_home("", denied), [JOBS; 2]);
+}
+
+#[test]
+fn a_message_passes_the_servers_whose_members_are_denied_its_subject() {
+    let few = "{user: few, password: x, permissions: {subscribe: {deny: work.a}}}";
+    let users = format!("authorization {{ users: [{{user: all, password: x}}, {few}] }}\n");
+    let first = Site::start(Leat(2), &(cluster("", &[]) + &users));
+    let [second, third] = [(); 2].map(|()| Site::start(Leat(2), &(cluster("", &[first.route]) + &users)));
+    let client = |(site, shard, user): (&Site, usize, &str)| {
+        site.server.connect_on(shard).login(&json!({"verbose": false, "user": user, "pass": "x"}))
+    };
+    let mut publisher = client((&first, 0, "all"));
+    let mut members = [(&first, 1, "few"), (&second, 0, "few"), (&second, 1, "few"), (&third, 0, "all")].map(client);
+    for member in &mut members {
+        member.subscribe("work.* q", "77");
+        sync(&mut publisher, member);
+    }
+    let [_, denied, _, allowed] = &mut members;
+    sync(denied, allowed);
+    (0..JOBS).for_each(|job| publisher.publish("work.a", job.to_string()));
+    let jobs = std::iter::repeat_with(|| allowed.next_msg()).filter(|it| it.subject == "work.a").take(JOBS);
+    assert_eq!(BTreeSet::from_iter(jobs.map(|it| it.payload)).len(), JOBS, "none comes twice");
 }

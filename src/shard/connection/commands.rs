@@ -201,7 +201,7 @@ impl Shard {
     fn subscribe(&mut self, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let conn = &self.local.conns[slot];
         if let Some(queue) = queue
-            && (queue == RESERVED_QUEUE || queue == GROUPS_ONLY || queue.len() > QUEUE_NAME_MAX)
+            && (queue == RESERVED_QUEUE || queue.starts_with(GROUPS_ONLY) || queue.len() > QUEUE_NAME_MAX)
         {
             return self.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
         }

@@ -6,7 +6,7 @@
 
 use smallvec::SmallVec;
 
-use super::card::{Address, Card, Passage, Side, Stake};
+use super::card::{Address, Card, Holder, Passage, Side, Stake};
 use super::handover::Role;
 use super::hearing::is_optimistic;
 use super::log_oversized;
@@ -34,7 +34,7 @@ pub(crate) const FLUSH_BYTES: usize = 4 * crate::shard::routing::deliver::FLUSH_
 const NAMES_MAX: usize = 1 << 14;
 
 /// Stands among the queue groups of a message that is for them alone. To the reference it is a group without members.
-/// A message that is [returned](Shard::give_back) has it twice.
+/// A message that is [returned](Shard::give_back) has it twice, and once more before the id of each server that has refused it.
 pub(crate) const GROUPS_ONLY: &[u8] = b"_groups_only_";
 
 type Names<'a> = SmallVec<[&'a [u8]; 4]>;
@@ -87,8 +87,9 @@ impl Shard {
         self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
     }
 
-    /// No member of a group on this server may have a message. If another Leat has routed it here and has members, it gets it
-    /// back, once. nats-server would not know a returned message, and might send it here again and again.
+    /// No member of a group on this server may have a message: it goes back to the Leat that has routed it here, if that has members.
+    /// Otherwise one gets it that has not refused it yet, which only the `passage` at the shard of its route can tell.
+    /// nats-server would not know such a message, and might send it here again and again.
     #[cold]
     pub(crate) fn give_back(
         &mut self,
@@ -96,12 +97,24 @@ impl Shard {
         name: &[u8],
         publisher: &Publisher,
         message: &Message<'_>,
+        passage: &Passage<'_>,
     ) {
-        let group = destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
-        let is_leat = |card: &&Card| matches!(&card.settings.role, Role::Route(route) if route.has_purposes);
-        if let Some(sender) = group.and_then(|group| group.behind(publisher.origin.cid)).filter(is_leat) {
-            let recipients = [name, GROUPS_ONLY, GROUPS_ONLY].map(|name| (sender, Some(name)));
-            self.send_to_neighbours(account, publisher, message, &Passage::OWN, recipients.into_iter());
+        let Some(group) = destinations.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return };
+        let own = [GROUPS_ONLY, self.config.info.server_id.as_bytes()].concat();
+        let is_refuser = |name: &&[u8]| name.len() > GROUPS_ONLY.len() && name.starts_with(GROUPS_ONLY);
+        let refusers = Names::from_iter(passage.queues.into_iter().flatten().copied().filter(is_refuser));
+        let may_go_on = passage.from == Side::Route && !refusers.contains(&&*own);
+        let passage = Passage { origin: passage.origin, reply_prefix: passage.reply_prefix, ..Passage::OWN };
+        let is_left = |holder: &Holder| {
+            matches!(&holder.card.settings.role, Role::Route(route) if route.has_purposes)
+                && !refusers.iter().any(|it| it.ends_with(holder.card.settings.server_id.as_bytes()))
+                && passage.may_reach(holder)
+        };
+        let sender =
+            group.choose_among(|it| is_left(it) && it.card.address.id() == publisher.origin.cid, &mut self.rng);
+        if let Some((next, _)) = sender.or_else(|| group.choose_among(|it| is_left(it) && may_go_on, &mut self.rng)) {
+            let names = [name, GROUPS_ONLY, GROUPS_ONLY, &own].into_iter().chain(refusers.iter().copied());
+            self.send_to_neighbours(account, publisher, message, &passage, names.map(|name| (next, Some(name))));
         }
     }
 

@@ -550,7 +550,7 @@ impl Shard {
             {
                 assigned[0].deserted.push(name);
             } else {
-                self.give_back((legs[0].account, &legs[0].destinations), name, publisher, message);
+                self.give_back((legs[0].account, &legs[0].destinations), name, publisher, message, passage);
             }
         }
         assigned

@@ -249,12 +249,16 @@ impl Shard {
         let mut left_here: Option<SmallVec<[&[u8]; 4]>> = None;
         for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
             let here = destinations.queue(&group.name);
-            if let Some(queue) = here.filter(|queue| self.local.may_take(queue, message.subject, publisher)) {
+            let takers = here.filter(|queue| self.local.may_take(queue, message.subject, publisher));
+            if let Some(queue) = takers {
                 let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
                 let rivals = self.rivals(group, publisher, message, passage);
                 if rivals == 0 || self.rng.u64(..own + rivals) < own {
                     continue;
                 }
+            }
+            // Members of this shard that refuse it show in a trace. Another shard would pass it on a second time.
+            if takers.is_some() || here.is_some_and(|queue| queue.sibling_weight > 0) {
                 let all =
                     || destinations.queues.iter().map(|it| &*it.name).filter(|name| passage.is_for(name)).collect();
                 left_here.get_or_insert_with(all).retain(|name| **name != *group.name);
@@ -264,7 +268,7 @@ impl Shard {
             } else if here.is_none() && passage.queues.is_some() {
                 self.pass_on((account, destinations), &group.name, publisher, message, passage);
             } else {
-                self.give_back((account, destinations), &group.name, publisher, message);
+                self.give_back((account, destinations), &group.name, publisher, message, passage);
             }
         }
         let is_taken = self.publish_abroad(abroad, &chosen, account, publisher, message, passage);

@@ -126,7 +126,7 @@ impl Shard {
         for (group, trail) in left.into_iter().filter(|(_, trail)| may_go_on(*trail)) {
             match self.pick_other(group, trail) {
                 Some(pos) => onward.push((group, trail, pos)),
-                None => self.give_back((account, destinations), &group.name, publisher, message),
+                None => self.give_back((account, destinations), &group.name, publisher, message, &Passage::OWN),
             }
         }
         // The publisher may wait for a 503. A taker here settles that. Otherwise the shards that the message goes on to

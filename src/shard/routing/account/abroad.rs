@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
-use crate::shard::neighbours::card::{Card, Holder, Passage, Side, Stake};
+use crate::shard::neighbours::card::{Holder, Passage, Side, Stake};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
@@ -73,17 +73,16 @@ impl GroupAbroad {
             .or_else(|| self.choose_among(is_near, rng))
     }
 
-    /// The connection of this id, if it leads to members.
-    pub(crate) fn behind(&self, id: u64) -> Option<&Card> {
-        self.holders.iter().map(|(holder, _)| &*holder.card).find(|card| card.address.id() == id)
-    }
-
     /// Members on the other servers of this cluster.
     pub(crate) fn members_in_cluster(&self) -> u64 {
         self.holders.iter().filter(|(holder, _)| distance(holder) == 0).map(|(_, weight)| u64::from(*weight)).sum()
     }
 
-    fn choose_among(&self, is_reached: impl Fn(&Holder) -> bool, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
+    pub(crate) fn choose_among(
+        &self,
+        is_reached: impl Fn(&Holder) -> bool,
+        rng: &mut fastrand::Rng,
+    ) -> Option<Recipient<'_>> {
         let reached = self.holders.iter().filter(|(holder, _)| is_reached(holder));
         let ranked: SmallVec<[_; 4]> = reached.map(|(holder, weight)| (distance(holder), &**holder, *weight)).collect();
         let least = ranked.iter().map(|(distance, ..)| *distance).min()?;
