@@ -12,11 +12,12 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::log::Incarnation;
 use crate::storage::stream::Inbound;
 
-/// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, and a
-/// large one is made of many small texts.
+/// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, in which
+/// each text of a large one is an allocation.
 pub(super) fn memory_of_record(record: Option<&[u8]>) -> usize {
-    let bytes = record.map_or(0, <[u8]>::len);
-    2048 + 2 * bytes + 16 * bytes.saturating_sub(2048)
+    let record = record.unwrap_or_default();
+    let rest = record.get(2048..).unwrap_or_default();
+    2048 + 2 * record.len() + 2 * rest.len() + 64 * memchr::memchr_iter(b'"', rest).count()
 }
 
 impl Server {
