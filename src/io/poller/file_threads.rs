@@ -59,7 +59,7 @@ impl FileThreads {
     }
 
     pub(crate) fn read(&mut self, file: &Arc<File>, offset: u64, bytes: usize, tag: u64) {
-        let mut buffer = self.pool.take();
+        let mut buffer = self.pool.take_for(bytes);
         buffer.set_len(bytes);
         let task = Task { file: Arc::clone(file), offset, tag, what: What::Read(buffer, Arc::clone(&self.pool)) };
         self.reads.take(task, &self.ended, &self.bell);

@@ -165,7 +165,7 @@ impl Operations {
 
     /// The entry of a read, as [`Operations::commit`].
     pub(crate) fn read(&mut self, fd: RawFd, offset: u64, bytes: usize, tag: u64) -> squeue::Entry {
-        let mut buffer = self.pool.take();
+        let mut buffer = self.pool.take_for(bytes);
         buffer.set_len(bytes);
         let place = buffer.as_mut_ptr();
         let key = self.flying.insert(Operation::Read { tag, buffer }) as u64;
@@ -316,6 +316,19 @@ mod tests {
             operations.complete(entry.get_user_data(), read);
             assert_eq!(ended(&mut operations), *expected);
         }
+    }
+
+    /// The cache may keep a read for long, and counts only its length.
+    #[test]
+    fn a_small_read_leaves_a_large_buffer_to_a_large_one() {
+        let mut operations = Operations::new(true);
+        let capacities = [128, 2, 100].map(|blocks| {
+            let entry = operations.read(0, 0, blocks * BLOCK_BYTES, 7);
+            operations.complete(entry.get_user_data(), (blocks * BLOCK_BYTES) as i32);
+            let Ended::Read(read) = operations.finished().unwrap().ended else { panic!("nothing was read") };
+            read.buffer.capacity() / BLOCK_BYTES
+        });
+        assert_eq!(capacities, [128, 2, 128]);
     }
 
     #[test]

@@ -193,10 +193,6 @@ impl Pool {
         }
     }
 
-    pub(crate) fn take(&self) -> AlignedBuf {
-        self.0.lock().ok().and_then(|mut buffers| buffers.pop()).unwrap_or_default()
-    }
-
     /// One with room for `bytes`, and for no more than twice as many: caches count what a buffer holds, not its size.
     pub(crate) fn take_for(&self, bytes: usize) -> AlignedBuf {
         let fitting = self.0.lock().ok().and_then(|mut buffers| {
