@@ -59,7 +59,7 @@ class Run:
         first = result = compare(sites, session, BRISK)
         if result.unknown:
             result = compare(sites, session, CALM)
-        if result.unknown and result.kind() not in self.failures:
+        if result.unknown:
             stop(sites)
             result = compare(sites, session, PATIENT)
         self.totals.update(sessions=1, steps=len(result.played))
