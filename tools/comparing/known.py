@@ -77,7 +77,7 @@ def redelivers_more(case: Case) -> bool:
     theirs, ours = (
         [entry.get("seq") for entry in side if entry.get("times", 0) > 1] for side in (case.reference, case.leat)
     )
-    return len(theirs) < len(ours)
+    return bool(set(ours) - set(theirs))
 
 
 def lost_last_filter(case: Case) -> bool:
@@ -99,6 +99,19 @@ def became_interest(case: Case) -> bool:
     return case.retention == "interest" and "limits" in earlier
 
 
+def kept_before_a_start(case: Case) -> bool:
+    """Only nats-server has the message, and on Leat a consumer has begun behind it."""
+    seq = int(case.path.rpartition("/")[2])
+
+    def begins_behind(past: Moment) -> bool:
+        policy, stored = past.step.body.get("deliver_policy"), past.stored(case.stream)
+        if policy == "last_per_subject":
+            return any(later > seq and stored[later].get("subject") == case.reference["subject"] for later in stored)
+        return policy == "by_start_time" and seq <= past.answer.get("delivered", {}).get("stream_seq", 0)
+
+    return case.retention == "interest" and case.leat is None and any(map(begins_behind, case.history))
+
+
 def has_total_limit(case: Case) -> bool:
     return any(case.limits.get(key, 0) > 0 for key in ("max_msgs", "max_bytes"))
 
@@ -118,7 +131,9 @@ KNOWN = [
     Known(
         "Each purge and each start moves them up to the stream's first message",
         r"/ack_floor/consumer_seq$",
-        lambda case: any(past.removed(case.stream) for past in case.history),
+        lambda case: (
+            any(past.removed(case.stream) for past in case.history) or (case.after_purge() and case.may_have_given_up())
+        ),
         diverges=False,
     ),
     Known(
@@ -190,7 +205,7 @@ KNOWN = [
         r"/num_pending$",
         lambda case: (
             case.config.get("deliver_policy") == "last_per_subject"
-            and (case.after_purge() or case.now.removed(case.stream))
+            and (case.after_purge() or case.now.removed(case.stream) or case.after("CONSUMER.RESET"))
         ),
     ),
     Known(
@@ -215,7 +230,7 @@ KNOWN = [
             and case.leat == "ok"
             and (
                 case.limits.get("max_msgs_per_subject", 0) > 0
-                or (case.step.verb == "batch" and case.retention == "interest")
+                or ((case.step.verb == "batch" or case.now.place.replicas) and case.retention == "interest")
             )
         ),
     ),
@@ -342,7 +357,7 @@ KNOWN = [
     ),
     Known(
         "and an interest stream drops them",
-        r"^state/\w/(messages|last_seq)$",
+        r"^state/\w/(messages|last_seq|stored/\d+)$",
         lambda case: case.step.verb in ("publish", "batch") and lost_last_filter(case),
     ),
     Known(
@@ -369,8 +384,12 @@ KNOWN = [
         lambda case: (
             case.now.place is PLACES["import"]
             and case.step.verb == "batch"
-            and case.limits.get("max_msg_size", 0) > 0
-            and (case.leat_has_more() if "answered_at" in case.path else case.reference.startswith("10054"))
+            and max(case.limits.get(key, 0) for key in ("max_msg_size", "max_bytes")) > 0
+            and (
+                case.leat_has_more()
+                if "answered_at" in case.path
+                else case.reference.startswith(("10054", "10077 maximum bytes"))
+            )
         ),
     ),
     Known(
@@ -429,6 +448,80 @@ KNOWN = [
             and not case.leat_has_more()
         ),
     ),
+    Known(
+        "those of nats-server keep its interest",
+        r"^answer/replies$",
+        lambda case: (
+            not case.reference
+            and case.leat[0].get("status") == "503"
+            and any(past.step.verb == "reload" and past.step.body.get("deny_sub") for past in case.now.history())
+        ),
+    ),
+    Known(
+        "sealing a replicated stream of counters",
+        OUTCOME,
+        lambda case: case.step.body.get("sealed") and "counter stream cannot use discard new" in case.reference,
+    ),
+    Known(
+        "under a name in use is refused for the name",
+        OUTCOME,
+        lambda case: (case.reference[:5], case.leat[:5]) == ("10027", "10058"),
+        diverges=False,
+    ),
+    Known(
+        "the acknowledgement of a message that a limit has removed is confirmed",
+        OUTCOME,
+        lambda case: (
+            (case.step.verb, case.reference, case.leat) == ("ack", "no answer", "ok")
+            and case.after("CONSUMER.RESET")
+            and any(past.removed(case.stream) for past in case.history)
+        ),
+        diverges=False,
+    ),
+    Known(
+        "may leave a fetch empty once that is removed",
+        r"^answer/messages$",
+        lambda case: case.step.verb == "fetch" and not case.reference and matched_twice(case),
+    ),
+    Known(
+        "it also goes on counting deleted ones then",
+        r"/num_pending$",
+        lambda case: (
+            case.has_new_filters()
+            and case.now.filters(case.name) == [">"]
+            and case.now.removed(case.stream)
+            and case.reference > case.leat
+        ),
+    ),
+    Known(
+        "forgets a NAK until the ack wait is over",
+        r"/pushed$",
+        lambda case: case.step.body.get("word") == "-NAK" and case.after_purge() and redelivers_more(case),
+    ),
+    Known(
+        "forgets a NAK until the ack wait is over",
+        r"/num_ack_pending$",
+        lambda case: (
+            case.step.verb in ("fetch", "ack")
+            and case.after_purge()
+            and case.may_have_given_up()
+            and case.reference > case.leat
+        ),
+    ),
+    Known(
+        "when such a stream with interest retention loses replicas",
+        r"/first_seq$",
+        lambda case: (
+            (case.reference, case.leat, case.retention) == (1, 0, "interest") and case.after("update", "num_replicas")
+        ),
+        diverges=False,
+    ),
+    Known(
+        "a consumer without acknowledgements above `max_ack_pending`",
+        OUTCOME,
+        lambda case: (case.reference[:5], case.leat, case.config.get("ack_policy")) == ("10121", "ok", "none"),
+    ),
+    Known("keeps no message for a consumer that begins behind it", r"^state/\w/stored/\d+$", kept_before_a_start),
 ]
 
 
