@@ -353,7 +353,8 @@ impl Home {
 
     /// Empties the backlog of a stream that gets another leader. In a handover that goes on with it, in the same order.
     pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
-        let creations = self.take_creations(of).into_iter().map(Waiting::Request);
+        let made = if self.forwarding.is_forwarding(of) { self.take_unanswered_creations(of) } else { Vec::new() };
+        let creations = made.into_iter().chain(self.take_creations(of)).map(Waiting::Request);
         for waiting in creations.chain(self.take_backlog(of)).rev() {
             let (source, kept) = match &waiting {
                 Waiting::Publish(publish) => (publish.mail().source, Kept::of_message(0, &publish.mail())),

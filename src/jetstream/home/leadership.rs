@@ -115,7 +115,7 @@ impl Home {
         self.end_throttle(context, of);
     }
 
-    /// Refuses a request, unless it may have had its effect. Without a handover, a later leader may have got a read too.
+    /// Refuses a request, unless another server may answer it. Without a handover, a later leader may have got a read too.
     fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
         let asker = match task {
             Task::Purge(asker, ..) => asker,
@@ -125,7 +125,8 @@ impl Home {
             _ if !has_yielded => return,
             Task::Get(get) => return self.refuse_get(context, &get, &errors::UNAVAILABLE, LEADERSHIP_CHANGE),
             Task::ConsumerList(asker, ..) | Task::Snapshot(asker, ..) | Task::Erase(asker, ..) => asker,
-            Task::StreamInfo(asker, ..) | Task::ConsumerInfo(asker, ..) if asker.wants_info() => asker,
+            Task::ConsumerInfo(asker, ..) => asker,
+            Task::StreamInfo(asker, ..) if asker.wants_info() => asker,
             _ => return,
         };
         self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE);

@@ -96,6 +96,8 @@ pub(in crate::jetstream) struct ConsumerEntry {
     memory: MemoryCharge,
     /// For its unacknowledged messages.
     ledger_memory: MemoryCharge,
+    /// The request that has made it, while the answer waits for its count and a repetition would change nothing.
+    creation: Option<Box<WaitingRequest>>,
 }
 
 /// A request to create or update a consumer, which may have to wait.
@@ -151,6 +153,7 @@ impl ConsumerEntry {
             end_of_pause: None,
             memory: MemoryCharge::default(),
             ledger_memory: MemoryCharge::default(),
+            creation: None,
         })
     }
 }
@@ -381,7 +384,7 @@ impl Home {
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
-        let Creation { asker, of, name, config, .. } = *creation;
+        let Creation { asker, of, name, config, request, .. } = *creation;
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes =
             recorded_bytes(context, of, &config.engine(), record.len() + size_of::<u64>() * origin.each.len() as usize);
@@ -391,7 +394,11 @@ impl Home {
         }
         match self.create_consumer(context, of, &name, config, origin) {
             // What is told of it waits until its messages are counted, and its record flushed.
-            Ok((key, pending)) => self.answer_change(context, (of, &name), asker, pending, Answer::Info(key)),
+            Ok((key, pending)) => {
+                let is_kept = !context.store.is_counted(key) && request.request().call.consumer().is_some();
+                self.set_creation(key, is_kept.then_some(request));
+                self.answer_change(context, (of, &name), asker, pending, Answer::Info(key));
+            }
             Err(error) => self.leader.answers.refuse(context, &asker, &error),
         }
     }
@@ -563,8 +570,26 @@ impl Home {
         if !is_exempt {
             self.note_definition(context, key, true);
         }
+        self.set_creation(key, None);
         self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
         Ok(())
+    }
+
+    fn set_creation(&mut self, key: ConsumerKey, request: Option<WaitingRequest>) {
+        self.consumers.get_mut(&key).expect("the caller has found it").creation = request.map(Box::new);
+    }
+
+    /// Gives up the answers to creations that wait for a count. The next leader finds those consumers, and answers their requests.
+    pub(super) fn take_unanswered_creations(&mut self, of: Incarnation) -> Vec<WaitingRequest> {
+        let mut requests = Vec::new();
+        self.leader.tasks.retain(|task| match task {
+            Task::ConsumerInfo(asker, key, ..) if key.stream == of && asker.answer_type == CONSUMER_CREATED => {
+                let request = self.consumers.get_mut(key).and_then(|entry| entry.creation.take());
+                request.map(|request| requests.push(*request)).is_none()
+            }
+            _ => true,
+        });
+        requests
     }
 
     /// Tells how far a consumer is, when `pending` is flushed.
@@ -592,6 +617,7 @@ impl Home {
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
             return self.leader.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
         }
+        self.set_creation(key, None);
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
         let entry = &self.consumers[&key];
