@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use crate::cluster::nodes::Kind::Leat;
+use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, sync};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Client, PATIENCE, free_port, skip_on_peer, wait_until};
+use crate::support::{Client, PATIENCE, free_port, side_by_side, skip_on_peer, wait_until};
 
 const JOBS: usize = 800;
 
@@ -82,4 +82,32 @@ fn a_message_passes_the_servers_whose_members_are_denied_its_subject() {
     (0..JOBS).for_each(|job| publisher.publish("work.a", job.to_string()));
     let jobs = std::iter::repeat_with(|| allowed.next_msg()).filter(|it| it.subject == "work.a").take(JOBS);
     assert_eq!(BTreeSet::from_iter(jobs.map(|it| it.payload)).len(), JOBS, "none comes twice");
+}
+
+/// Only the member's own shard finds out that it is denied the stored subject.
+#[test]
+fn a_push_delivery_passes_the_members_that_are_denied_its_stored_subject() {
+    let few = "{user: few, password: x, permissions: {subscribe: {deny: work.stored}}}";
+    let users = format!("no_auth_user: all, authorization {{ users: [{{user: all, password: x}}, {few}] }}\n");
+    side_by_side([Leat(2), Reference], |kind| {
+        let first =
+            Site::start(Leat(2), &(cluster("", &[]) + &users + "server_name: a, jetstream { store_dir: data }"));
+        let [second, third] = [Leat(2), kind].map(|kind| Site::start(kind, &(cluster("", &[first.route]) + &users)));
+        let (mut api, mut allowed) = (JsApi::new(first.server.requester()), third.server.client());
+        allowed.subscribe("work.* q", "77");
+        let _denied = [(&first, 0), (&first, 1), (&second, 0), (&second, 1)].map(|(site, shard)| {
+            let mut member =
+                site.server.connect_on(shard).login(&json!({"verbose": false, "user": "few", "pass": "x"}));
+            member.subscribe("work.* q", "77");
+            sync(&mut api.0, &mut member);
+            sync(&mut member, &mut allowed);
+            member
+        });
+        api.create_stream("S", &json!({"subject_transform": {"src": "S", "dest": "work.stored"}}));
+        (0..JOBS).for_each(|job| api.0.publish("S", job.to_string()));
+        let consumer = json!({"deliver_subject": "work.a", "deliver_group": "q", "ack_policy": "none"});
+        api.create_consumer("S", "C", &consumer);
+        let jobs = std::iter::repeat_with(|| allowed.next_msg()).filter(|it| it.subject == "work.stored").take(JOBS);
+        assert_eq!(BTreeSet::from_iter(jobs.map(|it| it.payload)).len(), JOBS, "none comes twice");
+    });
 }

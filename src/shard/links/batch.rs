@@ -18,7 +18,7 @@
 //!
 //! A share has 12 bytes and stands in a message that has one; a trail has 9, in a message that was passed on. A group
 //! is `u32` length and name, and so is the destination of a message for subscribers of another subject than its own; an answer to another account has no groups, but may have one entry that says who gives it.
-//! The body is not here if it is shared.
+//! The groups of a message from another server are followed by a trailer (`neighbours/rerouting.rs`). The body is not here if it is shared.
 //!
 //! A signal is laid out like a stall: kind 6, its own kind in byte 1, and its connection as the origin.
 //!

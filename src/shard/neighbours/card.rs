@@ -81,6 +81,10 @@ impl Card {
         Self { shard, address, side, settings: Arc::new(settings), exports, hash, rtt: AtomicU64::new(u64::MAX) }
     }
 
+    pub(crate) fn is_route_to_nats_server(&self) -> bool {
+        matches!(&self.settings.role, Role::Route(route) if !route.has_purposes)
+    }
+
     /// The cluster at the other end of a leafnode connection; empty for others.
     pub(crate) fn leaf_cluster(&self) -> &[u8] {
         match &self.settings.role {
@@ -182,6 +186,8 @@ pub(crate) struct Passage<'a> {
     pub(crate) is_for_groups_only: bool,
     /// Each server of the cluster has it, so a hub would get it from each.
     pub(crate) is_on_each_server: bool,
+    /// It may have been here before, see `rerouting`.
+    pub(crate) is_routed_by_nats_server: bool,
 }
 
 impl Passage<'_> {
@@ -195,6 +201,7 @@ impl Passage<'_> {
         is_imported: false,
         is_for_groups_only: false,
         is_on_each_server: false,
+        is_routed_by_nats_server: false,
     };
 
     /// Whether it enters the cluster here for queue groups, whose members on this server are no nearer to its publisher

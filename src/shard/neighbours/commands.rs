@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::card::{Card, Passage, Side};
-use super::delivery::{GROUPS_ONLY, is_returned};
+use super::delivery::GROUPS_ONLY;
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
@@ -233,9 +233,7 @@ impl Shard {
         let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
         self.ledger.carry(passage.from, account, flow);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
-        // A returned message has no sender to go back to, on whichever shard it is refused.
-        let cid = if passage.is_for_groups_only && passage.queues.is_some_and(is_returned) { 0 } else { passage.id };
-        let origin = Origin { shard: self.siblings.shard(), conn, cid };
+        let origin = Origin { shard: self.siblings.shard(), conn, cid: passage.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.
@@ -292,5 +290,12 @@ impl Shard {
 
 /// Of a message for no queue group.
 fn passage_from(card: &Card) -> Passage<'_> {
-    Passage { from: card.side, id: card.address.id(), origin: card.leaf_cluster(), queues: Some(&[]), ..Passage::OWN }
+    Passage {
+        from: card.side,
+        id: card.address.id(),
+        origin: card.leaf_cluster(),
+        queues: Some(&[]),
+        is_routed_by_nats_server: card.is_route_to_nats_server(),
+        ..Passage::OWN
+    }
 }

@@ -6,15 +6,14 @@
 
 use smallvec::SmallVec;
 
-use super::card::{Address, Card, Holder, Passage, Side, Stake};
-use super::handover::Role;
+use super::card::{Address, Card, Passage, Side, Stake};
 use super::hearing::is_optimistic;
 use super::log_oversized;
+use super::rerouting::is_refuser;
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
-use crate::shard::routing::account::Destinations;
 use crate::shard::routing::account::abroad::Abroad;
 use crate::shard::routing::deliver::{Publisher, without_headers};
 use crate::shard::routing::traced::Departure;
@@ -34,10 +33,9 @@ pub(crate) const FLUSH_BYTES: usize = 4 * crate::shard::routing::deliver::FLUSH_
 const NAMES_MAX: usize = 1 << 14;
 
 /// Stands among the queue groups of a message that is for them alone. To the reference it is a group without members.
-/// A message that is [returned](Shard::give_back) has it twice, and once more before the id of each server that has refused it.
 pub(crate) const GROUPS_ONLY: &[u8] = b"_groups_only_";
 
-type Names<'a> = SmallVec<[&'a [u8]; 4]>;
+pub(crate) type Names<'a> = SmallVec<[&'a [u8]; 4]>;
 
 /// A neighbour that gets a message, and a queue group for which it does.
 pub(crate) type Recipient<'a> = (&'a Card, Option<&'a [u8]>);
@@ -63,59 +61,6 @@ impl Shard {
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
         all.sort_by_key(|(card, _)| card.address);
         self.send_to_neighbours(account, publisher, message, passage, all.into_iter())
-    }
-
-    /// The members of a group on this server have left while a message was on its way to them: one on another server
-    /// gets it. `false` if there is none.
-    ///
-    /// That server hears of their leaving first, so the message does not come back. It would where members are
-    /// still there but may not have it.
-    #[cold]
-    pub(crate) fn pass_on(
-        &mut self,
-        (account, destinations): (AccountNo, &Destinations),
-        name: &[u8],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        &Passage { origin, reply_prefix, .. }: &Passage<'_>,
-    ) -> bool {
-        let Some(abroad) = &destinations.abroad else { return false };
-        let group = abroad.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
-        let chosen = group.and_then(|group| group.choose_heir(&abroad.plain, origin, &mut self.rng));
-        self.tell_neighbours();
-        let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
-        self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
-    }
-
-    /// No member of a group on this server may have a message: it goes back to the Leat that has routed it here, if that has members.
-    /// Otherwise one gets it that has not refused it yet, which only the `passage` at the shard of its route can tell.
-    /// nats-server would not know such a message, and might send it here again and again.
-    #[cold]
-    pub(crate) fn give_back(
-        &mut self,
-        (account, destinations): (AccountNo, &Destinations),
-        name: &[u8],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        passage: &Passage<'_>,
-    ) {
-        let Some(group) = destinations.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return };
-        let own = [GROUPS_ONLY, self.config.info.server_id.as_bytes()].concat();
-        let is_refuser = |name: &&[u8]| name.len() > GROUPS_ONLY.len() && name.starts_with(GROUPS_ONLY);
-        let refusers = Names::from_iter(passage.queues.into_iter().flatten().copied().filter(is_refuser));
-        let may_go_on = passage.from == Side::Route && !refusers.contains(&&*own);
-        let passage = Passage { origin: passage.origin, reply_prefix: passage.reply_prefix, ..Passage::OWN };
-        let is_left = |holder: &Holder| {
-            matches!(&holder.card.settings.role, Role::Route(route) if route.has_purposes)
-                && !refusers.iter().any(|it| it.ends_with(holder.card.settings.server_id.as_bytes()))
-                && passage.may_reach(holder)
-        };
-        let sender =
-            group.choose_among(|it| is_left(it) && it.card.address.id() == publisher.origin.cid, &mut self.rng);
-        if let Some((next, _)) = sender.or_else(|| group.choose_among(|it| is_left(it) && may_go_on, &mut self.rng)) {
-            let names = [name, GROUPS_ONLY, GROUPS_ONLY, &own].into_iter().chain(refusers.iter().copied());
-            self.send_to_neighbours(account, publisher, message, &passage, names.map(|name| (next, Some(name))));
-        }
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
@@ -301,17 +246,14 @@ impl Shard {
     }
 }
 
-pub(super) fn is_returned(queues: &[&[u8]]) -> bool {
-    queues.iter().filter(|queue| **queue == GROUPS_ONLY).count() > 1
-}
-
 /// Spreads the queue groups of a message whose line is too long over lines that fit. Only the first of them is for
 /// subscribers outside of groups too. There are none if the subjects alone are too long.
 #[cold]
 fn split_queues<'a>(queues: &[&'a [u8]], line_bytes: usize, subject: &[u8]) -> Vec<Vec<&'a [u8]>> {
     let bytes_of = |queue: &&[u8]| 1 + queue.len();
     let fixed_bytes = line_bytes - queues.iter().map(bytes_of).sum::<usize>() + bytes_of(&GROUPS_ONLY);
-    let Some(room) = LINE_BYTES_MAX.checked_sub(fixed_bytes).filter(|_| !is_returned(queues)) else {
+    let Some(room) = LINE_BYTES_MAX.checked_sub(fixed_bytes).filter(|_| !queues.iter().any(|name| is_refuser(name)))
+    else {
         log_oversized("A message", subject);
         return Vec::new();
     };

@@ -44,6 +44,7 @@ mod hearing;
 mod life;
 mod pings;
 pub(crate) mod replies;
+pub(crate) mod rerouting;
 mod telling;
 
 use std::collections::BTreeMap;

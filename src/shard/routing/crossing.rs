@@ -503,8 +503,14 @@ impl Shard {
             }
         }
         taken += self.local.deliver_to_all(&destinations.plain, message, publisher);
-        let (mut spread, _) =
-            self.publish_to_groups_and_siblings(destinations, publisher, message, *account, status, Some(&groups.here));
+        let (mut spread, _) = self.publish_to_groups_and_siblings(
+            destinations,
+            publisher,
+            message,
+            *account,
+            status,
+            (Some(&groups.here), passage),
+        );
         spread.taken += taken;
         spread
     }
@@ -525,8 +531,9 @@ impl Shard {
         names.dedup();
         for name in names.into_iter().filter(|name| passage.is_for(name)) {
             let members = legs.iter().enumerate().filter_map(|(n, leg)| {
+                let message = message.redirected(&leg.subject);
                 let queue =
-                    leg.destinations.queue(name).filter(|queue| self.local.may_take(queue, &leg.subject, publisher))?;
+                    leg.destinations.queue(name).filter(|queue| self.local.may_take(queue, &message, publisher))?;
                 Some((n, queue.local.len() as u32 + queue.sibling_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
@@ -550,7 +557,7 @@ impl Shard {
             {
                 assigned[0].deserted.push(name);
             } else {
-                self.give_back((legs[0].account, &legs[0].destinations), name, publisher, message, passage);
+                self.pass_on_refused((legs[0].account, &legs[0].destinations), name, publisher, message, passage);
             }
         }
         assigned

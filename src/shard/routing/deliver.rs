@@ -90,6 +90,9 @@ impl std::ops::AddAssign for Spread {
     }
 }
 
+/// The queue groups that get a message on this server, `None` for all, and the way that it has come.
+pub(crate) type Served<'a> = (Option<&'a [&'a [u8]]>, &'a Passage<'a>);
+
 /// The publisher of a message, as deliveries need it.
 #[derive(Clone, Copy)]
 pub(crate) struct Publisher {
@@ -193,7 +196,14 @@ impl Shard {
             Some(abroad) => {
                 self.publish_along_abroad(io, (account, destinations, abroad), publisher, &message, passage, wants_503)
             }
-            None => self.publish_here(io, (account, destinations), publisher, &message, passage.queues, wants_503),
+            None => self.publish_here(
+                io,
+                (account, destinations),
+                publisher,
+                &message,
+                (passage.queues, passage),
+                wants_503,
+            ),
         }
     }
 
@@ -205,7 +215,7 @@ impl Shard {
         (account, destinations): (AccountNo, &Destinations),
         publisher: &Publisher,
         message: &Message<'_>,
-        queues: Option<&[&[u8]]>,
+        queues: Served<'_>,
         wants_503: bool,
     ) -> Spread {
         let mut spread = Spread::default();
@@ -249,7 +259,7 @@ impl Shard {
         let mut left_here: Option<SmallVec<[&[u8]; 4]>> = None;
         for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
             let here = destinations.queue(&group.name);
-            let takers = here.filter(|queue| self.local.may_take(queue, message.subject, publisher));
+            let takers = here.filter(|queue| self.local.may_take(queue, message, publisher));
             if let Some(queue) = takers {
                 let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
                 let rivals = self.rivals(group, publisher, message, passage);
@@ -268,12 +278,13 @@ impl Shard {
             } else if here.is_none() && passage.queues.is_some() {
                 self.pass_on((account, destinations), &group.name, publisher, message, passage);
             } else {
-                self.give_back((account, destinations), &group.name, publisher, message, passage);
+                self.pass_on_refused((account, destinations), &group.name, publisher, message, passage);
             }
         }
         let is_taken = self.publish_abroad(abroad, &chosen, account, publisher, message, passage);
         let (queues, wants_503) = (left_here.as_deref().or(passage.queues), wants_503 && !is_taken);
-        let mut spread = self.publish_here(io, (account, destinations), publisher, message, queues, wants_503);
+        let mut spread =
+            self.publish_here(io, (account, destinations), publisher, message, (queues, passage), wants_503);
         spread.taken += usize::from(is_taken);
         self.commit_large(io, self.siblings.all());
         spread
@@ -369,7 +380,7 @@ impl Shard {
     }
 
     /// Delivers to one member of each queue group among the destinations, and puts the message into the open batches of
-    /// the shards that have other takers. `groups` are the queue groups to serve; `None` for all.
+    /// the shards that have other takers.
     ///
     /// Gives the siblings that the message goes to: the caller commits their batches if one has grown large, but not
     /// before the message is in all of them.
@@ -380,7 +391,7 @@ impl Shard {
         message: &Message<'_>,
         account: AccountNo,
         status: Status,
-        groups: Option<&[&[u8]]>,
+        (groups, passage): Served<'_>,
     ) -> (Spread, SiblingMask) {
         // Groups whose chosen member is elsewhere, with its shard. `refused_here` has those of which a member here was
         // chosen, but all members here refuse.
@@ -418,12 +429,15 @@ impl Shard {
             Status::Unwanted => NoTakersReply::Unwanted,
         };
         self.feed(publisher, mask);
+        let trailer = passage.trailer();
         for pos in together.iter() {
             let flags = MessageFlags { plain: destinations.siblings.has(pos), no_takers, ..MessageFlags::default() };
             let names = assigned
                 .iter()
                 .filter(|(assigned_pos, _)| *assigned_pos == pos)
                 .map(|(_, n)| &*destinations.queues[usize::from(*n)].name);
+            let trailer = if names.clone().next().is_some() { &trailer[..] } else { &[] };
+            let names = names.chain(trailer.iter().copied());
             self.siblings.open(pos).push_message(account, publisher.origin, flags, names, message);
         }
         // The trail keeps a group from coming back to this shard. It holds for a whole item, so each group that was
@@ -431,8 +445,8 @@ impl Shard {
         let trail = Trail::default().refused_by(self.siblings.shard());
         for (pos, n) in refused_here {
             let flags = MessageFlags { no_takers, trail, ..MessageFlags::default() };
-            let name = std::iter::once(&*destinations.queues[usize::from(n)].name);
-            self.siblings.open(pos).push_message(account, publisher.origin, flags, name, message);
+            let names = std::iter::once(&*destinations.queues[usize::from(n)].name).chain(trailer.iter().copied());
+            self.siblings.open(pos).push_message(account, publisher.origin, flags, names, message);
         }
         (Spread { taken, sent }, mask)
     }
@@ -525,16 +539,20 @@ impl Local {
     }
 
     /// Whether a group has a member on this server that is not known to refuse a message.
-    pub(crate) fn may_take(&mut self, queue: &QueueMembers, subject: &[u8], publisher: &Publisher) -> bool {
+    pub(crate) fn may_take(&mut self, queue: &QueueMembers, message: &Message<'_>, publisher: &Publisher) -> bool {
         let takes = |slot: &SubSlot| {
             let sub = &self.subs[*slot];
-            let permits =
-                self.conns.get_mut(sub.conn).and_then(|conn| conn.permits.as_mut()).filter(|_| sub.is_filtered);
-            // The thread of the system account does not hear itself.
-            let is_own = sub.conn == ConnSlot::SYSTEM && publisher.origin.purpose().is_some();
-            !is_own
+            let Some(conn) = self.conns.get_mut(sub.conn) else {
+                // The thread of the system account does not hear itself.
+                return sub.conn != ConnSlot::SYSTEM || publisher.origin.purpose().is_none();
+            };
+            let permits = conn.permits.as_mut().filter(|_| sub.is_filtered);
+            conn.closing.is_none()
                 && (publisher.echo || publisher.here != Some(sub.conn))
-                && permits.is_none_or(|permits| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
+                && permits.is_none_or(|permits| {
+                    let mut may_receive = |subject| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks);
+                    may_receive(message.subject) && (message.to.is_empty() || may_receive(message.to))
+                })
         };
         queue.sibling_weight > 0 && !queue.is_denied || queue.local.iter().any(takes)
     }

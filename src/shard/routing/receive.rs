@@ -13,6 +13,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::rerouting::{is_group, trailer_of};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
 use crate::wire::message::{self, Message, Tail};
@@ -103,9 +104,11 @@ impl Shard {
         let origin = publisher.origin;
         // Groups without a taker here, with the trail that their message has after this shard.
         let mut left: SmallVec<[(&QueueMembers, Trail); 2]> = SmallVec::new();
-        for name in queues {
+        for name in queues.take_while(|name| is_group(name)) {
             let Some(group) = destinations.queue(name) else {
-                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &Passage::OWN));
+                let trailer = trailer_of(queues);
+                let passage = Passage::from_trailer(&trailer, publisher);
+                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &passage));
                 continue;
             };
             let members = &group.local;
@@ -126,7 +129,17 @@ impl Shard {
         for (group, trail) in left.into_iter().filter(|(_, trail)| may_go_on(*trail)) {
             match self.pick_other(group, trail) {
                 Some(pos) => onward.push((group, trail, pos)),
-                None => self.give_back((account, destinations), &group.name, publisher, message, &Passage::OWN),
+                None => {
+                    let trailer = trailer_of(queues);
+                    let passage = Passage::from_trailer(&trailer, publisher);
+                    taken += usize::from(self.pass_on_refused(
+                        (account, destinations),
+                        &group.name,
+                        publisher,
+                        message,
+                        &passage,
+                    ));
+                }
             }
         }
         // The publisher may wait for a 503. A taker here settles that. Otherwise the shards that the message goes on to
@@ -137,8 +150,8 @@ impl Shard {
         for (group, trail, pos) in &onward {
             let no_takers = replies.next().unwrap_or_default();
             let flags = MessageFlags { no_takers, trail: *trail, ..MessageFlags::default() };
-            let name = std::iter::once(&*group.name);
-            self.siblings.open(*pos).push_message(account, origin, flags, name, message);
+            let names = std::iter::once(&*group.name).chain(trailer_of(queues));
+            self.siblings.open(*pos).push_message(account, origin, flags, names, message);
             self.commit_large(io, (*pos).into());
         }
         if taken == 0 && onward.is_empty() {
