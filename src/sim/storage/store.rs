@@ -724,29 +724,26 @@ fn crowded_subjects_do_not_suspend_the_other_limits() {
     }
 }
 
-/// Publishes crowd subjects faster than their oldest messages are read.
+/// After a lower limit, publishes crowd subjects faster than their oldest messages are read.
 #[test]
 fn crowded_subjects_do_not_suspend_state_and_expiry() {
     const SUBJECTS: u64 = 100;
     let mut world = World::new(9, Faults::default(), Shape::Bare);
     world.options.cache_bytes = 100_000;
     world.restart(true);
-    let config = stream::Config { max_per_subject: Some(70), allow_expiry: true, ..Default::default() };
-    let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
+    let config = stream::Config { allow_expiry: true, ..Default::default() };
+    let of = world.store.create_stream(&Clock::at(world.now), config.clone(), b"").0;
     let publish = |world: &mut World, number: u64, expires| {
         let subject = (number % SUBJECTS).to_string();
         let message = Inbound { subject: subject.as_bytes(), payload: &[0; 1000], expires, ..Default::default() };
         world.store.publish(&Clock::at(world.now), of, &message).unwrap().seq
     };
-    // These take all the memory for the oldest messages of subjects, so that the others have to be searched for.
-    for subject in (0..SUBJECTS).map(|number| format!("old.{number}")) {
-        publish_when_settled(&mut world, of, &Inbound { subject: subject.as_bytes(), ..Default::default() });
-    }
     for number in 0..70 * SUBJECTS {
         publish(&mut world, number, None);
     }
     world.settle();
-    publish_when_settled(&mut world, of, &Inbound { subject: b"0", ..Default::default() });
+    let config = stream::Config { max_per_subject: Some(60), ..config };
+    world.store.update_stream(&Clock::at(world.now), of, config, b"").unwrap();
     let expires = Some(world.now + 500_000_000);
     let (brief, mut barrier) = (publish(&mut world, 0, expires), Barrier::default());
     let is_served = (0..300).any(|round| {

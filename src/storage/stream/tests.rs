@@ -476,3 +476,17 @@ fn a_subject_behind_a_long_beginning_keeps_its_limit_on_spare_memory() {
     publish(&mut world, b'h');
     world.finish();
 }
+
+#[test]
+fn a_high_limit_per_subject_holds_at_each_publish_without_spare_memory() {
+    let mut world = stream(Config { max_per_subject: Some(100), ..Config::default() });
+    let subjects = b'a'..=b'h';
+    let in_runs = subjects.clone().flat_map(|subject| [subject; 100]);
+    for (count, subject) in (1..).zip(in_runs.chain(subjects.rev().cycle().take(200)).chain([b'h'; 300])) {
+        world.draft.set_memory_supply(MemorySupply::Low);
+        world.admit(&Inbound { subject: &[subject], ..Inbound::default() }).unwrap();
+        assert_eq!(world.draft.messages(), count.min(800));
+        world.flush_all();
+    }
+    world.finish();
+}

@@ -265,7 +265,7 @@ impl Decider<'_> {
         }
         if self.draft.config.max_per_subject > Some(self.stream.grain.kept_per_subject)
             && self.is_subject_full(message.subject, ahead)
-            && self.awaits_front(message.subject, Ahead::count_on(ahead, message.subject))
+            && self.awaits_front(now.tick(), message.subject, Ahead::count_on(ahead, message.subject))
         {
             return Err(RefusalReason::Unsettled);
         }

@@ -3,11 +3,11 @@
 //! When the first subject is full, the draft reads the stream once from its beginning, for all subjects together. Having reached
 //! the end it follows the publishes, so that each removes what it replaces in its own entry, whatever the limit. Publishes wait
 //! only for the beginning of a large stream. The rest is read beside them once a subject has needed it, if memory is plentiful, and
-//! else as old messages go. Subjects that begin behind what is known are searched one by one (`limits.rs`).
+//! else as old messages go. A publish to a subject that begins after what is known waits for a search of that subject alone.
 //!
 //! None of this is in checkpoints or on followers, and a stream whose subjects stay below the limit pays nothing.
 
-use super::limits::PUBLISH_SLICE;
+use super::limits::{LAG_NS, PUBLISH_SLICE};
 use super::removing::Details;
 use super::*;
 use crate::storage::stream::change::Cause;
@@ -31,12 +31,31 @@ pub(super) struct Fronts {
     lists: HashMap<Box<[u8]>, VecDeque<Kept>, RandomState>,
     /// They have all living messages up to this number.
     upto: u64,
+    /// The last number that a search has added.
+    searched_upto: u64,
+    search: Option<FrontSearch>,
+    /// Another read goes before the next search, or publishes could keep all others waiting.
+    pub(super) has_searched: bool,
+    /// A search was in vain: lost messages still count on their subjects.
+    has_losses: bool,
+    /// Since when publishes wait for the subjects of removed messages.
+    owed_since: Option<Tick>,
     messages: u64,
     message_bytes: u64,
     subject_bytes: usize,
     /// A full subject has had no known message.
     has_missed: bool,
     memory: MemorySupply,
+}
+
+/// For the oldest messages of a subject that a publish waits for.
+#[derive(Debug)]
+struct FrontSearch {
+    subject: Box<[u8]>,
+    /// How many living messages its list is to have.
+    count: usize,
+    /// The list has all before this number.
+    from: u64,
 }
 
 /// How much memory the server has left for indexes.
@@ -70,18 +89,20 @@ impl Fronts {
     pub(super) fn follow(&mut self, before: u64, subject: &[u8], message: Kept) {
         if self.upto == before && self.has_room() {
             self.push(subject, message);
+            self.upto = message.seq;
         }
     }
 
     fn push(&mut self, subject: &[u8], message: Kept) {
         match self.lists.get_mut(subject) {
+            Some(list) if list.back().is_some_and(|last| last.seq >= message.seq) => return,
             Some(list) => list.push_back(message),
             None => {
                 self.subject_bytes += SUBJECT_BYTES + subject.len();
                 self.lists.insert(subject.into(), [message].into());
             }
         }
-        (self.upto, self.messages) = (message.seq, self.messages + 1);
+        self.messages += 1;
         self.message_bytes += u64::from(message.size);
     }
 
@@ -119,12 +140,76 @@ impl Draft {
 impl Decider<'_> {
     /// Whether a message for a full subject has to wait for a read that tells what it replaces. So many `earlier` ones of its
     /// batch have the same subject.
-    pub(super) fn awaits_front(&mut self, subject: &[u8], earlier: u64) -> bool {
-        self.draft.fronts.get_or_insert_default();
-        // While subjects are searched, as after a lower limit, the end of that is not in sight.
+    pub(super) fn awaits_front(&mut self, now: Tick, subject: &[u8], earlier: u64) -> bool {
+        let lacks_head = self.draft.first <= self.draft.last && self.details(self.draft.first).is_none();
+        let Draft { fronts, owed, crowded, .. } = self.draft;
+        let fronts = fronts.get_or_insert_default();
+        if crowded.contains_key(subject) {
+            return false;
+        }
+        // The subject may not be full after all. The end of a large purge is not in sight.
+        // With the oldest messages known too, `max_msgs` leaves the next publishes nothing to wait for.
+        if !owed.is_empty() || fronts.owed_since.is_some() && lacks_head {
+            return now < *fronts.owed_since.get_or_insert(now) + LAG_NS;
+        }
+        fronts.owed_since = None;
+        // Nor is that of the searches after a lower limit, which go first.
         let may_come =
             self.advance_fronts().is_some() && self.draft.crowded.is_empty() && self.draft.has_short_fronts();
-        may_come && self.front_of(subject).filter(|kept| self.is_live(kept.seq)).nth(earlier as usize).is_none()
+        if self.knows_front(subject, earlier as usize + 1) {
+            return false;
+        }
+        let count = self.count_on(subject).min(earlier + 1) as usize;
+        if may_come || self.knows_front(subject, count) {
+            return may_come;
+        }
+        let fronts = self.draft.fronts.get_or_insert_default();
+        fronts.has_missed = true;
+        if !fronts.has_losses {
+            fronts.search.get_or_insert_with(|| FrontSearch { subject: subject.into(), count, from: 0 });
+        }
+        !fronts.has_losses
+    }
+
+    fn knows_front(&self, subject: &[u8], count: usize) -> bool {
+        self.front_of(subject).filter(|kept| self.is_live(kept.seq)).take(count).count() == count
+    }
+
+    /// The subject that a publish waits for, and the numbers that are still to be searched. Ends a search that is complete.
+    pub(super) fn front_search(&mut self) -> Option<(Box<[u8]>, RangeInclusive<u64>)> {
+        let fronts = self.draft.fronts.as_mut()?;
+        let search = fronts.search.take()?;
+        let listed = fronts.lists.get(&search.subject).and_then(|list| list.back()).map_or(0, |last| last.seq);
+        let from = search.from.max(listed.max(fronts.upto) + 1);
+        let count = search.count.min(self.count_on(&search.subject) as usize);
+        if self.knows_front(&search.subject, count) {
+            return None;
+        }
+        let (subject, seqs) = (search.subject.clone(), self.seqs_of(&search.subject, from));
+        let fronts = self.draft.fronts.as_mut()?;
+        if seqs.is_empty() {
+            fronts.has_losses |= self.draft.owed.is_empty();
+            return None;
+        }
+        fronts.search = Some(search);
+        Some((subject, seqs))
+    }
+
+    /// Takes a block that was read for the [search](Self::front_search).
+    pub(super) fn extend_front(&mut self, reading: &Reading) {
+        let Some(mut fronts) = self.draft.fronts.take() else { return };
+        if let Some(mut search) = fronts.search.take() {
+            let id = self.stream.subjects.find(&search.subject);
+            let most = if fronts.has_room() { usize::MAX } else { PUBLISH_SLICE };
+            let mut found = reading.found.iter().filter(|known| Some(known.subject) == id && self.is_live(known.seq));
+            for &Known { seq, size, record, .. } in found.by_ref().take(most) {
+                fronts.push(&search.subject, Kept { seq, size, record });
+                fronts.searched_upto = fronts.searched_upto.max(seq);
+            }
+            search.from = found.next().map_or(reading.block.upto + 1, |known| known.seq);
+            fronts.search = Some(search);
+        }
+        self.draft.fronts = Some(fronts);
     }
 
     fn front_of(&self, subject: &[u8]) -> impl Iterator<Item = Kept> {
@@ -188,8 +273,11 @@ impl Decider<'_> {
 
     /// Forgets the listed messages that have gone for other reasons, when they are most.
     pub(super) fn forget_stale_fronts(&mut self) {
-        let is_stale =
-            self.draft.fronts.as_ref().is_some_and(|it| it.messages > 2 * self.live_in(1..=it.upto) + STALE_MAX);
+        let is_stale = self
+            .draft
+            .fronts
+            .as_ref()
+            .is_some_and(|it| it.messages > 2 * self.live_in(1..=it.upto.max(it.searched_upto)) + STALE_MAX);
         let Some(stale) = self.draft.fronts.take_if(|_| is_stale).filter(|it| it.messages <= SIFTED_MAX) else {
             return;
         };
@@ -197,6 +285,7 @@ impl Decider<'_> {
         for (subject, list) in &stale.lists {
             list.iter().filter(|kept| self.is_live(kept.seq)).for_each(|kept| fronts.push(subject, *kept));
         }
-        self.draft.fronts = Some(Box::new(Fronts { upto: stale.upto, memory: stale.memory, ..fronts }));
+        let Fronts { lists, messages, message_bytes, subject_bytes, .. } = fronts;
+        self.draft.fronts = Some(Box::new(Fronts { lists, messages, message_bytes, subject_bytes, ..*stale }));
     }
 }

@@ -7,8 +7,8 @@ use crate::storage::stream::change::Cause;
 /// Messages that a publish removes at most for the stream's limits: what is more waits for the settle of the turn.
 pub(super) const PUBLISH_SLICE: usize = 64;
 
-/// How long crowded subjects may hold up readers and expiry while publishes go on.
-const LAG_NS: i64 = 1_000_000_000;
+/// How long crowded subjects may hold up readers and expiry while publishes go on, and owed messages a publish.
+pub(super) const LAG_NS: i64 = 1_000_000_000;
 
 /// How long there have been crowded subjects without a break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,6 +31,8 @@ enum Target {
     Overdue,
     /// The oldest messages of a subject that has too many.
     Crowd(Box<[u8]>),
+    /// Those of a full subject, which a publish is to replace.
+    Front(Box<[u8]>),
     /// The oldest messages of all subjects.
     Fronts,
     /// Messages to purge, for the search at this place.
@@ -71,7 +73,7 @@ impl Draft {
         details: impl IntoIterator<Item = Detail<'a>>,
         recorder: &mut impl Recorder,
     ) {
-        let BlockSearch { block, target } = *self.search.take().expect("a settle has asked for the block");
+        let BlockSearch { block, target } = self.take_search();
         let reading = stream.reading(block, details);
         let head_max = match target {
             Target::Head => stream.head.len() + stream.grain.head,
@@ -80,10 +82,16 @@ impl Draft {
         stream.learn_oldest(&reading, head_max);
         match &target {
             Target::Last(id) => stream.learn_last(&reading, *id),
-            Target::Crowd(subject) => stream.learn_first(&reading, subject),
+            Target::Crowd(subject) | Target::Front(subject) => stream.learn_first(&reading, subject),
             Target::Owed | Target::Overdue | Target::Fronts | Target::Gather(_) | Target::Head | Target::Recount => {}
         }
         self.on(stream).use_reading(now, &reading, &target, recorder);
+    }
+
+    fn take_search(&mut self) -> BlockSearch {
+        let search = *self.search.take().expect("a settle has asked for the block");
+        self.fronts.iter_mut().for_each(|fronts| fronts.has_searched = matches!(search.target, Target::Front(_)));
+        search
     }
 
     /// Whether a purge or a rollup is under way, which may want more to be read after a settle is done.
@@ -101,7 +109,7 @@ impl Draft {
         };
         let (filter, seqs, is_backward) = match target {
             Target::Gather(place) => (self.gathers[*place].filter(), block.from..=self.gathers[*place].last, false),
-            Target::Crowd(text) => {
+            Target::Crowd(text) | Target::Front(text) => {
                 (&**text, block.from..=if_rare(stream.subjects.find(text)?)?.last.max(block.upto), false)
             }
             Target::Last(id) => (stream.subjects.text(*id), if_rare(*id)?.first.min(block.from)..=block.upto, true),
@@ -121,7 +129,7 @@ impl Draft {
         details: impl IntoIterator<Item = Detail<'a>>,
         recorder: &mut impl Recorder,
     ) {
-        let BlockSearch { target, .. } = *self.search.take().expect("a settle has asked for the block");
+        let BlockSearch { target, .. } = self.take_search();
         let block = Block { from: *seqs.start(), upto: *seqs.end(), position: None };
         let reading = Reading { missing: Vec::new(), ..stream.reading(block, details) };
         match &target {
@@ -132,6 +140,10 @@ impl Draft {
                 let mut decider = self.on(stream);
                 decider.remove_found(now, &reading, &target, recorder);
                 decider.record(&[], Urgency::Now, recorder);
+            }
+            Target::Front(subject) => {
+                stream.learn_first(&reading, subject);
+                self.on(stream).extend_front(&reading);
             }
             Target::Owed => self.on(stream).account_matches(&reading, recorder),
             Target::Overdue | Target::Fronts | Target::Head | Target::Recount => unreachable!("it has no filter"),
@@ -214,7 +226,13 @@ impl Decider<'_> {
         if self.draft.owed.is_empty() {
             self.draft.owed_filters = OwedFilters::default();
         }
-        let wanted = self.wanted(vague, unknown_age);
+        let mut wanted = self.wanted(vague, unknown_age);
+        let has_searched = self.draft.fronts.as_ref().is_some_and(|fronts| fronts.has_searched);
+        if let Some((subject, seqs)) = self.front_search()
+            && !(has_searched && matches!(wanted, Some((_, Some(_)))))
+        {
+            wanted = Some((Target::Front(subject), self.stream.block_from(*seqs.start(), *seqs.end())));
+        }
         self.draft.search = None;
         match wanted {
             None if more_expire => Settled::AfterCommit,
@@ -273,14 +291,19 @@ impl Decider<'_> {
     }
 
     fn wanted_for_crowd(&mut self) -> Option<(Target, Option<Block>)> {
-        let stream = self.stream;
         let (text, from) = self.draft.crowded.first_key_value().map(|(text, from)| (text.clone(), *from))?;
+        let seqs = self.seqs_of(&text, from);
+        Some((Target::Crowd(text), self.stream.block_from(*seqs.start(), *seqs.end())))
+    }
+
+    /// Where the messages of a subject that has some may be, from a number on.
+    pub(super) fn seqs_of(&mut self, text: &[u8], from: u64) -> RangeInclusive<u64> {
+        let stream = self.stream;
         self.follow_subjects();
-        let subject = self.subject(&text).expect("a crowded subject has messages").subject;
+        let subject = self.subject(text).expect("the caller has counted its messages").subject;
         // The overlay has not heard what reads have taught the stream since.
-        let learnt = stream.subjects.find(&text).map_or(0, |id| stream.subjects.get(id).first);
-        let from = self.next_live(from.max(subject.first).max(learnt));
-        Some((Target::Crowd(text), stream.block_from(from, subject.last)))
+        let learnt = stream.subjects.find(text).map_or(0, |id| stream.subjects.get(id).first);
+        self.next_live(from.max(subject.first).max(learnt))..=subject.last
     }
 
     fn use_reading(&mut self, now: &Clock, reading: &Reading, target: &Target, recorder: &mut impl Recorder) {
@@ -292,6 +315,9 @@ impl Decider<'_> {
         self.remove_found(now, reading, target, recorder);
         self.count(reading);
         self.extend_fronts(reading);
+        if let Target::Front(_) = target {
+            self.extend_front(reading);
+        }
         for place in 0..self.draft.gathers.len() {
             self.take_matches(place, reading);
         }
