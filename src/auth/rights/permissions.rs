@@ -153,6 +153,8 @@ pub struct Permits {
     /// Of subscriptions outside of queue groups.
     receives: Memo,
     replies: HashMap<Box<[u8]>, Owed>,
+    /// How long it has waited for rate limits, in all.
+    pub(crate) throttled_ns: u64,
 }
 
 /// Remembered verdicts.
@@ -205,13 +207,23 @@ struct Owed {
     /// When the request was delivered, nanoseconds of the shared clock.
     since: u64,
     sent: u32,
+    /// That of the connection, then.
+    throttled_ns: u64,
+}
+
+impl Owed {
+    /// Without the time for which a rate limit may have held the reply back. A client can prolong that, so it has a bound.
+    fn age(&self, now: u64, throttled_ns: u64) -> u128 {
+        const GRACE_NS_MAX: u64 = 600_000_000_000;
+        (now - self.since).saturating_sub((throttled_ns - self.throttled_ns).min(GRACE_NS_MAX)).into()
+    }
 }
 
 impl Permits {
     /// For a connection that has just logged in.
     #[must_use]
     pub(crate) fn new(rules: Arc<Permissions>) -> Self {
-        Self { rules, publishes: Memo::default(), receives: Memo::default(), replies: HashMap::new() }
+        Self { rules, publishes: Memo::default(), receives: Memo::default(), replies: HashMap::new(), throttled_ns: 0 }
     }
 
     /// Puts other rules in the place of these. `false` if they say the same. Replies that are owed remain so if the new
@@ -263,7 +275,7 @@ impl Permits {
     /// The same without counting.
     pub(crate) fn owes_reply(&self, subject: &[u8], now: u64) -> bool {
         self.rules.responses.zip(self.replies.get(subject)).is_some_and(|(limits, owed)| {
-            limits.expires.is_none_or(|time| u128::from(now - owed.since) <= time.as_nanos())
+            limits.expires.is_none_or(|time| owed.age(now, self.throttled_ns) <= time.as_nanos())
                 && limits.messages.is_none_or(|max| owed.sent < max)
         })
     }
@@ -280,7 +292,7 @@ impl Permits {
         if self.replies.len() >= REPLIES_MAX {
             let limit =
                 self.rules.responses.and_then(|limits| limits.expires).map_or(u128::MAX, |time| time.as_nanos());
-            self.replies.retain(|_, owed| u128::from(now - owed.since) <= limit);
+            self.replies.retain(|_, owed| owed.age(now, self.throttled_ns) <= limit);
             if self.replies.len() >= REPLIES_MAX {
                 let mut times: Vec<u64> = self.replies.values().map(|owed| owed.since).collect();
                 let (_, median, _) = times.select_nth_unstable(REPLIES_MAX / 2);
@@ -288,7 +300,7 @@ impl Permits {
                 self.replies.retain(|_, owed| owed.since > median);
             }
         }
-        self.replies.insert(reply.into(), Owed { since: now, sent: 0 });
+        self.replies.insert(reply.into(), Owed { since: now, throttled_ns: self.throttled_ns, sent: 0 });
     }
 }
 

@@ -70,6 +70,8 @@ pub(crate) struct RateLimit {
     /// From how many of them its next message has its tokens, and when the last of those are earned.
     paid: usize,
     due: u64,
+    /// The present wait, which counts when it is over.
+    wait_ns: u64,
     /// That message was not allowed when it began, so it cannot pass as the reply to a request that has come since.
     pub(super) spares_account: bool,
 }
@@ -93,8 +95,8 @@ impl Shard {
         let former = self.local.conns[slot].rate_limit.iter().flat_map(|limit| &limit.buckets);
         if !former.map(Arc::as_ptr).eq(buckets.iter().map(Arc::as_ptr)) {
             self.lift_rates(slot);
-            self.local.conns[slot].rate_limit =
-                (!buckets.is_empty()).then(|| Box::new(RateLimit { buckets, paid: 0, due: 0, spares_account: false }));
+            self.local.conns[slot].rate_limit = (!buckets.is_empty())
+                .then(|| Box::new(RateLimit { buckets, paid: 0, due: 0, wait_ns: 0, spares_account: false }));
         }
     }
 
@@ -109,8 +111,11 @@ impl Shard {
     /// Stops reading a client if its next `publish`, a command of so many bytes, has to wait. Returns whether it does.
     #[inline]
     pub(super) fn awaits_tokens(&mut self, slot: ConnSlot, publish: &[u8], bytes: usize) -> bool {
+        let conn = &mut self.local.conns[slot];
+        let Some(limit) = &mut conn.rate_limit else { return false };
+        conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += std::mem::take(&mut limit.wait_ns));
         // A user without rights must not use up what the others have.
-        let spares_account = self.local.conns[slot].rate_limit.is_some() && self.will_deny(slot, subject_of(publish));
+        let spares_account = self.will_deny(slot, subject_of(publish));
         let (now, conn) = (self.now, &mut self.local.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
         limit.spares_account = spares_account;
@@ -122,7 +127,7 @@ impl Shard {
         }
         // Short waits keep the metric current, and leave no timer behind for long.
         let wait = (limit.due - now).clamp(WAIT_NS_MIN, SECOND_NS);
-        conn.stalled_until = now + wait;
+        (conn.stalled_until, limit.wait_ns) = (now + wait, wait);
         self.timers.set(conn.stalled_until, (slot, conn.cid, Timer::StallEnd));
         self.config.access.account(conn.account).load.rate_wait_ns.fetch_add(wait, Relaxed);
         true
@@ -148,6 +153,26 @@ mod tests {
             rig.settle();
         }
         clients.map(|client| rig.heard(client).matches("MSG").count())
+    }
+
+    #[test]
+    fn replies_do_not_expire_while_they_wait() {
+        let users =
+            r#"[{user: a, password: x}, {user: b, password: x, permissions: {allow_responses: {expires: "1s"}}}]"#;
+        let text = format!("authorization {{ users: {users} }}, leat {{ rates: [{{user: b, messages: 2}}] }}");
+        let mut rig = Rig::new(&options(&text), 1, 4);
+        let login = |user| format!("CONNECT {{\"user\":\"{user}\",\"pass\":\"x\"}}\r\nSUB {user}.* 1\r\n");
+        let publishes = |prefix| String::from_iter((0..12).map(|n| format!("PUB {prefix}.{n} 0\r\n\r\n")));
+        let service = rig.connect(0, &login("b"));
+        rig.settle();
+        let requester = rig.connect(0, &(login("a") + &publishes("b.x a")));
+        rig.settle();
+        rig.send(service, &publishes("a"));
+        for step in 1..=700 {
+            rig.shards.iter_mut().for_each(|(_, world)| world.time = step * SECOND_NS / 100);
+            rig.settle();
+        }
+        assert_eq!(rig.heard(requester).matches("MSG").count(), 12);
     }
 
     #[test]
