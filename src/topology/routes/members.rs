@@ -193,7 +193,8 @@ impl Routes {
 
     /// Routes outlast a switch, unless only a handshake can tell the member of it, or would refuse it now.
     fn renegotiate(&self, own: &Info, member: &mut Member) {
-        if member.info.follows_switches && services::check(own, &member.info).is_ok() {
+        // nats-server never knows of a Leat's JetStream.
+        if (member.info.follows_switches || !member.info.has_purposes) && services::check(own, &member.info).is_ok() {
             self.prepare_jetstream(own, &member.info);
         } else {
             member.routes.values_mut().for_each(|route| route.close(&self.node, CloseReason::RouteRemoved));

@@ -6,7 +6,10 @@ use serde_json::{Value, json};
 use super::superclusters::Layout;
 use super::{assert_each_replica_has, contents, create, extension, fill, info, servers_of, texts};
 use crate::cluster::network::{Flow, Network};
+use crate::cluster::nodes::Kind;
+use crate::cluster::sites::{self, Site};
 use crate::support::cluster::{Cluster, ELECTION};
+use crate::support::js_api::JsApi;
 use crate::support::{skip_on_peer, wait_until};
 
 /// To these keys of the block `jetstream`, or off.
@@ -132,4 +135,21 @@ fn a_new_edge_waits_for_a_hub_that_is_switched_off() {
     (0..3).for_each(|number| switch(&mut cluster, number, Some("")));
     cluster.await_healthy();
     assert_eq!(servers_of(&info(&mut cluster.caller(3), "S")), [0, 1, 2]);
+}
+
+#[test]
+fn routes_to_nats_server_stay() {
+    skip_on_peer("one server with JetStream is no cluster there");
+    let off = sites::cluster("", &[]) + "server_name: leat\n";
+    let leat = Site::start(Kind::Leat(2), &off);
+    let other = Site::start(Kind::Reference, &sites::cluster("", &[leat.route]));
+    let ids = || leat.await_routes(4).iter().map(|route| route["rid"].as_u64()).max();
+    let before = ids();
+    leat.reload(&(off.clone() + "jetstream { store_dir: data, standalone: true }"));
+    JsApi::new(leat.server.requester()).create_stream("S", &json!({}));
+    leat.talks_to(&other);
+    JsApi::new(other.server.requester()).create_stream("T", &json!({}));
+    leat.reload(&off);
+    leat.talks_to(&other);
+    assert_eq!(ids(), before);
 }
