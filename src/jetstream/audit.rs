@@ -15,6 +15,7 @@ use super::catalog::CATALOG;
 use super::cluster::{Fingerprint, Mode};
 use super::home::Request;
 use super::relay::{Passed, RelayMessage};
+use super::reply_address;
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::cluster_version::ClusterVersion;
@@ -23,10 +24,6 @@ use crate::shard::service::{Interest, Letter, Outbox, Source};
 /// Where audits are published.
 pub(super) const SUBJECT: &[u8] = b"$JS.EVENT.ADVISORY.API";
 
-/// Begins a reply subject with an address before it: a blank, which no subject has.
-const ADDRESSED: u8 = b' ';
-/// Bytes of an address: that one, the shard, and the number of the request.
-const ADDRESS_BYTES: usize = 1 + 2 + 8;
 /// Requests whose answers are waited for, and their bytes. Those of older ones are not audited: some never get an answer.
 const AWAITED_MAX: usize = 10_000;
 const AWAITED_BYTES_MAX: usize = 64 << 20;
@@ -135,7 +132,7 @@ impl Audits {
     pub(super) fn note(&mut self, server: &Server, request: Request<'_>, out: &mut Outbox) -> Option<Vec<u8>> {
         let Request { source, call, passed: passed @ Passed { account, subject, reply, payload, .. } } = request;
         // A request that has waited for the server's mode comes a second time.
-        if !self.listened.contains(&account) || reply.first() == Some(&ADDRESSED) {
+        if !self.listened.contains(&account) || reply_address::inbox(reply) != reply {
             return None;
         }
         let is_shared =
@@ -153,7 +150,7 @@ impl Audits {
             refusal_only: matches!(call, Call::GetMessage(_)),
             fingerprint,
         });
-        Some(addressed(source.shard, self.last, reply))
+        Some(reply_address::copied_to(source.shard, self.last, reply))
     }
 
     fn insert(&mut self, request: AuditedRequest) {
@@ -180,28 +177,6 @@ impl Audits {
         let audit = advisories::audit(now, server, &audit);
         Described { audit, ..Described::new(request.account, request.fingerprint) }.complete(out, request.source);
     }
-}
-
-/// A reply subject whose answer is also told to a shard, under a number.
-pub(super) fn addressed(shard: u16, number: u64, reply: &[u8]) -> Vec<u8> {
-    [&[ADDRESSED], &shard.to_le_bytes()[..], &number.to_le_bytes(), reply].concat()
-}
-
-/// The reply subject of the client, without an address before it.
-pub(super) fn client(reply: &[u8]) -> &[u8] {
-    reply.get(ADDRESS_BYTES..).filter(|_| reply[0] == ADDRESSED).unwrap_or(reply)
-}
-
-/// Where an answer goes: the reply subject of the client. A copy goes to whoever has put an address before it.
-pub(super) fn destination<'a>(out: &mut Outbox, reply: &'a [u8], answer: &[u8]) -> &'a [u8] {
-    let Some((address, client)) = reply.split_at_checked(ADDRESS_BYTES).filter(|_| reply[0] == ADDRESSED) else {
-        return reply;
-    };
-    let shard = u16::from_le_bytes([address[1], address[2]]);
-    let number = address[3..].first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
-    let copy = RelayMessage::Answered { number, answer };
-    out.relay(Some(shard), Source::of_service(shard), |bytes| copy.encode(bytes));
-    client
 }
 
 #[cfg(test)]

@@ -71,6 +71,7 @@ mod listening;
 mod peers;
 mod records;
 pub(crate) mod relay;
+mod reply_address;
 pub(crate) mod report;
 mod request_queue;
 mod service;

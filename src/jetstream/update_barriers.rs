@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::api::subjects::Call;
-use super::audit;
 use super::catalog::CATALOG;
 use super::home::{Request, post};
+use super::reply_address;
 use super::request_queue::QueuedRequest;
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
@@ -37,7 +37,7 @@ pub(super) struct BarrierId {
 
 impl BarrierId {
     pub(super) fn reply(self) -> Vec<u8> {
-        audit::addressed(CATALOG, self.number, b"")
+        reply_address::copied_to(CATALOG, self.number, b"")
     }
 
     pub(super) fn answer(self, out: &mut Outbox, has_passed: bool) {

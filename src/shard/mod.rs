@@ -184,6 +184,10 @@ pub struct Config {
     pub prefers_local_members: bool,
     /// Subjects for the acknowledgements of JetStream name domain and account.
     pub has_scoped_acks: bool,
+    /// The accounts that this server connects to a hub.
+    pub accounts_with_remotes: std::collections::BTreeSet<String>,
+    /// It listens for leafnodes.
+    pub accepts_leafnodes: bool,
 }
 
 impl Config {
@@ -215,6 +219,14 @@ impl Config {
             rates: Arc::new(options.rates.clone()),
             prefers_local_members: options.prefers_local_members,
             has_scoped_acks: options.has_scoped_acks(),
+            accounts_with_remotes: options
+                .leafnodes
+                .remotes
+                .iter()
+                .filter(|it| !it.is_disabled)
+                .map(|it| it.account.clone())
+                .collect(),
+            accepts_leafnodes: options.leafnodes.link.port.is_some(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),

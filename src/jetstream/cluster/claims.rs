@@ -16,7 +16,7 @@ use super::{HomeReport, Mode, report};
 use crate::base::clock::{Clock, Tick};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::relay::Passed;
-use crate::jetstream::{Server, audit};
+use crate::jetstream::{Server, reply_address};
 use crate::shard::service::{Outbox, Source};
 
 /// So many claims are remembered, for so long.
@@ -54,7 +54,7 @@ impl Fingerprint {
         let account = server.accounts.get(passed.account)?.name.as_bytes();
         // An import has given the request a reply subject of this server.
         let path = passed.return_path();
-        let reply = path.as_ref().map_or(audit::client(passed.reply), |path| &path.inbox);
+        let reply = path.as_ref().map_or(reply_address::inbox(passed.reply), |path| &path.inbox);
         let digest = Sha256::digest([account, passed.subject, reply, passed.payload].join(&b' '));
         digest.first_chunk().map(|bytes| Self(u64::from_le_bytes(*bytes)))
     }

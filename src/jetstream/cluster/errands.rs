@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::bridge;
 use super::directory::StreamRecord;
 use super::messages::{Message, Question};
 use super::peers::Peers;
@@ -18,8 +19,8 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::audit;
 use crate::jetstream::home::{Asker, post, shown_config};
+use crate::jetstream::reply_address;
 use crate::jetstream::update_barriers::{BarrierId, PASSED};
 
 /// How long a stream may be without a leader before its creation or update is answered with an error.
@@ -76,8 +77,7 @@ impl Purpose {
         }
     }
 
-    fn question(&self) -> Option<Question> {
-        let reply = |asker: &Asker| audit::client(&asker.reply).to_vec();
+    fn question(&self, reply: impl Fn(&Asker) -> Vec<u8>) -> Option<Question> {
         match self {
             Self::Create(asker) => Some(Question::Create(reply(asker))),
             Self::Update(asker) => Some(Question::Update(reply(asker))),
@@ -173,7 +173,9 @@ impl Errands {
 
     fn ask(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
         let Errand { record, purpose, .. } = &self.running[&ticket].errand;
-        if let Some((assignment, question)) = record.assignment().zip(purpose.question()) {
+        let Some(assignment) = record.assignment() else { return };
+        let reply = |asker: &Asker| bridge::reply_at(peers, leader, &assignment.account, &asker.reply);
+        if let Some(question) = purpose.question(reply) {
             peers.send(leader, &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question }, desk.out);
         }
     }
@@ -218,7 +220,7 @@ impl Errands {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
             Some(Purpose::Barrier { id, .. }) => id.answer(desk.out, answer.as_bytes() == PASSED),
             purpose => match purpose.and_then(Purpose::into_asker) {
-                Some(asker) if is_sent => _ = audit::destination(desk.out, &asker.reply, answer.as_bytes()),
+                Some(asker) if is_sent => _ = reply_address::send_copy(desk.out, &asker.reply, answer.as_bytes()),
                 Some(asker) => post(desk.out, asker.account, &asker.reply, 0, answer.as_bytes()),
                 None => {}
             },

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::bridge::{BridgeMessage, LeafnodeLayout};
 use super::calendar::TimeMessage;
 use super::claims::Fingerprint;
 use super::directory::ServerRecord;
@@ -61,6 +62,8 @@ pub(super) enum Message {
     LeftPulls(PullChanges),
     /// To all: an operator has declared servers lost.
     Recover(Verdict),
+    /// See [`super::bridge`].
+    Bridge(BridgeMessage),
     /// See [`super::calendar`].
     Time(TimeMessage),
     /// To a stream's leader.
@@ -123,6 +126,9 @@ pub(super) struct Hello {
     /// It has imported a node of a cluster of nats-server, and not yet heard what becomes of that.
     #[serde(default)]
     pub(super) has_legacy: bool,
+    /// Only an edge tells it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) leafnodes: Option<LeafnodeLayout>,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

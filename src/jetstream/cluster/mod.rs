@@ -30,12 +30,14 @@
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
+//! | `bridge.rs` | requests of an account for which an edge has no remote |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
 
 mod alternates;
 mod assignment;
 mod balance;
+mod bridge;
 mod calendar;
 mod claims;
 mod confirmation;
@@ -78,6 +80,8 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
+pub(super) use self::bridge::bridge_answer;
+use self::bridge::{BridgedAnswer, LeafnodeLayout};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
@@ -118,6 +122,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
+use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
 use crate::storage::log::Incarnation;
 use crate::storage::replication::calendar::Calendar;
@@ -150,6 +155,7 @@ pub(super) enum HomeReport {
     AllOffered,
     UsageChanged,
     Claim(Fingerprint),
+    Answer(BridgedAnswer),
     Definitions((String, String), definitions::Request),
 }
 
@@ -298,6 +304,7 @@ pub(super) struct Cluster {
     suspicion_end: Option<Tick>,
     calendar: Calendar,
     tags: Vec<String>,
+    leafnodes: LeafnodeLayout,
     /// As the shards were last told.
     membership: Membership,
     founding: Founding,
@@ -379,6 +386,7 @@ impl Cluster {
             suspicion_end: None,
             calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
+            leafnodes: LeafnodeLayout::default(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
             peers: Peers::new(ServerId::of(""), cluster),
@@ -424,7 +432,7 @@ impl Cluster {
     }
 
     /// At the start, and after each reload.
-    pub(super) fn configured(&mut self, server: &Server, tags: &[String], switched: BTreeMap<String, bool>) {
+    pub(super) fn configured(&mut self, server: &Server, config: &shard::Config, switched: BTreeMap<String, bool>) {
         if self.membership.names.is_empty() {
             self.peers = Peers::new(ServerId::of(&server.name), self.peers.cluster);
             self.membership.names.push((self.peers.me, server.name.clone()));
@@ -437,7 +445,11 @@ impl Cluster {
                 );
             }
         }
-        self.tags = tags.to_vec();
+        self.tags = config.server_tags.clone();
+        self.leafnodes = LeafnodeLayout {
+            remotes: config.accounts_with_remotes.clone(),
+            accepts_leafnodes: config.accepts_leafnodes,
+        };
         switch_accounts(&mut self.accounts, &switched);
         self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
         self.is_stirred = true;
@@ -566,6 +578,7 @@ impl Cluster {
             }
             Message::Hello(hello) => self.greeted(desk, from, *hello),
             Message::Accounts(switched) => {
+                self.load_accounts_of(desk, from, switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name));
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
                 (self.is_stirred, self.delayed.may_go_on) = (true, true);
             }
@@ -614,6 +627,7 @@ impl Cluster {
                     self.pulls.update(desk, &self.directory, from, changes);
                 }
             }
+            Message::Bridge(message) => self.take_bridged(desk, from, message),
             _ if !self.peers.is_online(from) => {}
             Message::Requester { request, client } => self.requesters.learn(desk, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(desk, &self.directory, &self.peers, from, left),
@@ -711,6 +725,7 @@ impl Cluster {
         if self.peers.entry(from).hello.replace(hello).is_none() && is_meta_leader {
             self.delayed.leave_to(from);
         }
+        self.load_accounts_of(desk, from, self.peers.hello(from).into_iter().flat_map(|it| &it.accounts));
         if self.peers.is_foreign(from) && !was_foreign {
             tracing::error!("{}", peers::describe_foreign(&name));
         }
@@ -762,6 +777,7 @@ impl Cluster {
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::Definitions(stream, request) => self.definitions.add(stream, request),
             HomeReport::UsageChanged => self.reporter.changed(desk.now),
+            HomeReport::Answer(answer) => self.return_answer(desk, answer),
             HomeReport::Claim(request) => {
                 let claim = self.claims.make(desk.now, request);
                 self.peers.broadcast(&Message::Claim(claim), desk.out);
@@ -1138,6 +1154,7 @@ impl Cluster {
             oversized: self.oversized.own.clone(),
             is_leaving,
             has_left,
+            leafnodes: self.is_observer.then(|| self.leafnodes.clone()),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

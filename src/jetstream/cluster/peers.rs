@@ -22,6 +22,8 @@ pub(super) struct Peer {
     /// Bytes on disk, and in memory.
     pub(super) held: [i64; 2],
     pub(super) accounts: HashMap<String, Figures>,
+    /// By account, the [requests](super::bridge) that it has yet to confirm.
+    pub(super) bridged_bytes: HashMap<String, usize>,
 }
 
 /// All of them. This server is one too, and hears what it tells the others.

@@ -10,9 +10,9 @@ use super::{Assignment, Desk, Fence, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
-use crate::jetstream::audit;
 use crate::jetstream::catalog::{CATALOG, Command, Departure};
 use crate::jetstream::home::Asker;
+use crate::jetstream::reply_address;
 use crate::jetstream::uncommitted::Change;
 use crate::jetstream::update_barriers::BarrierId;
 use crate::shard::service::{Interest, Outbox};
@@ -385,7 +385,7 @@ impl Replicas {
             !reply.is_empty() && !reply.iter().any(u8::is_ascii_whitespace) && interest.is_wanted(account, &reply);
         self.questions.insert(number, (by, is_sent));
         let reply = if is_sent { &reply[..] } else { &[] };
-        let asker = Some(Asker::of(account, &audit::addressed(CATALOG, number, reply), &call));
+        let asker = Some(Asker::of(account, &reply_address::copied_to(CATALOG, number, reply), &call));
         desk.command(None, Command::Assign { assignment, birth: Birth::Late, asker });
     }
 

@@ -66,6 +66,12 @@ struct Refusal {
 }
 
 impl Refusal {
+    fn new(asker: Asker, source: Source, passed: Passed<'_>) -> Self {
+        let mut request = Vec::new();
+        RelayMessage::Unled(passed).encode(&mut request);
+        Self { asker, error: errors::UNAVAILABLE, request, source, unheard: Vec::new(), is_put_off: false }
+    }
+
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.request.len()
     }
@@ -126,6 +132,20 @@ impl Cluster {
     ) -> bool {
         let Some(account) = desk.server.accounts.get(passed.account) else { return false };
         let asker = Asker::of(passed.account, passed.reply, &call);
+        let is_loading = account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS);
+        if let Some(targets) = self.bridge_targets(desk, &call, passed) {
+            let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
+            let is_behind = self.delayed.put_off.contains_key(&passed.account);
+            if answerer.is_some_and(|it| is_behind || is_loading && !it.accounts.contains(&*account.name)) {
+                self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(asker, source, passed) });
+                return false;
+            }
+            if let Err(error) = self.bridge(desk, targets, &asker, passed) {
+                desk.count(&asker);
+                desk.refuse(&asker, &error);
+                return false;
+            }
+        }
         let directory = self.leader.as_ref().map_or(&self.directory, |leader| &leader.draft.directory);
         let stream = call.at_home_of().and_then(|name| directory.find(&account.name, name));
         // The home has passed it on before it began to lead, or is restoring the stream.
@@ -155,7 +175,7 @@ impl Cluster {
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
         let awaits_account = matches!(call, Call::CreateStream(_) | Call::RestoreStream(_))
             && self.leader.is_some()
-            && account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
+            && is_loading
             && self.peers.voters().any(|(_, it)| !it.accounts.contains(&*account.name));
         let is_behind =
             self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);
@@ -164,13 +184,12 @@ impl Cluster {
         let is_ready = |leader: &Leader| !is_early && !self.succession.is_open(&leader.draft.directory, &self.peers);
         let is_taken = self.leader.as_ref().is_some_and(|leader| is_absent(leader) && is_ready(leader) && !is_late);
         if !is_taken {
-            let (error, mut request) = (error.unwrap_or(errors::UNAVAILABLE), Vec::new());
+            let error = error.unwrap_or(errors::UNAVAILABLE);
             // The server that will lead a stream has dropped the requests about it.
             let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
-            RelayMessage::Unled(passed).encode(&mut request);
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            self.delayed.push(desk, Refusal { asker, error, request, source, unheard, is_put_off });
+            self.delayed.push(desk, Refusal { error, unheard, is_put_off, ..Refusal::new(asker, source, passed) });
         }
         is_taken
     }

@@ -14,7 +14,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::catalog::Catalog;
 use crate::jetstream::relay::Passed;
 use crate::jetstream::update_barriers::{BarrierId, TIMEOUT_NS};
-use crate::jetstream::{Server, audit};
+use crate::jetstream::{Server, reply_address};
 use crate::shard::neighbours::replies::without_prefix;
 
 /// Who has asked under which ticket, about what.
@@ -38,7 +38,7 @@ impl UpdateCopies {
 /// each server, and a gateway puts a prefix before it.
 fn fingerprints(server: &Server, update: Passed<'_>) -> Vec<Fingerprint> {
     let path = update.return_path();
-    let replies = [audit::client(update.reply)].into_iter().chain(path.as_ref().map(|path| &*path.inbox));
+    let replies = [reply_address::inbox(update.reply)].into_iter().chain(path.as_ref().map(|path| &*path.inbox));
     replies
         .filter_map(|it| Fingerprint::of_content(server, Passed { reply: without_prefix(it), path: b"", ..update }))
         .collect()

@@ -15,7 +15,7 @@ use crate::auth::AccountNo;
 use crate::jetstream::advisories::Advisory;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::audit;
+use crate::jetstream::reply_address;
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::storage::log::{Incarnation, Pending};
 use crate::storage::store::{Store, WaitingAnswers};
@@ -289,7 +289,7 @@ pub(in crate::jetstream) fn post(out: &mut Outbox, account: AccountNo, reply: &[
 
 #[inline]
 fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
-    let to = audit::destination(out, letter.to, &body[letter.header_bytes..]);
+    let to = reply_address::destination(out, letter.account, letter.to, &body[letter.header_bytes..]);
     if to.is_empty() {
         return;
     }

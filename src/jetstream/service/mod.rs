@@ -207,7 +207,7 @@ impl JetStream {
         if let Some(cluster) =
             self.cluster.as_mut().filter(|_| changes.has_other_options || !changes.switched.is_empty())
         {
-            cluster.configured(&self.server, &config.server_tags, changes.switched);
+            cluster.configured(&self.server, config, changes.switched);
         }
         for &account in &changes.retired {
             out.unwatch(account, audit::SUBJECT);

@@ -12,7 +12,7 @@ use crate::jetstream::cluster::Fence;
 use crate::jetstream::home::Widenings;
 use crate::jetstream::listening::{KINDS, OF_LEADER};
 use crate::jetstream::relay::Passed;
-use crate::jetstream::{Server, audit};
+use crate::jetstream::{Server, reply_address};
 use crate::shard::memory::Use;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::traced::headers::HOP;
@@ -74,8 +74,7 @@ impl Kept {
     /// `None` if the former leader has sent something else.
     pub(super) fn from_peer(encoded: &[u8]) -> Option<Self> {
         let mut kept = Self::decode(encoded).ok()?;
-        // The address of an audit means nothing on this server.
-        kept.reply = audit::client(&kept.reply).to_vec();
+        kept.reply = reply_address::portable(&kept.reply).to_vec();
         kept.kind.is_none_or(|kind| kind & !(OF_LEADER | KINDS) == 0).then_some(kept)
     }
 
@@ -114,7 +113,7 @@ impl Kept {
     /// The same for the copies of a message, whichever ways they have taken.
     pub(super) fn fingerprint(&self, keys: &impl BuildHasher) -> u64 {
         let mut hasher = keys.build_hasher();
-        let reply = without_prefix(self.inbox.as_deref().unwrap_or(audit::client(&self.reply)));
+        let reply = without_prefix(self.inbox.as_deref().unwrap_or(reply_address::inbox(&self.reply)));
         (self.kind, &self.subject, reply, &self.payload).hash(&mut hasher);
         let lines = self.headers.split(|byte| *byte == b'\n');
         lines.filter(|line| !line.starts_with(HOP.as_bytes())).for_each(|line| line.hash(&mut hasher));
