@@ -139,6 +139,8 @@ pub struct Options {
     pub leafnodes: LeafnodeOptions,
     /// By account, the JetStream domain of clients that name none.
     pub default_js_domains: BTreeMap<String, String>,
+    /// The domain, or the empty name, of a JetStream that is switched off here and may be that of the hub.
+    pub disabled_js_domain: Option<String>,
     /// TLS for clients.
     pub tls: Option<TlsOptions>,
     /// Take connections without TLS beside those with TLS.
@@ -335,6 +337,7 @@ impl Default for Options {
             gateway: None,
             leafnodes: LeafnodeOptions::default(),
             default_js_domains: BTreeMap::new(),
+            disabled_js_domain: None,
             tls: None,
             allow_non_tls: false,
             ocsp: StaplingOptions::default(),
@@ -443,7 +446,13 @@ impl Options {
     pub(crate) fn may_extend(&self) -> bool {
         let hint =
             self.jetstream.as_ref().and_then(|it| it.extends.or(it.is_standalone.filter(|is| *is).map(|_| false)));
-        hint.unwrap_or_else(|| self.is_clustered()) && !self.default_js_domains.values().any(String::is_empty)
+        hint.unwrap_or_else(|| self.is_clustered() || self.borrowed_domain().is_some())
+            && !self.default_js_domains.values().any(String::is_empty)
+    }
+
+    /// The domain that a hub needs for the clients of this server to use its JetStream in place of one here.
+    pub(crate) fn borrowed_domain(&self) -> Option<&str> {
+        self.disabled_js_domain.as_deref().filter(|_| self.jetstream.is_none())
     }
 
     /// The remotes that may lead to such a hub.

@@ -315,11 +315,14 @@ const LIMITS: &[Key<Options>] = &[
 ];
 
 /// Reads the value of the key: whether there are streams, or a block about them.
-pub(crate) fn server(options: &mut Option<Options>, item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
+pub(crate) fn server(server: &mut super::Options, item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
+    let options = &mut server.jetstream;
     match &item.node.value {
         Value::Map(map) => {
             let mut block = options.take().unwrap_or_default();
             reader.keys(map, KEYS, &mut block);
+            let may_extend = block.is_disabled && block.extends.unwrap_or(block.domain.is_some());
+            server.disabled_js_domain = may_extend.then(|| block.domain.clone().unwrap_or_default());
             *options = Some(block).filter(|block| !block.is_disabled);
             Ok(())
         }

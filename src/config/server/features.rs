@@ -11,7 +11,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "boolean, enabled, or map",
         "false",
         "Serve JetStream: streams, consumers, key-value and object stores",
-        |options, item, reader| jetstream::server(&mut options.jetstream, item, reader),
+        jetstream::server,
     )
     .entries(jetstream::jetstream_rows)
     .live()

@@ -49,6 +49,10 @@ impl Running {
         if !options.io_is_given && !self.options.io_is_given {
             options.io = self.options.io;
         }
+        // An edge that is switched off stays one.
+        let extended = self.options.jetstream.as_ref().filter(|_| self.options.may_extend());
+        let domain = extended.map(|it| it.domain.as_deref().unwrap_or_default()).or(self.options.borrowed_domain());
+        options.disabled_js_domain = options.disabled_js_domain.or(domain.map(str::to_owned));
         options.machine = self.options.machine;
         options.machine.budget = self.options.memory_limit();
         let changes = config::diff(&self.options, &options).map_err(|error| error.to_string())?;

@@ -35,7 +35,6 @@ use super::node::Node;
 use super::{leafnodes, services};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::config::Options;
 use crate::config::leafnodes::remote::Remote;
 use crate::config::values::SHARDS_MAX;
 use crate::shard::system::TUNNEL_PREFIX;
@@ -93,6 +92,8 @@ pub(super) struct Extension {
     started: Cell<Option<Instant>>,
     /// Whether the hub of a remote is extended, as of the last contact.
     hubs: RefCell<Vec<(Remote, bool)>>,
+    /// The JetStream of the hub, where this server uses that and has none itself.
+    borrowed: RefCell<Option<JetStreamId>>,
     hub_answered: Notify,
     edges: RefCell<Edges>,
     tunnels: RefCell<BTreeMap<u64, Tunnel>>,
@@ -130,18 +131,10 @@ fn subject_of(server: &str) -> String {
     format!("{TUNNEL_PREFIX}{server}")
 }
 
-fn log_extension(options: &Options, own: &JetStreamId) {
-    tracing::info!("Extending JetStream domain {:?} of the hub", own.domain);
-    let has_remote = |name: &String| options.leafnodes.remotes.iter().any(|it| it.account == *name && !it.is_disabled);
-    for account in options.access.accounts.iter().filter(|it| it.storage.is_some() && !has_remote(&it.name)) {
-        tracing::warn!("Account {:?} cannot create or list streams here: it needs a remote to the hub", account.name);
-    }
-}
-
 impl Extension {
     pub(super) fn start(node: Rc<Node>, links: Rc<Links>) -> Rc<Self> {
-        let (started, hubs, hub_answered, edges, tunnels) = Default::default();
-        let this = Rc::new(Self { node, links, started, hubs, hub_answered, edges, tunnels });
+        let (started, hubs, borrowed, hub_answered, edges, tunnels) = Default::default();
+        let this = Rc::new(Self { node, links, started, hubs, borrowed, hub_answered, edges, tunnels });
         this.tell_links();
         if this.awaits_hub() && this.node.settings().info.jetstream {
             tracing::info!(
@@ -155,7 +148,9 @@ impl Extension {
 
     /// Takes what the hub of a remote has said, and returns what may cross there.
     pub(super) fn follow_hub(&self, remote: &Remote, terms: &Terms) -> Crossing {
-        let (options, own) = (&self.node.settings().options, JetStreamId::of(&self.node));
+        let options = &self.node.settings().options;
+        let borrowed = terms.jetstream.clone().filter(|hub| Some(&*hub.domain) == options.borrowed_domain());
+        let own = JetStreamId::of(&self.node).or(borrowed.clone());
         let knows_store = options.jetstream.is_none() || self.node.overview().admission.is_some();
         let Some(own) = own.filter(|_| knows_store && !terms.is_undecided && !self.is_refused()) else {
             return Crossing::default();
@@ -163,6 +158,9 @@ impl Extension {
         let requests = terms.crossing.requests && terms.jetstream.as_ref().is_some_and(|hub| hub.is_same(&own));
         if !options.extending_remotes().any(|it| it.connects_as(remote)) {
             return Crossing { tunnels: false, requests };
+        }
+        if self.borrowed.replace(borrowed.clone()) != borrowed {
+            self.hub_answered.notify_one();
         }
         let obstacle = match &terms.jetstream {
             None => Some("the hub is no JetStream cluster of Leat 0.2 or later"),
@@ -172,7 +170,7 @@ impl Extension {
         let tunnels = obstacle.is_none();
         if self.is_extended(remote) != Some(tunnels) {
             match obstacle {
-                None => log_extension(options, &own),
+                None => tracing::info!("Extending JetStream domain {:?} of the hub", own.domain),
                 Some(why) if options.will_extend() => tracing::warn!("JetStream not extended, {why}"),
                 Some(why) => tracing::info!("JetStream not extended, {why}"),
             }
@@ -236,7 +234,9 @@ impl Extension {
     fn introduction(&self) -> Option<Introduction> {
         let (settings, overview) = (self.node.settings(), self.node.overview());
         (!self.is_refused()).then_some(Introduction {
-            jetstream: JetStreamId::of(&self.node).filter(|it| it.meta_group.is_some() || !overview.awaits_routes)?,
+            jetstream: JetStreamId::of(&self.node)
+                .or(self.borrowed.borrow().clone())
+                .filter(|it| it.meta_group.is_some() || !overview.awaits_routes)?,
             id: settings.info.server_id.clone(),
             name: settings.info.server_name.clone(),
             cluster: leafnodes::own_cluster(&self.node),

@@ -17,11 +17,17 @@ const HUB: Range<usize> = 0..3;
 
 /// None is started. Each edge is a cluster or a single server, and only `n0` takes leafnodes.
 pub(super) fn layout(edges: &[usize]) -> Cluster {
+    layout_sharing(edges, &["A", "SYS"])
+}
+
+fn layout_sharing(edges: &[usize], accounts: &[&str]) -> Cluster {
     let (port, count) = (free_port(), HUB.end + edges.iter().sum::<usize>());
     let mut cluster = Cluster::stopped(&Vec::from_iter([1, 2].into_iter().cycle().take(count)));
     cluster.settings(0).top += &format!("\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}");
     HUB.for_each(|number| cluster.settings(number).routes.truncate(HUB.end));
-    let remotes = ["A", "SYS"].map(|it| format!("{{ url: \"nats://{it}:x@127.0.0.1:{port}\", account: {it} }}"));
+    let remotes = Vec::from_iter(
+        accounts.iter().map(|it| format!("{{ url: \"nats://{it}:x@127.0.0.1:{port}\", account: {it} }}")),
+    );
     let mut edge = HUB;
     for &size in edges {
         edge = edge.end..edge.end + size;
@@ -81,6 +87,42 @@ async fn a_client_of_an_edge_uses_a_bucket_of_another() -> Result<(), async_nats
     assert_eq!(watch.next().await.ok_or("the watch has ended")??.key, "k");
     assert_eq!(there.get("k").await?, Some("two".into()));
     Ok(())
+}
+
+#[test]
+fn an_account_without_a_remote_manages_all_streams_and_keeps_its_messages_apart() {
+    let mut cluster = layout_sharing(&[3, 1], &["SYS"]);
+    (0..7).for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    let mut callers = [1, 4, 6].map(|server| cluster.caller(server));
+    let [at_hub, at_edge, _] = &mut callers;
+    assert_eq!(servers_of(&create(at_edge, "E", &json!({}))), [3, 4, 5]);
+    assert_eq!(servers_of(&create(at_edge, "H", &json!({"placement": {"cluster": "C"}}))), [0, 1, 2]);
+    assert_eq!(servers_of(&create(at_hub, "N", &json!({"num_replicas": 1, "placement": {"cluster": "n6"}}))), [6]);
+    for (owner, stream) in ["H", "E", "N"].into_iter().enumerate() {
+        fill(&mut callers[owner], stream, 1..=3);
+        let stranger = &mut callers[(owner + 1) % 3];
+        create_consumer(stranger, stream, "c");
+        let mut config = info(stranger, stream)["config"].take();
+        config["retention"] = json!("interest");
+        assert_eq!(stranger.expect(&format!("STREAM.UPDATE.{stream}"), &config)["state"]["messages"], 3);
+        assert_eq!(stranger.attempt(stream, &[], "stays here", ELECTION), None);
+        assert_eq!(consume(&mut callers[owner], stream, "c"), "1");
+    }
+    callers[2].expect("STREAM.DELETE.E", &Value::Null);
+    assert_eq!(names(&cluster, 5), json!(["H", "N"]));
+}
+
+#[test]
+fn an_edge_without_jetstream_uses_that_of_its_hub() {
+    let mut cluster = start(&[1]);
+    cluster.settings(3).jetstream = None;
+    cluster.reload(3);
+    assert_eq!(servers_of(&create(&mut cluster.caller(3), "S", &json!({}))), [0, 1, 2]);
+    cluster.kill(3);
+    cluster.settings(3).jetstream = Some("enabled: false, extension_hint: will_extend".to_owned());
+    cluster.restart(3);
+    assert_eq!(names(&cluster, 3), json!(["S"]));
 }
 
 #[test]
