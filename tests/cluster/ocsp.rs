@@ -17,15 +17,11 @@ fn servers_that_staple_are_joined() {
     in_each_role(|accepting, dialling| {
         let first = Site::start(accepting, &(cluster(&tls, &[]) + ALWAYS));
         let second = Site::start(dialling, &(cluster(&tls, &[first.route]) + ALWAYS));
-        match accepting {
-            // It wants a staple with a client's certificate, which rustls cannot send.
-            Reference => first.server.await_stderr("Router peer missing OCSP Staple"),
-            Leat(_) => second.talks_to(&first),
-        }
+        second.talks_to(&first);
+        let east = Site::start(accepting, &(gateway("E", &tls, &[]) + ALWAYS));
+        let west = Site::start(dialling, &(gateway("W", &tls, &[("E", &east)]) + ALWAYS));
+        west.talks_to(&east);
     });
-    let east = Site::start(Leat(1), &(gateway("E", &tls, &[]) + ALWAYS));
-    let west = Site::start(Leat(1), &(gateway("W", &tls, &[("E", &east)]) + ALWAYS));
-    west.talks_to(&east);
 }
 
 #[test]

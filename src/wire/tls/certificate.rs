@@ -16,6 +16,7 @@ use super::chain::Verifier;
 use super::link::Link;
 use super::names::Subject;
 use super::ocsp::OwnCertificate;
+use super::ocsp::client_staple::with_placeholder;
 use super::{Certificate, LoadError, pem};
 use crate::wire::jwt::unix_seconds;
 
@@ -99,11 +100,11 @@ impl ResolvesServerCert for Chain {
 impl ResolvesClientCert for Chain {
     /// The first certificate from an authority that the server names, or else the first that it can check.
     fn resolve(&self, authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let usable = || self.keys.iter().map(|own| &own.key).filter(|key| key.key.choose_scheme(schemes).is_some());
+        let usable = || self.keys.iter().filter(|own| own.key.key.choose_scheme(schemes).is_some());
         let is_wanted = |der: &CertificateDer<'_>| {
             Link::read(der).is_ok_and(|link| authorities.contains(&link.certificate.issuer().as_raw()))
         };
-        usable().find(|key| key.cert.iter().any(is_wanted)).or_else(|| usable().next()).cloned()
+        with_placeholder(usable().find(|own| own.key.cert.iter().any(is_wanted)).or_else(|| usable().next()))
     }
 
     fn has_certs(&self) -> bool {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -16,7 +17,7 @@ use super::certificate::{self, Chain};
 use super::chain::{Purpose, Verifier, refusal};
 use super::context::{LoadError, provider, versions};
 use super::link::Link;
-use super::ocsp::{OwnCertificate, PeerCheck, check_staple};
+use super::ocsp::{OwnCertificate, PeerCheck, check_staple, client_staple};
 
 /// Everything that a handshake as a client needs.
 #[derive(Debug)]
@@ -57,15 +58,8 @@ impl ClientContext {
         let peer_check = options.ocsp_peer.clone().map(|peer| PeerCheck::new(peer, paths.clone(), Purpose::Server));
         let verifier = ServerVerifier { paths, insecure: options.insecure, staple_of: None };
         let chain = Arc::new(Chain::load(&options.certificates)?);
-        let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
-            .with_protocol_versions(versions(options))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier.clone()))
-            .with_client_cert_resolver(chain.clone());
-        // A resumed session would outlive the certificate that was checked for the first one.
-        config.resumption = Resumption::disabled();
         Ok(Self {
-            config: Arc::new(config),
+            config: client_config(options, provider, &verifier, &chain)?,
             pinned: options.pinned_certs.clone(),
             timeout: options.timeout(),
             warnings,
@@ -80,11 +74,30 @@ impl ClientContext {
         &self.chain.keys
     }
 
-    /// Takes only servers with a staple that says they are good. `kind` names them in errors.
-    pub(crate) fn demand_staple(&mut self, kind: &'static str) {
+    /// Sends the own staple, and takes only servers with one that says they are good. `kind` names them in errors.
+    pub(crate) fn exchange_staples(&mut self, options: &TlsOptions, kind: &'static str) -> Result<(), LoadError> {
         self.verifier.staple_of = Some(kind);
-        Arc::make_mut(&mut self.config).dangerous().set_certificate_verifier(Arc::new(self.verifier.clone()));
+        let mut provider = CryptoProvider::clone(self.config.crypto_provider());
+        client_staple::enable(&mut provider);
+        self.config = client_config(options, provider, &self.verifier, &self.chain)?;
+        Ok(())
     }
+}
+
+fn client_config(
+    options: &TlsOptions,
+    provider: CryptoProvider,
+    verifier: &ServerVerifier,
+    chain: &Arc<Chain>,
+) -> Result<Arc<ClientConfig>, LoadError> {
+    let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(versions(options))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier.clone()))
+        .with_client_cert_resolver(chain.clone());
+    // A resumed session would outlive the certificate that was checked for the first one.
+    config.resumption = Resumption::disabled();
+    Ok(Arc::new(config))
 }
 
 /// Holds a server's certificate to the rules for clients, and to the name that was dialled.

@@ -4,6 +4,7 @@
 //! handshakes send along with an own certificate; a [`PeerCheck`] says what has to be asked about a peer, and a
 //! [`Cache`] keeps the answers. Asking is the business of `io`.
 
+pub(super) mod client_staple;
 mod inherited;
 mod options;
 mod peers;

@@ -106,7 +106,7 @@ impl Ocsp {
     pub(crate) fn dialling(&mut self, tls: &TlsOptions, kind: Kind) -> Result<ClientContext, LoadError> {
         let mut context = ClientContext::load_with_peer_checks(tls)?;
         if self.staple(context.certificates(), tls, kind)? {
-            context.demand_staple(kind.name());
+            context.exchange_staples(tls, kind.name())?;
         }
         self.share_cache(&mut context.peer_checks, kind);
         Ok(context)
