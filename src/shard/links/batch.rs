@@ -40,6 +40,7 @@ use crate::auth::rights::permissions::Permissions;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::neighbours::card::Holder;
 use crate::shard::routing::traced::Scope;
+use crate::shard::service::ReturnPath;
 /// Where a message was published.
 pub(crate) use crate::shard::service::Source as Origin;
 use crate::shard::service::signals::Signal;
@@ -56,6 +57,8 @@ pub(crate) struct Batch {
     blocks: Vec<Bytes>,
     block_bytes: usize,
     scopes: Vec<Scope>,
+    /// Of the pull requests in it that have come through imports, by account and reply subject.
+    pub(crate) return_paths: Vec<((AccountNo, Vec<u8>), ReturnPath)>,
     /// Account and origin of the last message.
     last: Option<(AccountNo, Origin)>,
 }
@@ -292,6 +295,7 @@ impl Batch {
         self.blocks.clear();
         self.block_bytes = 0;
         self.scopes.clear();
+        self.return_paths.clear();
         self.last = None;
     }
 

@@ -37,7 +37,7 @@ use crate::shard::neighbours::card::{Passage, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::purpose::ApiSubject;
+use crate::shard::service::purpose::{ApiSubject, is_pull};
 use crate::shard::service::{Purpose, ReturnPath, Source, UsedImport};
 use crate::wire::cluster::ACKS;
 use crate::wire::headers::header_value;
@@ -79,6 +79,8 @@ pub(crate) struct Awaited {
     expiry: VecDeque<(u64, u64)>,
     /// The latest ids that stand for traces. No answer ends those, and they must not crowd out requests.
     traces: VecDeque<u64>,
+    /// Those of another shard, while its batch is handled.
+    pub(super) sibling_paths: HashMap<(AccountNo, Vec<u8>), ReturnPath>,
 }
 
 #[derive(Debug)]
@@ -113,7 +115,13 @@ impl Awaited {
         let mut tag = [b'.'; TAG_BYTES];
         tag[..4].copy_from_slice(&server);
         tag[SERVER_BYTES..].copy_from_slice(&[digit(u64::from(shard) / 62), digit(u64::from(shard) % 62)]);
-        Self { tag, by_id: HashMap::default(), expiry: VecDeque::new(), traces: VecDeque::new() }
+        Self {
+            tag,
+            by_id: HashMap::default(),
+            expiry: VecDeque::new(),
+            traces: VecDeque::new(),
+            sibling_paths: HashMap::new(),
+        }
     }
 
     /// Matches the subjects of all answers that this server waits for.
@@ -168,8 +176,13 @@ impl Awaited {
         });
     }
 
-    /// Where answers on `reply` end; `None` unless this shard has issued that subject.
+    /// Where answers on `reply` end; `None` unless this shard has issued that subject, or has just been told.
     pub(crate) fn return_path<'a>(&'a self, mut account: AccountNo, mut reply: &'a [u8]) -> Option<ReturnPath> {
+        if !self.sibling_paths.is_empty()
+            && let Some(path) = self.sibling_paths.get(&(account, reply.to_vec()))
+        {
+            return Some(path.clone());
+        }
         let (mut imports, mut timeout_ns, mut is_single) = (Vec::new(), u64::MAX, false);
         while let Some((_, id)) = self.address(reply).filter(|_| imports.len() < CHAIN_MAX)
             && let Some(request) = self.by_id.get(&id).filter(|request| request.answering == account)
@@ -648,6 +661,7 @@ impl Shard {
             let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &asker);
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |shard: &mut Self, request: &Message<'_>| {
+                shard.send_return_path(service.to, request);
                 let mut asked = shard.publish_in(service.to, publisher, request, passage, status);
                 let caller = Caller::Passed(&asker, passage);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
@@ -668,6 +682,17 @@ impl Shard {
             spread += asked;
         }
         spread
+    }
+
+    /// In a cluster, a pull request goes straight to the shard that leads its stream, which has to see when its client goes.
+    fn send_return_path(&mut self, account: AccountNo, request: &Message<'_>) {
+        if !is_pull(request.destination()) {
+            return;
+        }
+        for pos in self.accounts[account].destinations(request.destination()).siblings.iter() {
+            let path = self.awaited.return_path(account, request.reply());
+            self.siblings.open(pos).return_paths.extend(path.map(|path| ((account, request.reply().to_vec()), path)));
+        }
     }
 
     /// Whether a subject may be that of a service which accounts have without importing it.

@@ -21,6 +21,7 @@ use crate::wire::message::{self, Message, Tail};
 impl Shard {
     /// Handles a batch of another shard.
     pub(crate) fn receive<I: Io>(&mut self, io: &mut I, from: SiblingPos, batch: &Batch) {
+        self.awaited.sibling_paths.extend(batch.return_paths.iter().cloned());
         for item in batch.items() {
             match item {
                 BatchItem::Message { account, origin, flags, queues, message } => {
@@ -43,6 +44,10 @@ impl Shard {
                 }
             }
             self.flush_if_large(io);
+        }
+        if !batch.return_paths.is_empty() {
+            self.attend_service(io);
+            self.awaited.sibling_paths.clear();
         }
         if !self.local.stalls.is_empty() {
             self.send_stalls();

@@ -120,3 +120,26 @@ fn a_waiting_pull_gets_nothing_after_its_import_is_removed() {
     let next = std::iter::repeat_with(|| guest.next_msg()).find(|message| message.text() != "1");
     assert_eq!(next.expect("the search ends with one").text(), "fence");
 }
+
+#[test]
+fn an_imported_pull_ends_with_its_client_on_any_shard_of_the_leader() {
+    let cluster = Cluster::start_with(&[2, 1], |_, settings| {
+        let accounts = r#"B { users: [{user: B, password: x}], imports: [{service: {account: A, subject: "$JS.API.>"}, to: "far.>"}] }
+            A { exports: [{service: "$JS.API.>", response_type: stream}],"#;
+        settings.top = settings.top.replace("A {", accounts);
+    });
+    let mut owner = cluster.caller(0);
+    create(&mut owner, "S", &json!({"num_replicas": 2}));
+    cluster.make_leader("S", 0);
+    create_consumer(&mut owner, "S", "c");
+    for shard in 0..2 {
+        let mut guest = cluster[0].connect_on(shard).login(&json!({"verbose": false, "user": "B", "pass": "x"}));
+        guest.send("SUB inbox 1\r\nPUB far.CONSUMER.MSG.NEXT.S.c inbox 1\r\n5\r\n");
+        wait_until("the pull waits", ELECTION, || owner.expect("CONSUMER.INFO.S.c", &Value::Null)["num_waiting"] == 1);
+        guest.send("UNSUB 1\r\n");
+        guest.fence();
+        owner.store("S", "job");
+        assert_eq!(owner.expect("CONSUMER.INFO.S.c", &Value::Null)["num_pending"], 1);
+        assert_eq!(super::consume(&mut owner, "S", "c"), "job");
+    }
+}
