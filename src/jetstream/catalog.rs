@@ -738,8 +738,11 @@ impl Catalog {
 
     /// A mirror that gives out the messages of a stream, which is not there itself.
     pub(super) fn mirror_of(&self, account: &str, origin: &str) -> Option<&str> {
-        let copies = |config: &&StreamConfig| config.direct_origin() == Some(origin);
-        Some(&self.accounts.get(account)?.by_name.values().find(copies)?.name)
+        let streams = &self.accounts.get(account)?.by_name;
+        let copies = |it: &&StreamConfig| {
+            it.direct_origin() == Some(origin) && !(it.is_external_mirror() && streams.contains_key(origin))
+        };
+        Some(&streams.values().find(copies)?.name)
     }
 
     /// A mirror can be read directly if its origin can.

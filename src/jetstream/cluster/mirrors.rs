@@ -52,7 +52,10 @@ impl Mirrors {
                 self.stalled.remove(&origin);
             }
             let replica = stream.filter(|it| it.config.allow_direct && self.stalled.contains(&origin));
-            let mirror = directory.direct_mirrors(&origin).find_map(|mirror| Some((leader(mirror)?, mirror)));
+            let mirrors = directory.direct_mirrors(&origin);
+            let mirror = mirrors
+                .filter(|it| stream.is_none() || !it.config.is_external_mirror())
+                .find_map(|mirror| Some((leader(mirror)?, mirror)));
             let own = mirror.filter(|_| is_absent).map_or(replica, |(leader, it)| (leader == peers.me).then_some(it));
             let new = own.and_then(|it| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
             let patterns = direct_gets(desk.server, &origin.1);

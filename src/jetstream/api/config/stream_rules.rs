@@ -271,12 +271,14 @@ impl StreamConfig {
         usize::try_from(self.num_replicas).unwrap_or(1).clamp(1, REPLICAS_MAX)
     }
 
+    /// Whether it mirrors a stream of another account or domain, with which one of the same name here has nothing to do.
+    pub(crate) fn is_external_mirror(&self) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.external.is_some())
+    }
+
     /// The stream for which this one, a mirror, may answer direct gets.
     pub(crate) fn direct_origin(&self) -> Option<&str> {
-        self.mirror
-            .as_ref()
-            .filter(|mirror| self.mirror_direct && mirror.external.is_none())
-            .map(|mirror| &*mirror.name)
+        self.mirror.as_ref().filter(|_| self.mirror_direct).map(|mirror| &*mirror.name)
     }
 }
 
