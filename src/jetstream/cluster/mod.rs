@@ -29,7 +29,7 @@
 //! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
-//! | `requests.rs`, `system.rs`, `mirrors.rs` | who answers a request that no home here does |
+//! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
 //! | `bridge.rs` | requests of an account for which an edge has no remote |
 //! | `fences.rs`, `claims.rs` | which requests and publishes another leader may have had |
 //! | `requesters.rs`, `update_barriers.rs`, `expiring.rs` | what is matched with a request: the client for its audit, the barrier of an update |
@@ -49,6 +49,7 @@ mod failovers;
 mod fences;
 mod founding;
 mod handovers;
+mod held_deletions;
 mod leader;
 mod membership;
 mod messages;
@@ -91,6 +92,8 @@ use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
 use self::handovers::{Handovers, META_GROUP, Round};
+pub(super) use self::held_deletions::COPY_DELETED;
+use self::held_deletions::HeldDeletions;
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
@@ -350,6 +353,7 @@ pub(super) struct Cluster {
     requesters: Requesters,
     update_copies: UpdateCopies,
     mirrors: Mirrors,
+    held_deletions: HeldDeletions,
     delayed: Delayed,
     /// Of all servers.
     claims: Claims,
@@ -420,6 +424,7 @@ impl Cluster {
             requesters: Requesters::default(),
             update_copies: UpdateCopies::default(),
             mirrors: Mirrors::default(),
+            held_deletions: HeldDeletions::default(),
             delayed: Delayed::default(),
             claims: Claims::default(),
             reporter: Reporter::default(),
@@ -603,6 +608,7 @@ impl Cluster {
                 }
                 self.failovers.led(desk, &self.directory, from, &gained);
                 self.handovers.led(desk, &gained);
+                self.held_deletions.led(desk.now.tick(), &gained);
                 lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
                 if is_complete && from != self.peers.me {
                     self.pulls.leader_met(&gained);
@@ -881,6 +887,7 @@ impl Cluster {
             oversized,
             self.delayed.release(desk),
             self.requesters.turn(desk),
+            self.held_deletions.turn(desk, &self.directory, &self.peers),
             self.update_copies.expire(desk.now.tick()),
             self.reporter.turn(desk, &self.peers),
         ];

@@ -151,6 +151,11 @@ impl Cluster {
         // The home has passed it on before it began to lead, or is restoring the stream.
         let is_led_here = stream.is_some_and(|stream| self.replicas.leads(stream.number));
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
+        if let Some(stream) = stream.filter(|_| !is_led_elsewhere) {
+            self.held_deletions.hold(stream.number, &call, passed.headers);
+        } else if let Call::RestoreStream(_) = call {
+            self.held_deletions.restore_begun(directory, &account.name);
+        }
         // The only server of a stream keeps its requests while it makes it a replica, also in a cluster too old for pauses.
         let is_converted = |stream: &Assignment| {
             stream.relocation.is_some() && matches!(stream.voters(), [only] if self.peers.serves(*only, stream))

@@ -86,6 +86,39 @@ fn a_mirror_answers_direct_gets_for_a_deleted_origin() {
     }
 }
 
+#[test]
+fn a_mirror_of_another_domain_answers_direct_gets_under_the_name_of_its_origin() {
+    let cluster = Cluster::start(&[2, 1, 1]);
+    let mut caller = cluster.caller(0);
+    let origin = json!({"name": "O", "external": {"api": "$JS.far.API"}});
+    create(&mut caller, "M", &json!({"subjects": [], "mirror": origin, "mirror_direct": true}));
+    wait_until("the mirror answers", ELECTION, || {
+        let reply = caller.reply_to("$JS.API.DIRECT.GET.O", &[], r#"{"seq":1}"#, MOMENT);
+        reply.and_then(|reply| reply.headers).is_some_and(|headers| headers.starts_with(b"NATS/1.0 404"))
+    });
+}
+
+#[test]
+fn a_mirror_that_is_deleted_while_its_origin_is_away_leaves_no_consumer() {
+    let mut cluster =
+        Cluster::start_with(&[2, 1, 2], |number, settings| settings.top += &format!("\nserver_tags: [t{number}]"));
+    let mut caller = cluster.caller(0);
+    create(&mut caller, "S", &json!({"num_replicas": 1, "retention": "interest", "placement": {"tags": ["t2"]}}));
+    create(
+        &mut caller,
+        "M",
+        &json!({"num_replicas": 1, "subjects": [], "mirror": {"name": "S"}, "placement": {"tags": ["t0"]}}),
+    );
+    wait_until("it has joined", ELECTION, || info(&mut caller, "S")["state"]["consumer_count"] == 1);
+    fill(&mut caller, "S", 1..=1);
+    wait_until("it has copied", ELECTION, || info(&mut caller, "M")["state"]["messages"] == 1);
+    cluster.stop(2, libc::SIGTERM);
+    caller.expect("STREAM.DELETE.M", &Value::Null);
+    cluster.restart(2);
+    cluster.await_healthy();
+    wait_until("the consumer is deleted", ELECTION, || info(&mut caller, "S")["state"]["consumer_count"] == 0);
+}
+
 /// As when the subscription of a new client reaches a stream's leader later than its request reaches the meta leader.
 #[test]
 fn a_creation_is_answered_although_its_leader_does_not_know_the_inbox() {

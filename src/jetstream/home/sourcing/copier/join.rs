@@ -24,7 +24,6 @@ use crate::jetstream::api::config::origins::reference_hash;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits::SEQ_MAX;
-use crate::storage::log::Pending;
 
 /// An origin that has answered probes and none of the requests beside them, so many times, does not describe its stream.
 const LOST_DESCRIPTIONS_MAX: u32 = 3;
@@ -125,7 +124,7 @@ impl Copier {
             Step::Clear => self.create(now, Kind::ExplicitAcks, out),
             Step::Create(Kind::Sourcing, _) if !answer.config.sourcing => {
                 // The origin has ignored what it does not know.
-                self.delete_consumer(&answer.name, Pending::NONE, out);
+                self.delete_consumer(&answer.name, out);
                 self.dialect = Dialect::FlowAcks;
             }
             Step::Create(Kind::FlowAcks, subject) => {
@@ -142,7 +141,7 @@ impl Copier {
             Step::Verify(offer) if reference_hash(&answer.created) == self.position.identity => {
                 self.accept(now, offer, out);
             }
-            Step::Verify(offer) => self.delete_consumer(&offer.answer.name, Pending::NONE, out),
+            Step::Verify(offer) => self.delete_consumer(&offer.answer.name, out),
         }
     }
 
@@ -236,7 +235,7 @@ impl Copier {
             }
             (Dialect::Basic, Some(RetentionPolicy::WorkQueue)) => {
                 // Such a queue keeps its messages without consumers, and admits only one for each subject.
-                self.consumers.iter().for_each(|name| self.delete_consumer(name, Pending::NONE, out));
+                self.consumers.iter().for_each(|name| self.delete_consumer(name, out));
                 self.clear(now, out);
             }
         }
@@ -303,7 +302,7 @@ impl Copier {
         if let Err(error) = self.follow(&answer.identity, floor.unwrap_or(0), is_durable, out) {
             // A consumer that has outlasted the messages of a stream in memory may be all that keeps the new ones.
             if is_own && answer.created_at().is_none_or(|created| Some(created) > self.position.consumer_created) {
-                self.delete_consumer(&answer.name, Pending::NONE, out);
+                self.delete_consumer(&answer.name, out);
             }
             return self.fail(now, Some(error), out);
         }
@@ -317,7 +316,7 @@ impl Copier {
         if let Some(floor) = floor.filter(|floor| !is_durable && *floor < self.position.last)
             && (has_asked_for_more || self.notice_end(floor, out))
         {
-            return self.delete_consumer(&answer.name, Pending::NONE, out);
+            return self.delete_consumer(&answer.name, out);
         }
         // Behind a filter the floor says nothing about the numbers that the origin has given.
         let may_skip =

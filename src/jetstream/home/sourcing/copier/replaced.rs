@@ -20,6 +20,7 @@ use super::{Action, Copier, RETRY_NS, Stage, doubled};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors;
+use crate::jetstream::cluster::COPY_DELETED;
 use crate::storage::log::Pending;
 
 /// Names of consumers that are remembered. They add up where an origin does not export the deletion.
@@ -127,10 +128,11 @@ impl Copier {
         matches!(self.stage, Stage::Retired { .. }) && self.consumers.is_empty() && !keeps_position
     }
 
-    /// Ends with its stream. Nothing remains that could repeat the deletions, which are sent when `after` is committed.
+    /// Ends with its stream. Only the origin's cluster can repeat the deletions, which are sent when `after` is committed.
     pub(crate) fn end(&mut self, after: Pending, out: &mut Vec<Action>) {
         for name in self.suspend(out).consumers {
-            self.delete_consumer(&name, after, out);
+            let subject = self.requests.delete(&name).subject.into_bytes();
+            out.push(Action::Tell { subject, headers: format!("NATS/1.0\r\n{COPY_DELETED}: 1\r\n\r\n"), after });
         }
     }
 
@@ -163,14 +165,14 @@ impl Copier {
     }
 
     /// Deletes a consumer without asking for an answer.
-    pub(super) fn delete_consumer(&self, name: &str, after: Pending, out: &mut Vec<Action>) {
+    pub(super) fn delete_consumer(&self, name: &str, out: &mut Vec<Action>) {
         let subject = self.requests.delete(name).subject.into_bytes();
-        out.push(Action::Tell { subject, headers: String::new(), after });
+        out.push(Action::Tell { subject, headers: String::new(), after: Pending::NONE });
     }
 
     pub(super) fn delete_ephemeral(&mut self, out: &mut Vec<Action>) {
         if let Some(name) = self.ephemeral.take() {
-            self.delete_consumer(&name, Pending::NONE, out);
+            self.delete_consumer(&name, out);
         }
     }
 
