@@ -79,7 +79,13 @@ pub(crate) fn check_push(options: &Options, token: &AccountToken, in_force: &Acc
     if is_earlier(token, Origin::Push, in_force.issued_at, unix_seconds(SystemTime::now())) {
         return Err(Rejection::Outdated);
     }
-    claims::account(token).map(drop).map_err(Rejection::Invalid)
+    check_claims(token, Origin::Push)
+}
+
+/// Who pushes a JWT can be told of a part that would be left out.
+fn check_claims(token: &AccountToken, origin: Origin) -> Result<(), Rejection> {
+    let omission = claims::account(token).map_err(Rejection::Invalid)?.omissions.into_iter().next();
+    omission.filter(|_| origin == Origin::Push).map_or(Ok(()), |what| Err(Rejection::Invalid(what)))
 }
 
 impl std::fmt::Display for Rejection {
@@ -434,7 +440,7 @@ impl Store {
                 || self.wants_all_with_jetstream && has_jetstream;
             // That checks the signature of each activation, which a start leaves until the account is wanted.
             if is_in_use || origin != Origin::File || self.has(&key) {
-                claims::account(&token).map_err(Rejection::Invalid)?;
+                check_claims(&token, origin)?;
             }
             let (mut superseded, mut overruled) = (Vec::new(), Vec::new());
             if let Some(old) = self.remove_entry(&key) {

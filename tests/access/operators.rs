@@ -577,6 +577,16 @@ fn accounts_that_contradict_themselves() {
 }
 
 #[test]
+fn an_invalid_mapping_locks_no_account_out() {
+    let world = World::new();
+    let claims = json!({"mappings": {"m.*": [{"subject": "n.{{wildcard(2)}}"}], "a": [{"subject": "b"}]}});
+    let server = world.config(&claims).server().start();
+    let mut client = log_in(&server, &world, &world.user_jwt(&json!({})));
+    client.send("SUB > 1\r\nPUB m.x 0\r\n\r\nPUB a 0\r\n\r\n");
+    assert_eq!([client.next_msg().subject, client.next_msg().subject], ["m.x", "b"]);
+}
+
+#[test]
 fn imports_that_too_many_exports_cover_are_left_out() {
     let (world, exporter) = (World::new(), KeyPair::new_account());
     // 252 patterns with five wildcards among ten tokens: none covers another, and all cover `a.a.a…`.

@@ -228,9 +228,11 @@ impl Trust {
         by_name: &Exporters<'_>,
         now: i64,
     ) -> (Option<Arc<Account>>, BTreeSet<String>) {
-        let DecodedAccount { account, activations } = &*trusted.decoded;
+        let DecodedAccount { account, activations, omissions } = &*trusted.decoded;
         let (name, ignored) = (&account.name, claims::without_effect(&trusted.token.claims));
         let mut warnings = BTreeSet::from_iter(ignored.map(|field| format!("Account [{name}]: {field} has no effect")));
+        warnings
+            .extend(omissions.iter().map(|what| format!("Account [{name}]: left out {what:?}; push a corrected JWT")));
         if !trusted.is_in_force(now) {
             warnings.insert(format!("Account [{name}] is not in force: its JWT has expired or is not yet valid"));
             return (None, warnings);

@@ -28,6 +28,8 @@ pub(crate) struct DecodedAccount {
     pub(crate) account: Arc<Account>,
     /// For each import what lets it have something private.
     pub(crate) activations: Vec<Option<Token<Activation>>>,
+    /// What is wrong with the mappings and imports that are left out. nats-server lets the users of such an account in.
+    pub(crate) omissions: Vec<String>,
 }
 
 impl DecodedAccount {
@@ -70,8 +72,14 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
     }
     let mut imports = Vec::with_capacity(claims.imports.len());
     let mut activations = Vec::with_capacity(claims.imports.len());
+    let (mut mappings, mut omissions) = (Vec::new(), Vec::new());
+    for (source, to) in &claims.mappings {
+        let Ok(mapping) = mapping(source, to).map_err(|what| omissions.push(what)) else { continue };
+        mappings::check_weights(&mapping.source, &mapping.destinations)?;
+        mappings.push(mapping);
+    }
     for claimed in &claims.imports {
-        let import = import(claimed)?;
+        let Ok(import) = import(claimed).map_err(|what| omissions.push(what)) else { continue };
         activations.push(activation(&token.subject, claimed, &import)?);
         imports.push(import);
     }
@@ -89,7 +97,7 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
         default_permissions: permissions(&claims.default_permissions)?,
         exports: exports(&claims.exports)?,
         imports,
-        mappings: claims.mappings.iter().map(|(source, to)| mapping(source, to)).collect::<Result<_, _>>()?,
+        mappings,
         limits: AccountLimits {
             max_connections: limit(claims.limits.conn),
             max_subscriptions: limit(claims.limits.subs),
@@ -99,7 +107,7 @@ pub(crate) fn account(token: &Token<claims::Account>) -> Result<DecodedAccount, 
         users: Vec::new(),
         trace: claims.trace.as_ref().and_then(trace),
     };
-    Ok(DecodedAccount { account: Arc::new(account), activations })
+    Ok(DecodedAccount { account: Arc::new(account), activations, omissions })
 }
 
 /// A subject that nothing can be published to switches the setting off; it is no reason to lock the account out.
@@ -336,6 +344,5 @@ fn mapping(source: &str, claims: &[claims::Destination]) -> Result<Mapping, Stri
         Ok(Destination { transform, weight, cluster: Some(claimed.cluster.clone()).filter(|name| !name.is_empty()) })
     };
     let destinations = claims.iter().map(destination).collect::<Result<Vec<_>, _>>()?;
-    mappings::check_weights(&source, &destinations)?;
     Ok(Mapping { source, destinations })
 }
