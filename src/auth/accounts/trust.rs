@@ -304,31 +304,34 @@ impl Trust {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Scope {
     pub(crate) template: UserRules,
-    /// A digest of the account's name and tags, if the template uses either. There may be thousands of keys and of tags.
-    account: Option<[u8; 32]>,
+    /// Digests of the account's name and tags, as far as the template uses them. There may be thousands of keys and of tags.
+    account: Vec<Option<[u8; 32]>>,
 }
 
 impl Scope {
-    fn new(template: &UserRules, account: [u8; 32]) -> Self {
+    fn new(template: &UserRules, digests: &HashMap<Option<&str>, Sha256>) -> Self {
         let lists = [&template.permissions.publish, &template.permissions.subscribe];
-        let mut subjects = lists.into_iter().flat_map(|list| list.allow.iter().chain(&list.deny));
-        let is_used = subjects.any(|subject| jwt::uses_account(subject));
-        Self { template: template.clone(), account: is_used.then_some(account) }
+        let subjects = lists.into_iter().flat_map(|list| list.allow.iter().chain(&list.deny));
+        let digest = |input: Option<String>| digests.get(&input.as_deref()).map(|hash| hash.clone().finalize().into());
+        Self {
+            template: template.clone(),
+            account: subjects.flat_map(|it| jwt::account_inputs(it)).map(digest).collect(),
+        }
     }
 }
 
 impl TrustedAccount {
     fn new(token: &AccountToken, decoded: &Arc<DecodedAccount>, number: AccountNo, is_strict: bool) -> Self {
         let mut signers: HashMap<String, Option<Arc<Scope>>> = HashMap::new();
-        let texts = std::iter::once(&token.name).chain(&token.tags);
-        let digest =
-            texts.fold(Sha256::new(), |hash, text| hash.chain_update(text.len().to_le_bytes()).chain_update(text));
-        let digest: [u8; 32] = digest.finalize().into();
+        let mut digests = HashMap::<_, Sha256>::new();
+        for (input, text) in token.tags.iter().map(|tag| (tag.split(':').next(), tag)).chain([(None, &token.name)]) {
+            digests.entry(input).or_default().update([&text.len().to_le_bytes(), text.as_bytes()].concat());
+        }
         for key in &token.claims.signing_keys {
             match key {
                 SigningKey::Plain(key) => signers.insert(key.clone(), None),
                 SigningKey::Scoped { key, template, .. } => {
-                    signers.insert(key.clone(), Some(Arc::new(Scope::new(template, digest))))
+                    signers.insert(key.clone(), Some(Arc::new(Scope::new(template, &digests))))
                 }
             };
         }

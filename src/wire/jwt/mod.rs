@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha512_256};
 
 use crate::base::text::without_mark;
 use claims::User;
-pub(crate) use template::{Values, expand, uses_account};
+pub(crate) use template::{Values, account_inputs, expand};
 
 /// Longer tokens are refused unread. Those of clients are bounded by `max_control_line` before.
 pub(crate) const TOKEN_BYTES_MAX: usize = 1 << 20;

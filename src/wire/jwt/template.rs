@@ -80,10 +80,14 @@ fn spend(work: &mut usize, more: usize) -> Result<(), &'static str> {
     if *work > WORK_MAX { Err(TOO_MANY) } else { Ok(()) }
 }
 
-/// Whether what a subject expands to may depend on the name or the tags of the account.
-pub(crate) fn uses_account(subject: &str) -> bool {
-    let subject = subject.to_ascii_lowercase();
-    subject.contains("account-name(") || subject.contains("account-tag(")
+/// The facts of the account that a subject depends on: `None` for its name, or what its tags have before their first colon.
+pub(crate) fn account_inputs(subject: &str) -> impl Iterator<Item = Option<String>> {
+    subject.split("}}").filter_map(|part| {
+        let call = part.split_once("{{")?.1.trim().to_ascii_lowercase();
+        let key =
+            || Some(call.strip_prefix("account-tag(")?.strip_suffix(')')?.trim().split(':').next().map(str::to_owned));
+        (call == "account-name()").then_some(None).or_else(key)
+    })
 }
 
 fn function<'a>(call: &str, values: &Values<'a>) -> Result<Vec<&'a str>, &'static str> {

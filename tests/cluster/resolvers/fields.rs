@@ -81,7 +81,7 @@ fn tags_that_a_template_uses() {
     let client = site.server.connect();
     let options = realm.world.connect(&client, &user);
     let mut client = client.login(&options);
-    push(json!(["zone:a", "zone:b"]));
+    push(json!(["zone:a", "cost:7", "zone:b"]));
     client.publish("b", "");
     client.fence();
     push(json!(["zone:a"]));
