@@ -138,8 +138,8 @@ fn an_imported_pull_ends_with_its_client_on_any_shard_of_the_leader() {
         wait_until("the pull waits", ELECTION, || owner.expect("CONSUMER.INFO.S.c", &Value::Null)["num_waiting"] == 1);
         guest.send("UNSUB 1\r\n");
         guest.fence();
-        owner.store("S", "job");
+        owner.store("S", &shard.to_string());
         assert_eq!(owner.expect("CONSUMER.INFO.S.c", &Value::Null)["num_pending"], 1);
-        assert_eq!(super::consume(&mut owner, "S", "c"), "job");
+        assert_eq!(super::consume(&mut owner, "S", "c"), shard.to_string());
     }
 }
