@@ -35,6 +35,7 @@ const HANDOVER: u8 = KINDS + 21;
 const FOR_FOLLOWER: u8 = KINDS + 22;
 const RESUME_PULLS: u8 = KINDS + 23;
 const AUDIT: u8 = KINDS + 24;
+const FOR_OTHER_PARTS: u8 = KINDS + 25;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -100,6 +101,8 @@ pub(super) enum RelayMessage<'a> {
     Described { gather: u64, index: u32, info: &'a [u8] },
     /// To the catalog's shard, in a cluster: a request that no home of this server answers.
     Unled(Passed<'a>),
+    /// To the catalog: a request that is not for this server, and may have to be bridged.
+    ForOtherParts(Passed<'a>),
     /// To the catalog's shard, in a cluster.
     Home(HomeReport),
     /// To all: the mode of the server or the names of the others have changed.
@@ -131,6 +134,7 @@ impl<'a> RelayMessage<'a> {
             | Self::ForFollower { passed, .. }
             | Self::PurgeRequest(passed)
             | Self::Unled(passed) => Some(passed.account),
+            Self::ForOtherParts(passed) => Some(passed.account),
             Self::Command(_, command) => match &**command {
                 Command::Assign { asker, .. } => asker.as_ref().map(|asker| asker.account),
                 command => command.stream().map(|(account, _)| account),
@@ -191,6 +195,7 @@ impl<'a> RelayMessage<'a> {
                 serde_json::to_writer(out, described).expect("plain strings and numbers always serialise");
             }
             Self::Unled(passed) => passed.encode(UNLED, out),
+            Self::ForOtherParts(passed) => passed.encode(FOR_OTHER_PARTS, out),
             Self::Home(report) => {
                 out.push(HOME);
                 serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
@@ -278,6 +283,7 @@ impl<'a> RelayMessage<'a> {
                 })
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
+            FOR_OTHER_PARTS => Self::ForOtherParts(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),
             FENCE_RAISED => Self::FenceRaised,
             ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),

@@ -1,41 +1,56 @@
 //! Requests of an account for which an edge has no remote.
 //!
 //! A request travels in its own account, so it reaches one *part* of the JetStream: the hub with the edges that have a remote for the
-//! account, or one edge without. One server of that part sends it on to the others over the replication links: the meta leader, or the
-//! edge's server with the lowest id. They treat it as any copy of a request, and the answer comes back by its
-//! [address](crate::jetstream::reply_address). Publishes, pulls and deliveries stay in their part, as on nats-server.
+//! account, or one edge without. The server at which it enters the hub, or such an edge, sends it on to the other parts over the replication
+//! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
+//! Publishes, pulls and deliveries stay in their part, as on nats-server.
+//!
+//! The parts are known only roughly, as while remotes are added. So a server that gets a request both ways [drops the second](RecentCopies).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::expiring::Expiring;
 use super::messages::{Hello, Message};
 use super::peers::Peers;
-use super::{Cluster, Desk, HomeReport, report};
+use super::{Cluster, Desk, Fingerprint, HomeReport, report};
 use crate::auth::AccountNo;
+use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, barred, place_key};
 use crate::jetstream::home::{Asker, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
-use crate::jetstream::reply_address;
+use crate::jetstream::{Server, reply_address};
+use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::service::{Outbox, Source};
 
 /// What an account may have in flight to one server. The meta group shares that link.
-const WINDOW_BYTES: usize = 1 << 20;
-/// What a request counts beside its own bytes, for its answer.
-const ANSWER_BYTES: usize = 1 << 10;
+const WINDOW_BYTES: usize = 64 << 10;
+/// Requests are refused while so much waits for that.
+const REQUEST_QUEUE_BYTES: usize = 1 << 20;
+/// Large answers give way to a refusal while so much waits. At twice as much all are dropped.
+const ANSWER_QUEUE_BYTES: usize = 16 << 20;
+const LARGE_ANSWER_BYTES: usize = 16 << 10;
+/// How long the second copy of a request may take.
+const COPY_NS: i64 = 120_000_000_000;
 
-/// The leafnode connections in the configuration of a server.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LeafnodeLayout {
-    /// The accounts that have a remote.
-    pub(super) remotes: BTreeSet<String>,
-    pub(super) accepts_leafnodes: bool,
+/// The messages of one account for one server.
+#[derive(Debug, Default)]
+pub(super) struct BridgeQueue {
+    waiting: VecDeque<BridgeMessage>,
+    waiting_bytes: usize,
+    unconfirmed_bytes: usize,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+/// The requests that have come to a shard in their accounts, and those that were bridged.
+#[derive(Debug, Default)]
+pub(in crate::jetstream) struct RecentCopies([Expiring<()>; 2]);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum BridgeMessage {
     Request {
         account: String,
@@ -44,7 +59,7 @@ pub(super) enum BridgeMessage {
         cluster: String,
         payload: String,
     },
-    /// Back to who has sent a request, which has counted for so much.
+    /// Back to who has sent one of the others, which has counted for so much.
     Received {
         account: String,
         bytes: usize,
@@ -84,20 +99,13 @@ pub(in crate::jetstream) fn bridge_answer(
 }
 
 fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.leafnodes.as_ref().is_some_and(|layout| !layout.remotes.contains(account))
+    server.remotes.as_ref().is_some_and(|remotes| !remotes.contains(account))
 }
 
-/// Whether the messages of an account are known not to pass between this server and another.
+/// Whether the messages of an account may not pass between this server and another.
 fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
-    let may_be_behind = |leaf: &Hello, hub: &Hello| {
-        let layouts = leaf.leafnodes.as_ref().zip(hub.leafnodes.as_ref());
-        layouts.is_some_and(|(leaf, hub)| leaf.remotes.contains(account) && hub.accepts_leafnodes)
-    };
-    here.record.cluster != there.record.cluster
-        && (lacks_remote(here, account) || lacks_remote(there, account))
-        && !may_be_behind(here, there)
-        && !may_be_behind(there, here)
+    here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
@@ -108,24 +116,81 @@ pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u
     own.map_or_else(|| reply.to_vec(), |own| reply_address::by_way_of(own.boot, reply))
 }
 
-fn cost(subject: &[u8], reply: &[u8], payload: &str) -> usize {
-    ANSWER_BYTES + subject.len() + reply.len() + payload.len()
+fn is_bridged(request: Passed<'_>) -> bool {
+    reply_address::portable(request.reply) != reply_address::inbox(request.reply)
+}
+
+impl BridgeMessage {
+    fn bytes(&self) -> usize {
+        // Both sides count alike, whatever their versions.
+        128 + match self {
+            Self::Request { subject, reply, payload, .. } => subject.len() + reply.len() + payload.len(),
+            Self::Answer { reply, answer, .. } => reply.len() + answer.len(),
+            Self::Received { .. } => 0,
+        }
+    }
+}
+
+impl RecentCopies {
+    /// Notes a request, unless it has already come the other way. Returns whether it has.
+    pub(in crate::jetstream) fn is_second(&mut self, now: Tick, server: &Server, request: Passed<'_>) -> bool {
+        let plain = Passed { reply: without_prefix(reply_address::inbox(request.reply)), path: b"", ..request };
+        let Some(fingerprint) = Fingerprint::of_content(server, plain) else { return false };
+        self.0.iter_mut().for_each(|copies| _ = copies.expire(now, drop));
+        let way = usize::from(is_bridged(request));
+        let is_second = self.0[1 - way].take_latest(fingerprint).is_some();
+        if !is_second {
+            self.0[way].insert(now + COPY_NS, fingerprint, 0, ());
+        }
+        is_second
+    }
+}
+
+impl Peers {
+    fn queued_bytes(&self, to: ServerId, account: &str) -> usize {
+        self.member(to).and_then(|peer| peer.bridge_queues.get(account)).map_or(0, |queue| queue.waiting_bytes)
+    }
+
+    /// Adds a message to a queue, or takes confirmed bytes off it, and sends what the window allows.
+    fn advance_queue(
+        &mut self,
+        to: ServerId,
+        account: String,
+        new: Option<BridgeMessage>,
+        confirmed: usize,
+        out: &mut Outbox,
+    ) {
+        let mut queue = self.entry(to).bridge_queues.remove(&account).unwrap_or_default();
+        queue.unconfirmed_bytes = queue.unconfirmed_bytes.saturating_sub(confirmed);
+        queue.waiting_bytes += new.as_ref().map_or(0, BridgeMessage::bytes);
+        queue.waiting.extend(new);
+        while queue.unconfirmed_bytes < WINDOW_BYTES
+            && let Some(message) = queue.waiting.pop_front()
+        {
+            queue.waiting_bytes -= message.bytes();
+            queue.unconfirmed_bytes += message.bytes();
+            self.send(to, &Message::Bridge(message), out);
+        }
+        self.entry(to).bridge_queues.extend((queue.unconfirmed_bytes > 0).then_some((account, queue)));
+    }
 }
 
 impl Cluster {
     /// The servers that get a request only from this one.
-    pub(super) fn bridge_targets(&self, desk: &Desk<'_>, call: &Call<'_>, passed: Passed<'_>) -> Option<Targets> {
+    pub(super) fn bridge_targets(
+        &self,
+        desk: &Desk<'_>,
+        source: Source,
+        call: &Call<'_>,
+        passed: Passed<'_>,
+    ) -> Option<Targets> {
         let (peers, accounts) = (&self.peers, &desk.server.accounts);
-        let is_bridged = reply_address::portable(passed.reply) != reply_address::inbox(passed.reply);
-        let own = peers.hello(peers.me).filter(|_| !desk.server.membership.edges.is_empty() && !is_bridged)?;
-        let account = &*accounts.get(passed.account)?.name;
-        let is_sender = if lacks_remote(own, account) {
-            let mut near =
-                peers.hellos().filter(|(id, it)| peers.is_online(*id) && it.record.cluster == own.record.cluster);
-            near.next().is_some_and(|(id, _)| id == peers.me)
-        } else {
-            self.leader.is_some()
-        };
+        let has_entered_here = !desk.server.fences.is_route(source) && source != Source::forwarded(source.shard, None);
+        let account = &*accounts
+            .get(passed.account)
+            .filter(|_| has_entered_here && !desk.server.membership.edges.is_empty())?
+            .name;
+        peers.hello(peers.me).filter(|own| own.remotes.is_none() || lacks_remote(own, account))?;
         // An imported request also travels in the account of its client.
         let importer = passed.return_path().and_then(|path| accounts.get(path.account));
         let is_cut_off =
@@ -141,7 +206,7 @@ impl Cluster {
         let replicas = asked.or(updated).into_iter().flat_map(|stream| stream.servers.iter().copied());
         let all =
             Vec::from_iter(BTreeSet::from_iter(peers.voters().map(|(id, _)| id).chain(replicas).filter(is_cut_off)));
-        (is_sender && !all.is_empty() && (leader.is_none() || answerer.is_some())).then_some(Targets { answerer, all })
+        (!all.is_empty() && (leader.is_none() || answerer.is_some())).then_some(Targets { answerer, all })
     }
 
     /// Sends a request to other parts, unless it is refused.
@@ -156,33 +221,30 @@ impl Cluster {
             return Ok(());
         };
         let refusal = |id: ServerId| {
-            let in_flight = self.peers.member(id).and_then(|peer| peer.bridged_bytes.get(&account));
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
             barred(desk.server, asker, passed.headers)
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
-                .or((in_flight >= Some(&WINDOW_BYTES)).then_some(errors::TOO_MANY_REQUESTS))
+                .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };
         answerer.and_then(refusal).map_or(Ok(()), Err)?;
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
         let (subject, reply) = (passed.subject.to_vec(), reply_address::by_way_of(self.boot, passed.reply));
         let payload = String::from_utf8_lossy(passed.payload).into_owned();
-        for id in &all {
-            *self.peers.entry(*id).bridged_bytes.entry(account.clone()).or_default() +=
-                cost(&subject, &reply, &payload);
-        }
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         let cluster = cluster.unwrap_or(&desk.server.membership.cluster_name).to_owned();
-        let request = BridgeMessage::Request { account, subject, reply, cluster, payload };
-        Message::Bridge(request).send(self.peers.me, all, desk.out);
+        let request = BridgeMessage::Request { account: account.clone(), subject, reply, cluster, payload };
+        all.into_iter()
+            .for_each(|to| self.peers.advance_queue(to, account.clone(), Some(request.clone()), 0, desk.out));
         Ok(())
     }
 
     pub(super) fn take_bridged(&mut self, desk: &mut Desk<'_>, from: ServerId, message: BridgeMessage) {
+        if let BridgeMessage::Request { account, .. } | BridgeMessage::Answer { account, .. } = &message {
+            let received = BridgeMessage::Received { account: account.clone(), bytes: message.bytes() };
+            self.peers.send(from, &Message::Bridge(received), desk.out);
+        }
         match message {
             BridgeMessage::Request { account: name, subject, reply, cluster, payload } => {
-                let received =
-                    BridgeMessage::Received { account: name.clone(), bytes: cost(&subject, &reply, &payload) };
-                self.peers.send(from, &Message::Bridge(received), desk.out);
                 let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
                 let Some((account, call)) = desk.server.accounts.number_of(&name).zip(call) else { return };
                 let key = call.at_home_of().map(|stream| place_key(&desk.server.options, &name, stream.as_bytes()));
@@ -200,9 +262,7 @@ impl Cluster {
                 desk.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Received { account, bytes } => {
-                let in_flight = &mut self.peers.entry(from).bridged_bytes;
-                let left = in_flight.remove(&account).unwrap_or(0).saturating_sub(bytes);
-                in_flight.extend((left > 0).then_some((account, left)));
+                self.peers.advance_queue(from, account, None, bytes, desk.out);
             }
             BridgeMessage::Answer { account, reply, answer } => {
                 if let Some(account) = desk.server.accounts.number_of(&account).filter(|_| self.peers.is_online(from)) {
@@ -213,13 +273,26 @@ impl Cluster {
     }
 
     pub(super) fn return_answer(
-        &self,
+        &mut self,
         desk: &mut Desk<'_>,
         BridgedAnswer { boot, account, reply, answer }: BridgedAnswer,
     ) {
         let Some(account) = desk.server.accounts.get(account).map(|it| it.name.to_string()) else { return };
-        let sender = self.peers.hellos().find(|(_, it)| it.boot == boot).map(|(id, _)| id);
-        Message::Bridge(BridgeMessage::Answer { account, reply, answer }).send(self.peers.me, sender, desk.out);
+        let Some((to, _)) = self.peers.hellos().find(|(_, it)| it.boot == boot) else { return };
+        let answer = match self.peers.queued_bytes(to, &account) / ANSWER_QUEUE_BYTES {
+            2.. => return,
+            1 if answer.len() > LARGE_ANSWER_BYTES => {
+                String::from_utf8_lossy(&answers::failure("system_response", &errors::TOO_MANY_REQUESTS)).into_owned()
+            }
+            _ => answer,
+        };
+        self.peers.advance_queue(
+            to,
+            account.clone(),
+            Some(BridgeMessage::Answer { account, reply, answer }),
+            0,
+            desk.out,
+        );
     }
 
     /// Has the resolver find accounts that an edge has loaded. Without a remote, nothing else would.

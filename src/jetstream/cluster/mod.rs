@@ -81,8 +81,8 @@ use serde::{Deserialize, Serialize};
 pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
-pub(super) use self::bridge::bridge_answer;
-use self::bridge::{BridgedAnswer, LeafnodeLayout};
+use self::bridge::BridgedAnswer;
+pub(super) use self::bridge::{RecentCopies, bridge_answer};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
@@ -307,7 +307,8 @@ pub(super) struct Cluster {
     suspicion_end: Option<Tick>,
     calendar: Calendar,
     tags: Vec<String>,
-    leafnodes: LeafnodeLayout,
+    /// The accounts that this server connects to a hub.
+    remotes: BTreeSet<String>,
     /// As the shards were last told.
     membership: Membership,
     founding: Founding,
@@ -390,7 +391,7 @@ impl Cluster {
             suspicion_end: None,
             calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
-            leafnodes: LeafnodeLayout::default(),
+            remotes: BTreeSet::new(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
             peers: Peers::new(ServerId::of(""), cluster),
@@ -451,10 +452,7 @@ impl Cluster {
             }
         }
         self.tags = config.server_tags.clone();
-        self.leafnodes = LeafnodeLayout {
-            remotes: config.accounts_with_remotes.clone(),
-            accepts_leafnodes: config.accepts_leafnodes,
-        };
+        self.remotes = config.accounts_with_remotes.clone();
         switch_accounts(&mut self.accounts, &switched);
         self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
         self.is_stirred = true;
@@ -1161,7 +1159,7 @@ impl Cluster {
             oversized: self.oversized.own.clone(),
             is_leaving,
             has_left,
-            leafnodes: self.is_observer.then(|| self.leafnodes.clone()),
+            remotes: self.is_observer.then(|| self.remotes.clone()),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

@@ -22,6 +22,7 @@ use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::jetstream::accounts::Account;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, Executive as _, barred};
@@ -121,7 +122,35 @@ impl Delayed {
     }
 }
 
+fn is_loading(desk: &Desk<'_>, account: &Account) -> bool {
+    account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
+}
+
 impl Cluster {
+    /// [Bridges](super::bridge) a request if that is for this server to do. `false` if it is refused or put off instead.
+    pub(in crate::jetstream) fn send_to_other_parts(
+        &mut self,
+        desk: &mut Desk<'_>,
+        source: Source,
+        passed: Passed<'_>,
+    ) -> bool {
+        let Some((account, call)) = desk.server.accounts.get(passed.account).zip(Call::parse(passed.subject)) else {
+            return true;
+        };
+        let Some(targets) = self.bridge_targets(desk, source, &call, passed) else { return true };
+        let asker = Asker::of(passed.account, passed.reply, &call);
+        let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
+        let is_behind = self.delayed.put_off.contains_key(&passed.account);
+        if answerer.is_some_and(|it| is_behind || is_loading(desk, account) && !it.accounts.contains(&*account.name)) {
+            self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(asker, source, passed) });
+            return false;
+        }
+        let Err(error) = self.bridge(desk, targets, &asker, passed) else { return true };
+        desk.count(&asker);
+        desk.refuse(&asker, &error);
+        false
+    }
+
     /// Refuses a request or leaves it to another server, unless it is for this meta leader to [decide](Self::decide). Returns whether it is.
     pub(in crate::jetstream) fn unled(
         &mut self,
@@ -132,19 +161,8 @@ impl Cluster {
     ) -> bool {
         let Some(account) = desk.server.accounts.get(passed.account) else { return false };
         let asker = Asker::of(passed.account, passed.reply, &call);
-        let is_loading = account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS);
-        if let Some(targets) = self.bridge_targets(desk, &call, passed) {
-            let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
-            let is_behind = self.delayed.put_off.contains_key(&passed.account);
-            if answerer.is_some_and(|it| is_behind || is_loading && !it.accounts.contains(&*account.name)) {
-                self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(asker, source, passed) });
-                return false;
-            }
-            if let Err(error) = self.bridge(desk, targets, &asker, passed) {
-                desk.count(&asker);
-                desk.refuse(&asker, &error);
-                return false;
-            }
+        if !self.send_to_other_parts(desk, source, passed) {
+            return false;
         }
         let directory = self.leader.as_ref().map_or(&self.directory, |leader| &leader.draft.directory);
         let stream = call.at_home_of().and_then(|name| directory.find(&account.name, name));
@@ -180,7 +198,7 @@ impl Cluster {
         let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
         let awaits_account = matches!(call, Call::CreateStream(_) | Call::RestoreStream(_))
             && self.leader.is_some()
-            && is_loading
+            && is_loading(desk, account)
             && self.peers.voters().any(|(_, it)| !it.accounts.contains(&*account.name));
         let is_behind =
             self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);

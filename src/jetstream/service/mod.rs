@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode};
+use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode, RecentCopies};
 use super::home::{Asker, COPIES, Context, Home, Kept, Outlet, Request, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -65,6 +65,7 @@ pub(crate) struct JetStream {
     requests: RequestQueue,
     /// Of other servers.
     claims: Claims,
+    copies: RecentCopies,
     purges: AccountPurges,
     /// All chance in what the homes decide.
     random: fastrand::Rng,
@@ -183,6 +184,7 @@ impl JetStream {
             audits: Audits::default(),
             requests: RequestQueue::default(),
             claims: Claims::default(),
+            copies: RecentCopies::default(),
             purges: AccountPurges::default(),
             // Forked from the thread's, so that `fastrand::seed` decides it.
             random: fastrand::Rng::new(),
@@ -453,6 +455,9 @@ impl JetStream {
                 self.request(now, logs, source, passed, Hop::First, out);
             }
             Some(RelayMessage::Unled(passed)) => self.unled(now, logs, source, passed, out),
+            Some(RelayMessage::ForOtherParts(passed)) => {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.send_to_other_parts(desk, source, passed));
+            }
             Some(RelayMessage::Home(report)) => {
                 self.with_cluster(now, logs, out, |cluster, desk| cluster.reported(desk, report));
             }
@@ -692,14 +697,28 @@ impl JetStream {
         if shard != self.shard {
             return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
+        let has_edges = !self.server.membership.edges.is_empty();
+        if has_edges
+            && !is_for_messages
+            && !hop.is_released()
+            && self.copies.is_second(now.tick(), &self.server, passed)
+        {
+            return;
+        }
         if matches!(call, Call::UpdateStream(_)) && self.server.membership.mode != Mode::Standalone {
             self.with_cluster(now, logs, out, |cluster, desk| cluster.saw_update(desk, passed));
         }
         let fingerprint =
             Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
         // A hub cannot tell the connections of its edges from those of clients.
-        let may_be_copy = || self.server.fences.is_route(source) || !self.server.membership.edges.is_empty();
+        let may_be_copy = || self.server.fences.is_route(source) || has_edges;
         if fingerprint.is_some_and(|it| may_be_copy() && self.claims.take(now.tick(), it)) {
+            // It may only be equal to the claimed one. Other parts judge that by their own claims.
+            if shard == CATALOG {
+                self.with_cluster(now, logs, out, |cluster, desk| cluster.send_to_other_parts(desk, source, passed));
+            } else {
+                out.relay(Some(CATALOG), source, |bytes| RelayMessage::ForOtherParts(passed).encode(bytes));
+            }
             return;
         }
         // Any home can say that it does not have a stream.

@@ -114,6 +114,28 @@ fn an_account_without_a_remote_manages_all_streams_and_keeps_its_messages_apart(
 }
 
 #[test]
+fn each_request_is_carried_out_once_while_only_some_servers_of_an_edge_have_the_remote() {
+    skip_on_peer("its system account carries all requests");
+    let mut cluster = layout(&[2]);
+    let top = &mut cluster.settings(4).top;
+    *top = top.replace("account: A }", "account: A, disabled: true }");
+    (0..5).for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    create(&mut cluster.caller(1), "H", &json!({}));
+    create(&mut cluster.caller(3), "E", &json!({"num_replicas": 2}));
+    cluster.make_leader("E", 4);
+    for (server, stream) in [(3, "H"), (4, "H"), (3, "E"), (1, "E")] {
+        info(&mut cluster.caller(server), stream);
+        let mut client = cluster[server].client();
+        client.subscribe(&format!("{stream}{server}.*"), "1");
+        for (call, inbox) in [("PURGE", "same"), ("INFO", "other")].repeat(20) {
+            client.send(format!("PUB $JS.API.STREAM.{call}.{stream} {stream}{server}.{inbox} 0\r\n\r\n"));
+            assert_eq!(client.next_msg().subject, format!("{stream}{server}.{inbox}"));
+        }
+    }
+}
+
+#[test]
 fn an_edge_without_jetstream_uses_that_of_its_hub() {
     let mut cluster = start(&[1]);
     cluster.settings(3).jetstream = None;
