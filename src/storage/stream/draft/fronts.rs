@@ -3,7 +3,8 @@
 //! When the first subject is full, the draft reads the stream once from its beginning, for all subjects together. Having reached
 //! the end it follows the publishes, so that each removes what it replaces in its own entry, whatever the limit. Publishes wait
 //! only for the beginning of a large stream. The rest is read beside them once a subject has needed it, if memory is plentiful, and
-//! else as old messages go. A publish to a subject that begins after what is known waits for a search of that subject alone.
+//! else as old messages go. A publish to a subject that begins after what is known waits for a search of that subject alone. Its new
+//! messages are noted from then on, so that a busy subject needs no search once its older ones have gone.
 //!
 //! None of this is in checkpoints or on followers, and a stream whose subjects stay below the limit pays nothing.
 
@@ -34,6 +35,9 @@ pub(super) struct Fronts {
     /// The last number that a search has added.
     searched_upto: u64,
     search: Option<FrontSearch>,
+    tails: HashMap<Box<[u8]>, Tail, RandomState>,
+    /// What those may come to take. Beyond [`MEMORY_MAX`] all are dropped.
+    tail_bytes: usize,
     /// Another read goes before the next search, or publishes could keep all others waiting.
     pub(super) has_searched: bool,
     /// A search was in vain: lost messages still count on their subjects.
@@ -56,6 +60,16 @@ struct FrontSearch {
     count: usize,
     /// The list has all before this number.
     from: u64,
+}
+
+/// The messages that a subject has got since it was first searched.
+#[derive(Debug)]
+struct Tail {
+    /// The number from which it has them. `None` once the subject's list has reached that, and takes them itself.
+    from: Option<u64>,
+    messages: Vec<Kept>,
+    /// With more than these, the subject is not full any more.
+    most: usize,
 }
 
 /// How much memory the server has left for indexes.
@@ -91,6 +105,41 @@ impl Fronts {
             self.push(subject, message);
             self.upto = message.seq;
         }
+        let Some(tail) = self.tails.get_mut(subject) else { return };
+        if tail.messages.len().max(self.lists.get(subject).map_or(0, VecDeque::len)) > tail.most {
+            self.tails.remove(subject);
+        } else if tail.from.is_some() {
+            tail.messages.push(message);
+        } else {
+            self.push_ahead(subject, message);
+        }
+    }
+
+    fn begin_tail(&mut self, subject: &[u8], count: usize, from: u64) {
+        let bytes = SUBJECT_BYTES + subject.len() + count * size_of::<Kept>() * 3 / 2;
+        if bytes > MEMORY_MAX || self.tails.contains_key(subject) {
+            return;
+        }
+        if self.tail_bytes + bytes > MEMORY_MAX {
+            (self.tails, self.tail_bytes) = Default::default();
+        }
+        self.tail_bytes += bytes;
+        self.tails.insert(subject.into(), Tail { from: Some(from), messages: Vec::new(), most: 2 * count });
+    }
+
+    /// Appends the tail of a subject to its list, if it has all messages from `next` on. Returns whether it does.
+    fn join_tail(&mut self, subject: &[u8], next: u64) -> bool {
+        let Some(tail) = self.tails.get_mut(subject) else { return false };
+        let joins = tail.from.take_if(|from| *from <= next).is_some();
+        if joins {
+            std::mem::take(&mut tail.messages).into_iter().for_each(|message| self.push_ahead(subject, message));
+        }
+        joins
+    }
+
+    fn push_ahead(&mut self, subject: &[u8], message: Kept) {
+        self.push(subject, message);
+        self.searched_upto = self.searched_upto.max(message.seq);
     }
 
     fn push(&mut self, subject: &[u8], message: Kept) {
@@ -122,7 +171,7 @@ impl Fronts {
 impl Draft {
     /// What it has in memory for the limit per subject, about.
     pub(crate) fn index_bytes(&self) -> usize {
-        self.fronts.as_deref().map_or(0, Fronts::memory_bytes)
+        self.fronts.as_deref().map_or(0, |fronts| fronts.memory_bytes() + fronts.tail_bytes)
     }
 
     /// Lists that have grown on spare memory are dropped when that is needed.
@@ -159,13 +208,15 @@ impl Decider<'_> {
         if self.knows_front(subject, earlier as usize + 1) {
             return false;
         }
-        let count = self.count_on(subject).min(earlier + 1) as usize;
+        let stored = self.count_on(subject) as usize;
+        let count = stored.min(earlier as usize + 1);
         if may_come || self.knows_front(subject, count) {
             return may_come;
         }
         let fronts = self.draft.fronts.get_or_insert_default();
         fronts.has_missed = true;
         if !fronts.has_losses {
+            fronts.begin_tail(subject, stored, self.draft.last + 1);
             fronts.search.get_or_insert_with(|| FrontSearch { subject: subject.into(), count, from: 0 });
         }
         !fronts.has_losses
@@ -187,6 +238,9 @@ impl Decider<'_> {
         }
         let (subject, seqs) = (search.subject.clone(), self.seqs_of(&search.subject, from));
         let fronts = self.draft.fronts.as_mut()?;
+        if fronts.join_tail(&subject, *seqs.start()) {
+            return None;
+        }
         if seqs.is_empty() {
             fronts.has_losses |= self.draft.owed.is_empty();
             return None;
@@ -203,8 +257,7 @@ impl Decider<'_> {
             let most = if fronts.has_room() { usize::MAX } else { PUBLISH_SLICE };
             let mut found = reading.found.iter().filter(|known| Some(known.subject) == id && self.is_live(known.seq));
             for &Known { seq, size, record, .. } in found.by_ref().take(most) {
-                fronts.push(&search.subject, Kept { seq, size, record });
-                fronts.searched_upto = fronts.searched_upto.max(seq);
+                fronts.push_ahead(&search.subject, Kept { seq, size, record });
             }
             search.from = found.next().map_or(reading.block.upto + 1, |known| known.seq);
             fronts.search = Some(search);
