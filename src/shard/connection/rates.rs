@@ -102,7 +102,8 @@ impl Shard {
 
     pub(super) fn lift_rates(&mut self, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
-        if conn.rate_limit.take().is_some() {
+        if let Some(limit) = conn.rate_limit.take() {
+            conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += limit.wait_ns);
             conn.stalled_until = 0;
             self.make_ready(slot);
         }
