@@ -231,8 +231,9 @@ impl Trust {
         let DecodedAccount { account, activations, omissions } = &*trusted.decoded;
         let (name, ignored) = (&account.name, claims::without_effect(&trusted.token.claims));
         let mut warnings = BTreeSet::from_iter(ignored.map(|field| format!("Account [{name}]: {field} has no effect")));
-        warnings
-            .extend(omissions.iter().map(|what| format!("Account [{name}]: left out {what:?}; push a corrected JWT")));
+        if let (Some(first), count) = (omissions.first(), omissions.len()) {
+            warnings.insert(format!("Account [{name}]: {count} mappings or imports are left out, the first for {first:?}; push a corrected JWT"));
+        }
         if !trusted.is_in_force(now) {
             warnings.insert(format!("Account [{name}] is not in force: its JWT has expired or is not yet valid"));
             return (None, warnings);
