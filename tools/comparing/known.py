@@ -112,6 +112,14 @@ def kept_before_a_start(case: Case) -> bool:
     return case.retention == "interest" and case.leat is None and any(map(begins_behind, case.history))
 
 
+def exceeds_lowered_limit(case: Case) -> bool:
+    limit = next(
+        (past.step.body.get("max_ack_pending") for past in case.now.history() if past.step.verb == "reload"), 0
+    )
+    consumers = (config for name, config in case.now.configs.items() if name.startswith(f"{case.stream}."))
+    return bool(limit) and any(config.get("max_ack_pending", 0) > limit for config in consumers)
+
+
 def has_total_limit(case: Case) -> bool:
     return any(case.limits.get(key, 0) > 0 for key in ("max_msgs", "max_bytes"))
 
@@ -520,6 +528,48 @@ KNOWN = [
         "a consumer without acknowledgements above `max_ack_pending`",
         OUTCOME,
         lambda case: (case.reference[:5], case.leat, case.config.get("ack_policy")) == ("10121", "ok", "none"),
+    ),
+    Known(
+        "So does any with `last`",
+        DELIVERIES,
+        lambda case: (
+            case.config.get("deliver_policy") == "last" and case.has_new_filters() and not case.leat_has_more()
+        ),
+    ),
+    Known(
+        "in a replicated consumer with `last_per_subject` and `ack_policy: all`",
+        r"/ack_floor/",
+        lambda case: (
+            case.now.place.replicas
+            and (case.config.get("deliver_policy"), case.config.get("ack_policy")) == ("last_per_subject", "all")
+            and case.reference == 0
+        ),
+    ),
+    Known(
+        "changes `mem_storage` and makes filters of a work queue overlap",
+        OUTCOME,
+        lambda case: case.reference.startswith("10100") and "storage type can not be updated" in case.leat,
+        diverges=False,
+    ),
+    Known(
+        "may ignore the NAK of a delivery from before a reset",
+        r"^answer/messages$",
+        lambda case: case.after("CONSUMER.RESET") and case.after_nak() and redelivers_more(case),
+    ),
+    Known(
+        "may show the old one for seconds",
+        r"^state/\w\.\w+/config/num_replicas$",
+        lambda case: case.step.verb == "update" and case.step.body.get("num_replicas") == case.leat,
+    ),
+    Known(
+        "never finishes adding replicas",
+        NOT_PLAYED,
+        lambda case: (
+            case.step.verb == "update"
+            and case.step.body.get("num_replicas", 0) > case.limits.get("num_replicas", 1)
+            and exceeds_lowered_limit(case)
+        ),
+        diverges=False,
     ),
     Known("keeps no message for a consumer that begins behind it", r"^state/\w/stored/\d+$", kept_before_a_start),
 ]
