@@ -4,16 +4,16 @@
 //! any other thread exists (the log's included); it may raise this process's own limits and reduce the number of
 //! shards, and changes nothing else. [`survey`] asks the same questions for `leat check`.
 //!
-//! [`patience`] waits for what a predecessor still holds, [`ports`] writes the ports file, and [`logging`] writes log
+//! [`predecessor`] waits for what a predecessor still holds, [`ports`] writes the ports file, and [`logging`] writes log
 //! lines in the reference's format.
 
 mod cpus;
 mod kernel;
 mod limits;
 pub(crate) mod logging;
-pub(crate) mod patience;
 mod pid_file;
 pub(crate) mod ports;
+pub(crate) mod predecessor;
 mod process_list;
 mod quota;
 mod sandbox;

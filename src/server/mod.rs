@@ -7,7 +7,7 @@
 //! The *control thread* is the main thread of the process ([`control::run`]). It starts everything, then waits for
 //! signals, which a thread of their own turns into values ([`control::signals`]). A start waits a little for the ports
 //! and the store of a predecessor that is ending, unless a signal ends the server meanwhile
-//! ([`crate::host::patience`]). The control thread talks to shards by [orders](crate::io::driver::Order) through a
+//! ([`crate::host::predecessor`]). The control thread talks to shards by [orders](crate::io::driver::Order) through a
 //! channel, each followed by a ring of the doorbell; a shard obeys between two turns. Drain and lame duck mode are
 //! sequences of such orders ([`Server::drain`]).
 //!

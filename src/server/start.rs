@@ -17,7 +17,7 @@ use crate::base::sys;
 use crate::config::listeners::websocket::WebsocketOptions;
 use crate::config::{IoMethod, ListenAddress, Options, PortSpec, host_and_port, jetstream};
 use crate::host;
-use crate::host::patience::UNTIL_GONE;
+use crate::host::predecessor::UNTIL_GONE;
 use crate::io::disk::encryption::Keys;
 use crate::io::driver::{self, Order, Plan, ServicePlan};
 use crate::io::net::listen;
@@ -429,7 +429,7 @@ fn bind(host: &str, port: PortSpec, shards: usize) -> Result<Bound, StartError> 
     let addresses = listen::resolve(host, port.bind_number());
     let addresses = addresses.map_err(|error| StartError::Host(host.to_owned(), error))?;
     let failed = |error| StartError::Listen(host_and_port(host, port.bind_number()), error);
-    let listeners = listen::bind_patiently(&addresses, shards, UNTIL_GONE).map_err(failed)?;
+    let listeners = listen::bind_with_retries(&addresses, shards, UNTIL_GONE).map_err(failed)?;
     Ok((listen::addresses(&listeners[0]).map_err(failed)?, listeners))
 }
 

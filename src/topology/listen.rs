@@ -12,8 +12,8 @@ use super::leafnodes::Entrances;
 use crate::config::links::LinkOptions;
 use crate::config::listeners::address;
 use crate::config::{Options, PortSpec, host_and_port};
-use crate::host::patience::UNTIL_DRAINED;
 use crate::host::ports;
+use crate::host::predecessor::UNTIL_DRAINED;
 use crate::io::net::admission::{ConnectionLimit, Permit};
 use crate::io::net::listen;
 use crate::io::net::upgrades::Upgraded;
@@ -70,7 +70,7 @@ impl Listeners {
 impl Listener {
     fn bind(host: &str, port: PortSpec) -> Result<Self, (String, io::Error)> {
         let bound = listen::resolve(host, port.bind_number()).and_then(|addresses| {
-            let sockets = listen::bind_patiently(&addresses, 1, UNTIL_DRAINED)?.pop().unwrap_or_default();
+            let sockets = listen::bind_with_retries(&addresses, 1, UNTIL_DRAINED)?.pop().unwrap_or_default();
             let port = sockets.first().ok_or(io::ErrorKind::NotFound)?.local_addr()?.port();
             Ok(Self { sockets, port })
         });

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::operators::{expect_refused, log_in, log_in_as};
 use crate::support::config::Config;
 use crate::support::jwt::{World, now, token, user_jwt};
-use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     accounts_share_with_each_other,
@@ -151,7 +151,7 @@ fn activations_end() {
     let export = json!({"subject": "ev.>", "type": "stream", "token_req": true});
     let mut sharing = Sharing::new(1, &world, &second, &json!({"exports": [export]}), &import);
     sharing.importer.subscribe(">", "1");
-    wait_until("the import ends", PATIENCE, || {
+    wait_until("the import ends", TIMEOUT, || {
         sharing.exporter.publish("ev.x", "x");
         sharing.exporter.fence();
         let has_ended = sharing.importer.messages_to_fence().is_empty();

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::jwt::{World, connect, limits, no_limits, now, signed, token, token_v1, user_jwt};
-use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     users_log_in_with_tokens,
@@ -257,7 +257,7 @@ fn accounts_limit_their_users(shards: usize) {
     client.expect_then_close("-ERR 'Maximum Payload Violation'\r\n");
     // Permissions of its own take the place of the defaults.
     let own = world.user_jwt(&json!({"pub": {"allow": ["d"]}}));
-    wait_until("the first client has left", PATIENCE, || {
+    wait_until("the first client has left", TIMEOUT, || {
         let mut client = server.connect();
         let options = world.connect(&client, &own);
         client.send(format!("CONNECT {options}\r\nPUB d 1\r\nx\r\nPING\r\n"));
@@ -430,7 +430,7 @@ fn a_reload_brings_other_claims(shards: usize) {
     // One has to go where two are too many.
     let mut second_user = log_in(&server, &world, &jwt);
     config.reload(&server, &text(&json!({"limits": limits(&json!({"conn": 1}))})));
-    wait_until("one of the clients is closed", PATIENCE, || {
+    wait_until("one of the clients is closed", TIMEOUT, || {
         let is_gone = |client: &mut Client| !client.send_if_open(b"PING\r\n") || client.read_up_to(6) != b"PONG\r\n";
         is_gone(&mut user) || is_gone(&mut second_user)
     });
@@ -461,7 +461,7 @@ fn signers_of_users_can_change(shards: usize) {
         user.expect_nothing();
         config.reload(&server, &text(&new));
         user.expect_close();
-        wait_until("the reason is known", PATIENCE, || {
+        wait_until("the reason is known", TIMEOUT, || {
             let closed = server.get_json("/connz?state=closed");
             closed["connections"][0]["reason"] == "Authentication Failure"
         });

@@ -1,7 +1,7 @@
 //! Rate limits slow a client down, and drop nothing.
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, skip_on_peer, wait_until};
+use crate::support::{TIMEOUT, skip_on_peer, wait_until};
 
 fn text(rates: &str) -> String {
     let users = "authorization { users: [{user: slow, password: x}, {user: other, password: x}] }";
@@ -28,7 +28,7 @@ fn a_limited_client_waits_until_a_reload_lets_all_through() -> Result<(), async_
     reader.fence();
     publish(server.url(), 1000)?;
     let waits = || server.get("/metrics").body.contains("leat_account_rate_wait_seconds_total{account=\"$G\"}");
-    wait_until("the metrics show it", PATIENCE, waits);
+    wait_until("the metrics show it", TIMEOUT, waits);
     let mut got = reader.messages_to_fence();
     assert!(got.len() < 500);
 

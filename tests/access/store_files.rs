@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, run, skip_on_peer};
+use crate::support::{TIMEOUT, run, skip_on_peer};
 
 const WARNING: &str = "is open to all users of this machine";
 
@@ -29,7 +29,7 @@ fn serve(store: &Path, keys: &str) -> String {
     api.create_stream(&name, &json!({}));
     api.store(&name, 2);
     server.signal(libc::SIGTERM);
-    server.wait_exit(PATIENCE).unwrap();
+    server.wait_exit(TIMEOUT).unwrap();
     server.stderr()
 }
 

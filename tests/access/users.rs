@@ -5,7 +5,7 @@ use super::permissions::RULES;
 use serde_json::json;
 
 use crate::support::config::Config;
-use crate::support::{Client, PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     users_log_in_with_passwords_and_hashes,
@@ -193,7 +193,7 @@ fn accounts_have_limits(shards: usize) {
     second.send("PUB foo 11\r\n");
     second.expect_then_close("-ERR 'Maximum Payload Violation'\r\n");
     // Who leaves makes room.
-    wait_until("room for a client", PATIENCE, || {
+    wait_until("room for a client", TIMEOUT, || {
         let mut client = server.connect();
         client.send("CONNECT {\"user\":\"a\",\"pass\":\"x\",\"verbose\":false}\r\nPING\r\n");
         client.read_up_to(6) == b"PONG\r\n"

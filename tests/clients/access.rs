@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::{Config, users};
 use crate::support::jwt::{self, Credentials, World};
-use crate::support::{PATIENCE, Server, shard_suite};
+use crate::support::{Server, TIMEOUT, shard_suite};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     users_of_a_file_do_what_they_may,
@@ -20,7 +20,7 @@ shard_suite!(one_shard = 1, three_shards = 3 => {
 
 fn in_runtime(body: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let body = async { tokio::time::timeout(4 * PATIENCE, body).await.expect("the test should end in time") };
+    let body = async { tokio::time::timeout(4 * TIMEOUT, body).await.expect("the test should end in time") };
     runtime.expect("a runtime can be built").block_on(body);
 }
 
@@ -32,7 +32,7 @@ fn by_password(user: &str, password: &str) -> ConnectOptions {
 async fn up_to_end(subscription: &mut Subscriber) -> Vec<String> {
     let mut texts = Vec::new();
     loop {
-        let message = tokio::time::timeout(PATIENCE, subscription.next()).await.expect("a message should come");
+        let message = tokio::time::timeout(TIMEOUT, subscription.next()).await.expect("a message should come");
         let text = String::from_utf8(message.expect("the subscription goes on").payload.to_vec()).expect("text");
         if text == "end" {
             return texts;
@@ -75,7 +75,7 @@ async fn publish_with_limits(server: &Server, options: ConnectOptions) -> Client
         "permissions violation for publish to \"secret.news\"",
         "permissions violation for subscription to \"secret.>\"",
     ] {
-        let text = tokio::task::block_in_place(|| violations.recv_timeout(PATIENCE)).expect("a violation is told");
+        let text = tokio::task::block_in_place(|| violations.recv_timeout(TIMEOUT)).expect("a violation is told");
         assert_eq!(text.to_lowercase(), expected);
     }
     publish(&limited, "news.today", "goes on").await;
@@ -151,7 +151,7 @@ fn a_client_lives_through_a_revocation(shards: usize) {
         tokio::task::block_in_place(|| config.reload(&server, &revoked));
         tokio::task::block_in_place(|| {
             loop {
-                let event = events.recv_timeout(PATIENCE).expect("the client should be told");
+                let event = events.recv_timeout(TIMEOUT).expect("the client should be told");
                 if let Event::ServerError(ServerError::Other(text)) = event {
                     assert_eq!(text.to_lowercase(), "user authentication revoked");
                     break;
@@ -191,7 +191,7 @@ fn a_client_lives_through_a_change_of_its_password(shards: usize) {
         let is_cut = |event: &Event| matches!(event, Event::Disconnected);
         tokio::task::block_in_place(|| {
             loop {
-                let event = app_events.recv_timeout(PATIENCE).expect("the client should be cut off");
+                let event = app_events.recv_timeout(TIMEOUT).expect("the client should be cut off");
                 if is_cut(&event) {
                     break;
                 }

@@ -6,7 +6,7 @@ use async_nats::{Client, ConnectErrorKind, ConnectOptions, Event, Message, Reque
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 
-use crate::support::{PATIENCE, Server};
+use crate::support::{Server, TIMEOUT};
 
 pub(crate) async fn connect(server: &Server) -> Client {
     async_nats::connect(server.url()).await.expect("a client connects")
@@ -44,7 +44,7 @@ pub(crate) async fn publish(client: &Client, subject: &str, text: &str) {
 pub(crate) async fn round_trip(client: &Client) -> Duration {
     let subject = client.new_inbox().replace('.', "-");
     let begin = Instant::now();
-    let request = Request::new().timeout(Some(PATIENCE));
+    let request = Request::new().timeout(Some(TIMEOUT));
     let error = client.send_request(subject, request).await.expect_err("nobody listens there");
     assert_eq!(error.kind(), RequestErrorKind::NoResponders, "{error}");
     begin.elapsed()
@@ -52,7 +52,7 @@ pub(crate) async fn round_trip(client: &Client) -> Duration {
 
 /// The next message, which must come.
 pub(crate) async fn next(subscription: &mut Subscriber) -> Message {
-    let message = tokio::time::timeout(PATIENCE, subscription.next()).await.expect("a message should come");
+    let message = tokio::time::timeout(TIMEOUT, subscription.next()).await.expect("a message should come");
     message.expect("the subscription should go on")
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn received(subscription: &mut Subscriber) -> Vec<Message> {
 /// The texts of all messages up to the end of the subscription, which must come.
 pub(crate) async fn rest(subscription: &mut Subscriber) -> Vec<String> {
     let messages: Vec<Message> =
-        tokio::time::timeout(PATIENCE, subscription.collect()).await.expect("the subscription should end");
+        tokio::time::timeout(TIMEOUT, subscription.collect()).await.expect("the subscription should end");
     texts(&messages)
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn watched() -> (ConnectOptions, mpsc::UnboundedReceiver<Event>) {
 /// Waits for an event, skipping others.
 pub(crate) async fn await_event(events: &mut mpsc::UnboundedReceiver<Event>, wanted: &Event) {
     let mut seen = Vec::new();
-    let found = tokio::time::timeout(PATIENCE, async {
+    let found = tokio::time::timeout(TIMEOUT, async {
         while let Some(event) = events.recv().await {
             if event == *wanted {
                 return;
@@ -125,7 +125,7 @@ pub(crate) async fn await_traffic(client: &Client, bytes: u64) {
     let statistics = client.statistics();
     let read = || statistics.in_bytes.load(std::sync::atomic::Ordering::Relaxed);
     let wanted = read() + bytes;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while read() < wanted {
         assert!(Instant::now() < deadline, "read {} bytes where {wanted} should come", read());
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -141,5 +141,5 @@ pub(crate) async fn refused(options: ConnectOptions, server: &Server) {
 /// Stops the server in an orderly way; it can be started again on the same port.
 pub(crate) fn stop(server: &mut Server) {
     server.signal(libc::SIGTERM);
-    assert!(server.wait_exit(PATIENCE).is_some(), "the server should stop at SIGTERM");
+    assert!(server.wait_exit(TIMEOUT).is_some(), "the server should stop at SIGTERM");
 }

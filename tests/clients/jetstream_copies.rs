@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_mirror_keeps_the_numbers_of_its_origin,
@@ -69,7 +69,7 @@ fn state(api: &mut JsApi, stream: &str) -> Value {
 
 fn await_messages(api: &mut JsApi, stream: &str, count: u64) {
     let what = format!("{count} messages in {stream}");
-    wait_until(&what, PATIENCE, || state(api, stream)["messages"] == count);
+    wait_until(&what, TIMEOUT, || state(api, stream)["messages"] == count);
 }
 
 fn message(api: &mut JsApi, stream: &str, seq: u64) -> Value {
@@ -137,7 +137,7 @@ fn a_mirror_goes_on_where_the_server_was_killed(shards: usize) {
     api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": { "name": "O" } }));
     api.expect("STREAM.CREATE.S", &json!({ "name": "S", "sources": [{ "name": "O" }] }));
     api.store("O", 200);
-    wait_until("a message in S", PATIENCE, || state(&mut api, "S")["messages"] != 0);
+    wait_until("a message in S", TIMEOUT, || state(&mut api, "S")["messages"] != 0);
     server.kill();
     server.restart_same_port();
     let mut api = JsApi::new(server.client());
@@ -174,7 +174,7 @@ fn a_mirror_that_becomes_a_source_goes_on(shards: usize) {
     api.store("own", 2);
     for copied in [4, 5] {
         api.store("O", 1);
-        wait_until("the source has come to the end", PATIENCE, || {
+        wait_until("the source has come to the end", TIMEOUT, || {
             api.expect("STREAM.INFO.M", &Value::Null)["sources"][0]["seq"] == copied
         });
         await_messages(&mut api, "M", copied + 2);
@@ -194,7 +194,7 @@ fn a_changed_source_takes_over_what_was_held_for_it(shards: usize) {
         json!({ "name": "S", "sources": [source], "max_msgs": max, "discard": "new" })
     };
     api.expect("STREAM.CREATE.S", &copy("old.$1", 2));
-    wait_until("the source has its consumer", PATIENCE, || state(&mut api, "O")["consumer_count"] == 1);
+    wait_until("the source has its consumer", TIMEOUT, || state(&mut api, "O")["consumer_count"] == 1);
     api.store("o.a", 5);
     await_messages(&mut api, "S", 2);
     api.expect("STREAM.UPDATE.S", &copy("new.$1", -1));
@@ -203,7 +203,7 @@ fn a_changed_source_takes_over_what_was_held_for_it(shards: usize) {
     assert_eq!(subjects, json!({ "old.a": 2, "new.a": 3 }));
     assert_eq!(state(&mut api, "O")["consumer_count"], 1);
     api.expect("STREAM.DELETE.S", &Value::Null);
-    wait_until("the consumer has gone with the copy", PATIENCE, || state(&mut api, "O")["consumer_count"] == 0);
+    wait_until("the consumer has gone with the copy", TIMEOUT, || state(&mut api, "O")["consumer_count"] == 0);
 }
 
 /// Whoever comes first, each gets every job, and the queue is empty afterwards.
@@ -212,7 +212,7 @@ fn a_queue_serves_a_worker_and_its_copies(shards: usize) {
     let mut api = JsApi::new(server.client());
     api.expect("STREAM.CREATE.Q", &json!({ "name": "Q", "retention": "workqueue" }));
     api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": { "name": "Q" } }));
-    wait_until("the mirror is at work", PATIENCE, || {
+    wait_until("the mirror is at work", TIMEOUT, || {
         api.expect("STREAM.INFO.M", &Value::Null)["mirror"]["active"].as_i64() > Some(-1)
     });
     let config = json!({ "durable_name": "W", "ack_policy": "explicit", "deliver_subject": "work" });
@@ -220,7 +220,7 @@ fn a_queue_serves_a_worker_and_its_copies(shards: usize) {
     worker.subscribe("work", "1");
     api.expect("CONSUMER.CREATE.Q.W", &json!({ "stream_name": "Q", "config": config }));
     api.expect("STREAM.CREATE.S", &json!({ "name": "S", "sources": [{ "name": "Q" }] }));
-    wait_until("the source is at work", PATIENCE, || {
+    wait_until("the source is at work", TIMEOUT, || {
         api.expect("STREAM.INFO.S", &Value::Null)["sources"][0]["active"].as_i64() > Some(-1)
     });
     api.store("Q", 20);
@@ -249,10 +249,10 @@ fn a_full_copy_goes_on_when_it_has_room(shards: usize) {
         error.contains("message 3") && error.contains("maximum messages exceeded")
     };
     if server.is_leat() {
-        wait_until("the copy says why it waits", PATIENCE, says_why);
+        wait_until("the copy says why it waits", TIMEOUT, says_why);
     }
     api.expect("STREAM.PURGE.S", &Value::Null);
-    wait_until("the copy goes on", PATIENCE, || state(&mut api, "S")["last_seq"] == 4);
+    wait_until("the copy goes on", TIMEOUT, || state(&mut api, "S")["last_seq"] == 4);
     assert_eq!(message(&mut api, "S", 4)["subject"], "O");
     assert_eq!(state(&mut api, "O")["consumer_count"], 0);
 }
@@ -267,7 +267,7 @@ fn an_origin_that_is_made_anew_is_copied_from_the_beginning(shards: usize) {
     api.expect("STREAM.DELETE.O", &Value::Null);
     api.expect("STREAM.CREATE.O", &json!({ "name": "O" }));
     api.store("O", 5);
-    wait_until("8 messages in S", 2 * PATIENCE, || state(&mut api, "S")["messages"] == 8);
+    wait_until("8 messages in S", 2 * TIMEOUT, || state(&mut api, "S")["messages"] == 8);
 }
 
 fn a_mirror_gives_no_number_that_its_origin_gave(shards: usize) {
@@ -278,7 +278,7 @@ fn a_mirror_gives_no_number_that_its_origin_gave(shards: usize) {
     api.expect("STREAM.PURGE.O", &Value::Null);
     let made = api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": { "name": "O" } }));
     assert_eq!(made["config"]["mirror_direct"], true, "as its origin can be read");
-    wait_until("the mirror has come to the origin's end", PATIENCE, || state(&mut api, "M")["last_seq"] == 5);
+    wait_until("the mirror has come to the origin's end", TIMEOUT, || state(&mut api, "M")["last_seq"] == 5);
     assert_eq!(state(&mut api, "M")["first_seq"], 6);
 }
 
@@ -294,7 +294,7 @@ fn a_mirror_keeps_times_behind_a_gap(shards: usize) {
     api.store("o.b", 5);
     server.restart_same_port();
     let mut api = JsApi::new(server.client());
-    wait_until("the mirror is at work", PATIENCE, || {
+    wait_until("the mirror is at work", TIMEOUT, || {
         api.expect("STREAM.INFO.M", &Value::Null)["mirror"]["active"].as_i64() > Some(-1)
     });
     let state = state(&mut api, "M");
@@ -326,7 +326,7 @@ fn copy_ttls(api: &mut JsApi, ttls: &[&str]) -> Value {
     api.store("O", 2000);
     await_messages(api, "S", 2000);
     ttls.iter().for_each(|ttl| _ = api.ask_with("O", &[&format!("Nats-TTL: {ttl}")], ""));
-    wait_until("they are copied", PATIENCE, || state(api, "S")["messages"] == 2000 + ttls.len());
+    wait_until("they are copied", TIMEOUT, || state(api, "S")["messages"] == 2000 + ttls.len());
     copy
 }
 
@@ -336,7 +336,7 @@ fn copied_ttls_count_once_they_are_allowed(shards: usize) {
     let mut copy = copy_ttls(&mut api, &["2s", "never", "1h", "4s"]);
     copy["allow_msg_ttl"] = json!(true);
     api.expect("STREAM.UPDATE.S", &copy);
-    wait_until("the first has expired", PATIENCE, || api.messages("S") < 2004);
+    wait_until("the first has expired", TIMEOUT, || api.messages("S") < 2004);
     server.kill();
     server.restart_same_port();
     let mut api = JsApi::new(server.client());
@@ -424,7 +424,7 @@ fn a_consumer_that_is_there_brings_the_copy(shards: usize) {
     api.expect("STREAM.CREATE.C", &json!({ "name": "C", "sources": [through("copier")] }));
     await_messages(&mut api, "C", 7);
     api.expect("STREAM.CREATE.M", &json!({ "name": "M", "mirror": through("other") }));
-    wait_until("the mirror says what is wrong", PATIENCE, || {
+    wait_until("the mirror says what is wrong", TIMEOUT, || {
         api.expect("STREAM.INFO.M", &Value::Null)["mirror"]["error"]["err_code"] == 10214
     });
     api.expect("CONSUMER.DELETE.Q.other", &Value::Null);
@@ -496,7 +496,7 @@ fn sources_that_are_merged_keep_what_was_held_for_them(shards: usize) {
     let source = |filter: &str| json!({ "name": "O", "filter_subject": filter });
     let full = json!({ "name": "C", "sources": [source("O.a"), source("O.b")], "max_msgs": 1, "discard": "new" });
     api.expect("STREAM.CREATE.C", &full);
-    wait_until("both have joined", PATIENCE, || api.stream_state("O")["consumer_count"] == 2);
+    wait_until("both have joined", TIMEOUT, || api.stream_state("O")["consumer_count"] == 2);
     api.store("O.a", 1);
     await_messages(&mut api, "C", 1);
     await_messages(&mut api, "O", 0);

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Value, json};
 
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{Client, Msg, PATIENCE, Server, shard_suite, wait_for, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, shard_suite, wait_for, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     the_last_message_of_a_subject_leaves_a_marker_when_it_expires,
@@ -90,7 +90,7 @@ fn the_last_message_of_a_subject_leaves_a_marker_when_it_expires(shards: usize) 
         let marker = watcher.next_msg();
         assert_eq!((&*marker.subject, &*marker.payload), (name, &b""[..]));
         assert_eq!(header(&marker, "Nats-Marker-Reason").as_deref(), Some("MaxAge"));
-        wait_until("the marker has gone", PATIENCE, || state(&mut api, name)["messages"] == 0);
+        wait_until("the marker has gone", TIMEOUT, || state(&mut api, name)["messages"] == 0);
         assert_eq!(state(&mut api, name)["last_seq"], 2);
     }
 }
@@ -109,7 +109,7 @@ fn what_somebody_deletes_leaves_no_marker(shards: usize) {
     let purge = ["KV-Operation: PURGE", "Nats-Rollup: sub", "Nats-TTL: 1"];
     assert_eq!(publish(&mut api, "k.key", &purge, "")["seq"], 4);
     assert_eq!(state(&mut api, "K")["subjects"], json!({ "k.key": 1 }));
-    wait_until("all have gone", PATIENCE, || state(&mut api, "K")["messages"] == 0);
+    wait_until("all have gone", TIMEOUT, || state(&mut api, "K")["messages"] == 0);
     assert_eq!(state(&mut api, "K")["last_seq"], 4);
 }
 
@@ -210,7 +210,7 @@ fn a_stream_counts_what_others_have_counted(shards: usize) {
             sum += step;
         }
         let expected = json!({ "val": sum.to_string() });
-        wait_until("all is counted", PATIENCE, || {
+        wait_until("all is counted", TIMEOUT, || {
             last(&mut counting, "ALL", "all.a").is_some_and(|message| json_of(&message) == expected)
         });
         if round == 0 {
@@ -296,7 +296,7 @@ fn a_fast_batch_tells_of_gaps_and_keeps_what_it_has_told(shards: usize) {
         let numbers = (1..=COUNT).filter(|number| *number != MISSING);
         publisher.send(numbers.map(|number| part(gap, gap, number)).collect::<String>());
         let (mut told, mut gaps) = (0, Vec::new());
-        let end = wait_for("the batch has ended", PATIENCE, || {
+        let end = wait_for("the batch has ended", TIMEOUT, || {
             let answer = json_of(&publisher.next_msg());
             match answer["type"].as_str() {
                 Some("ack") => {
@@ -340,16 +340,16 @@ fn schedules_go_on_after_a_restart(shards: usize) {
         assert_eq!(error_of(&publish(&mut planner, &format!("s.{subject}"), &headers, "wake up")), 0);
     }
     server.kill();
-    wait_until("the time has come", PATIENCE, || SystemTime::now() > due);
+    wait_until("the time has come", TIMEOUT, || SystemTime::now() > due);
     server.restart_same_port();
     let mut reader = api(&server);
-    let message = wait_for("the message has come", PATIENCE, || last(&mut reader, "S", "t.once"));
+    let message = wait_for("the message has come", TIMEOUT, || last(&mut reader, "S", "t.once"));
     assert_eq!((message.text(), header(&message, "A").as_deref()), ("wake up", Some("b")));
     assert_eq!(header(&message, "Nats-Scheduler").as_deref(), Some("s.once"));
     assert_eq!(header(&message, "Nats-Schedule-Next").as_deref(), Some("purge"));
     let count = |reader: &mut JsApi| state(reader, "S")["subjects"]["t.often"].as_u64();
     let before = count(&mut reader);
-    wait_until("the other one goes on", PATIENCE, || count(&mut reader) > before.max(Some(1)));
+    wait_until("the other one goes on", TIMEOUT, || count(&mut reader) > before.max(Some(1)));
     let subjects = state(&mut reader, "S")["subjects"].take();
     assert_eq!((&subjects["s.once"], &subjects["t.once"]), (&Value::Null, &json!(1)));
     reader.expect("STREAM.PURGE.S", &json!({ "filter": "s.often" }));
@@ -366,7 +366,7 @@ fn a_schedule_takes_the_content_of_another_subject(shards: usize) {
     publish(&mut api, "s.own", &headers, "nothing");
     for text in ["cold", "warm"] {
         publish(&mut api, "s.from", &[], text);
-        wait_until(text, PATIENCE, || last(&mut api, "S", "s.to").is_some_and(|message| message.text() == text));
+        wait_until(text, TIMEOUT, || last(&mut api, "S", "s.to").is_some_and(|message| message.text() == text));
     }
 }
 
@@ -378,7 +378,7 @@ fn messages_that_are_stored_later_can_be_read_soon(shards: usize) {
     writer.store("A", 100);
     // The reference answers such a request at once, and loses the messages when it is killed.
     let get = json!({ "seq": 100 });
-    wait_until("the last one can be read", PATIENCE, || error_of(&writer.request("STREAM.MSG.GET.A", &get)) == 0);
+    wait_until("the last one can be read", TIMEOUT, || error_of(&writer.request("STREAM.MSG.GET.A", &get)) == 0);
     server.kill();
     server.restart_same_port();
     if server.is_leat() {
@@ -426,7 +426,7 @@ fn with_group(server: &Server, policy: &str, more: &Value) -> JsApi {
 }
 
 fn await_requests(api: &mut JsApi, count: u64) {
-    wait_until("the requests wait", PATIENCE, || api.expect("CONSUMER.INFO.P.C", &Value::Null)["num_waiting"] == count);
+    wait_until("the requests wait", TIMEOUT, || api.expect("CONSUMER.INFO.P.C", &Value::Null)["num_waiting"] == count);
 }
 
 /// The other one waits, and takes its place when an operator says so.

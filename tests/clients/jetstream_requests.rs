@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::replicas;
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     flow_control_acknowledges,
@@ -56,7 +56,7 @@ fn flow_control_acknowledges(shards: usize) {
             receiver.send(format!("HPUB {reply} {size} {size}\r\n{headers}\r\n"));
         }
     }
-    wait_until("three messages have gone", PATIENCE, || {
+    wait_until("three messages have gone", TIMEOUT, || {
         api.expect("STREAM.INFO.Q", &Value::Null)["state"]["messages"] == 2
     });
     let info = api.expect("CONSUMER.INFO.Q.C", &Value::Null);
@@ -267,7 +267,7 @@ fn a_push_consumer_ends_soon_after_its_receiver(shards: usize) {
     assert_eq!(receiver.next_msg().subject, "A");
     requester.expect(&call, &json!({}));
     drop(receiver);
-    wait_until("the consumer is gone", PATIENCE, || requester.request(&call, &json!({}))["error"]["err_code"] == 10014);
+    wait_until("the consumer is gone", TIMEOUT, || requester.request(&call, &json!({}))["error"]["err_code"] == 10014);
 }
 
 /// One that has none: it imports the requests and where messages are delivered to. Only the other account answers.

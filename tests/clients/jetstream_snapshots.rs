@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::assert_settles;
-use crate::support::{Client, PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_stream_comes_back_as_it_was,
@@ -107,7 +107,7 @@ fn a_stream_comes_back_as_it_was(shards: usize) {
             api.0.publish(to, ack);
         }
     }
-    wait_until("two messages are held", PATIENCE, || numbers(&mut api, "S", "C")["held"] == json!([2, 0, 292]));
+    wait_until("two messages are held", TIMEOUT, || numbers(&mut api, "S", "C")["held"] == json!([2, 0, 292]));
     let before = ["C", "F"].map(|consumer| numbers(&mut api, "S", consumer));
     assert_eq!(before[1]["held"], json!([10, 0, 33]));
     let data = snapshot(&server, "S");
@@ -144,9 +144,9 @@ fn what_is_not_complete_leaves_nothing(shards: usize) {
     for data in [half, &damaged] {
         let answer = restore(&mut api, &config, data);
         assert_eq!(error_of(&answer), 10062, "{answer}");
-        wait_until("the name is free", PATIENCE, || api.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
+        wait_until("the name is free", TIMEOUT, || api.expect("STREAM.NAMES", &Value::Null)["total"] == 0);
     }
-    wait_until("the name is free", PATIENCE, || {
+    wait_until("the name is free", TIMEOUT, || {
         api.expect("STREAM.NAMES", &Value::Null)["total"] == 0
             && error_of(&api.request("STREAM.INFO.S", &Value::Null)) == 10059
     });

@@ -10,7 +10,7 @@ use crate::cluster::nodes::{Kind, Node, await_mesh};
 use crate::cluster::streaming::{assert_refused, await_service, in_node, takeover};
 use crate::support::config::Config;
 use crate::support::scripts::run_case_with;
-use crate::support::{PATIENCE, Server, ServerBuilder, free_port, side_by_side, wait_for, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, free_port, side_by_side, wait_for, wait_until};
 
 fn store() -> TempDir {
     TempDir::new().expect("a temporary directory should be creatable")
@@ -26,7 +26,7 @@ fn is_active(server: &Server) -> bool {
 }
 
 fn await_takeover(server: &Server) {
-    wait_until("the standby takes over", PATIENCE, || is_active(server));
+    wait_until("the standby takes over", TIMEOUT, || is_active(server));
 }
 
 /// An active server and a standby, with a route between them.
@@ -87,7 +87,7 @@ fn one_of_several_standbys_takes_over() {
     let [mut active, first, second] = [1, 2, 1].map(|shards| member(shards, store.path()).start());
     assert_eq!(active.get_json("/streaming/serverz")["state"], "FT_ACTIVE");
     active.kill();
-    let (winner, loser) = wait_for("a standby takes over", PATIENCE, || {
+    let (winner, loser) = wait_for("a standby takes over", TIMEOUT, || {
         [(&first, &second), (&second, &first)].into_iter().find(|(server, _)| is_active(server))
     });
     await_service(winner);
@@ -105,10 +105,10 @@ fn a_standby_ends_when_it_is_told_to_or_cannot_open_the_store() {
     let (mut active, mut told) = (member(1, store.path()).start(), member(1, store.path()).start());
     let mut misfit = member(1, store.path()).args(&["-cid", "another"]).start();
     told.signal(libc::SIGTERM);
-    assert_eq!(told.wait_exit(PATIENCE).and_then(|status| status.code()), Some(0));
+    assert_eq!(told.wait_exit(TIMEOUT).and_then(|status| status.code()), Some(0));
     active.signal(libc::SIGTERM);
-    active.wait_exit(PATIENCE).expect("it ends");
-    assert_eq!(misfit.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
+    active.wait_exit(TIMEOUT).expect("it ends");
+    assert_eq!(misfit.wait_exit(TIMEOUT).and_then(|status| status.code()), Some(1));
     misfit.await_stderr("cluster ID \"another\" does not match");
 }
 
@@ -131,7 +131,7 @@ fn a_standby_that_takes_over_beside_another_service_is_refused() {
     let mut unlinked = member(1, shared.path()).start();
     let routed = Node::start_with(member(1, shared.path()), "", None);
     let stray = Node::start_with(member(1, own.path()), "", Some(&routed));
-    wait_until("the two are connected", PATIENCE, || stray.neighbours() == 1);
+    wait_until("the two are connected", TIMEOUT, || stray.neighbours() == 1);
     unlinked.kill();
     stray.server.await_stderr("the members of a group need one shared directory");
     drop(stray);
@@ -139,7 +139,7 @@ fn a_standby_that_takes_over_beside_another_service_is_refused() {
     let mut standby = member(1, shared.path()).args(&["-ns", &outer.url()]).start();
     let _stray = member(1, own.path()).args(&["-ns", &outer.url()]).start();
     drop(routed);
-    assert_eq!(standby.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
+    assert_eq!(standby.wait_exit(TIMEOUT).and_then(|status| status.code()), Some(1));
     standby.await_stderr("discovered another streaming server");
 }
 
@@ -153,15 +153,15 @@ fn a_lock_that_is_granted_twice_is_noticed() {
         fs::write(store.path().join("ft.lock"), format!("elsewhere {heartbeats}")).expect("the file is writable");
     };
     let mut active = member(1, store.path()).start();
-    let status = wait_for("the active server gives up", PATIENCE, || {
+    let status = wait_for("the active server gives up", TIMEOUT, || {
         beat();
-        active.wait_exit(PATIENCE / 600)
+        active.wait_exit(TIMEOUT / 600)
     });
     assert_eq!(status.code(), Some(1));
     beat();
     std::thread::scope(|scope| {
         let start = scope.spawn(|| assert_refused(member(1, store.path()), "the file system must share locks"));
-        wait_until("the start is refused", PATIENCE, || {
+        wait_until("the start is refused", TIMEOUT, || {
             beat();
             start.is_finished()
         });

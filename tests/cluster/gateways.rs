@@ -4,7 +4,7 @@ use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, in_each_role, passing, reach, talk, tls};
 use crate::support::config::Config;
 use crate::support::tls::Authority;
-use crate::support::{Client, PATIENCE, side_by_side, wait_until};
+use crate::support::{Client, TIMEOUT, side_by_side, wait_until};
 
 /// The block of a cluster, with more keys and with one server of each of these other clusters.
 pub(crate) fn gateway(name: &str, keys: &str, others: &[(&str, &Site)]) -> String {
@@ -84,9 +84,9 @@ fn a_server_that_joins_a_cluster_is_told_to_the_others() {
         let second = Site::start(Leat(1), &east(&[first.route]));
         second.talks_to(&west);
         let is_known = || west.server.get("/varz").body.contains(&format!("127.0.0.1:{}", second.gateway));
-        wait_until("its URL is known", PATIENCE, is_known);
+        wait_until("its URL is known", TIMEOUT, is_known);
         second.server.signal(libc::SIGINT);
-        wait_until("its URL is forgotten", PATIENCE, || !is_known());
+        wait_until("its URL is forgotten", TIMEOUT, || !is_known());
     });
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, reach, tls};
 use crate::support::jwt::{self, World};
 use crate::support::tls::{Authority, TlsStream};
-use crate::support::{Client, Msg, PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{Client, Msg, TIMEOUT, free_port, side_by_side, wait_until};
 
 /// A file with these users beside that of a service, which logs in with `key`.
 fn with_callout(issuer: &KeyPair, key: &KeyPair, users: &str) -> String {
@@ -86,14 +86,14 @@ fn a_nameless_answer_and_a_refusal_leave_a_client_the_user_of_its_certificate() 
         let (_, mut stream) =
             TlsStream::after_info(site.server.addr(), &authority.client_config(Some("client"))).unwrap();
         stream.send(format!("CONNECT {}\r\n", json!({"user": "boss", "name": state})).as_bytes()).unwrap();
-        wait_until("the login has ended", PATIENCE, || !users(state).is_empty());
+        wait_until("the login has ended", TIMEOUT, || !users(state).is_empty());
         site.reload(&text);
         assert_eq!(users(state), [ANN], "{state}");
     }
-    wait_until("the first client has gone", PATIENCE, || users("open").is_empty());
+    wait_until("the first client has gone", TIMEOUT, || users("open").is_empty());
     let (_, mut stream) = TlsStream::after_info(site.server.addr(), &authority.client_config(Some("server"))).unwrap();
     stream.send(format!("CONNECT {}\r\n", json!({"user": "boss", "name": "open"})).as_bytes()).unwrap();
-    wait_until("the login has ended", PATIENCE, || !users("open").is_empty());
+    wait_until("the login has ended", TIMEOUT, || !users("open").is_empty());
     assert_ne!(users("open"), ["boss"], "its certificate names no user");
 }
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::cluster::nodes::Kind;
 use crate::cluster::sites::{Site, cluster, talk};
-use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{TIMEOUT, free_port, side_by_side, wait_until};
 
 /// The two use different routes of a pool.
 const ACCOUNTS: &str = r#"accounts {
@@ -42,7 +42,7 @@ fn joining(kind: Kind, others: &[&Site]) -> Site {
 
 fn run(test: impl Future<Output = Result<(), async_nats::Error>>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let outcome = runtime.block_on(async { tokio::time::timeout(4 * PATIENCE, test).await });
+    let outcome = runtime.block_on(async { tokio::time::timeout(4 * TIMEOUT, test).await });
     outcome.expect("everything should have come").expect("no request should fail");
 }
 
@@ -101,7 +101,7 @@ fn clients_reach_the_replicated_jetstream_of_the_reference() {
         let owner = jetstream::new(connect(&leat, "A").await?);
         // Until the two have a leader, and this server knows where the stream listens.
         while create(&owner).await.is_err() || owner.publish("orders", "one".into()).await?.await.is_err() {
-            tokio::time::sleep(PATIENCE / 300).await;
+            tokio::time::sleep(TIMEOUT / 300).await;
         }
         let imported = jetstream::with_prefix(connect(&leat, "ACC").await?, "theirs").get_stream("S").await?;
         assert_eq!(imported.get_raw_message(1).await?.payload, "one");
@@ -115,7 +115,7 @@ fn servers_that_meet_through_one_without_jetstream_replicate() {
     let first = Site::start(Kind::Leat(1), &with_streams("first", &dir, &[]));
     let third = joining(Kind::Leat(1), &[&first]);
     let second = Site::start(Kind::Leat(1), &with_streams("second", &dir, &[third.route]));
-    wait_until("both know the same meta leader", PATIENCE, || {
+    wait_until("both know the same meta leader", TIMEOUT, || {
         let [one, other] = [&first, &second].map(|site| site.server.get_json("/jsz")["meta_cluster"]["leader"].take());
         one.is_string() && one == other
     });

@@ -14,7 +14,7 @@ use crate::cluster::callouts::service::{Service, admission, refusal};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, tls};
 use crate::support::tls::{Authority, TlsStream, clear_line};
-use crate::support::{PATIENCE, free_port, jwt, side_by_side, wait_until};
+use crate::support::{TIMEOUT, free_port, jwt, side_by_side, wait_until};
 
 const MAP: &str = "verify_and_map: true";
 const LISTENERS: [&str; 4] = ["client", "websocket", "leafnode", "leafnode-websocket"];
@@ -181,7 +181,7 @@ impl Host<'_> {
                 }
             }
         }
-        wait_until("monitoring shows who got in", PATIENCE, || self.connected().keys().eq(admitted.keys()));
+        wait_until("monitoring shows who got in", TIMEOUT, || self.connected().keys().eq(admitted.keys()));
         (self.connected(), admitted.into_values().collect())
     }
 
@@ -337,7 +337,7 @@ fn a_reload_keeps_only_those_who_would_get_in_again() {
         let (before, _connections) = host.try_all(old);
         host.site.reload(&credentials.text(new, host.leafnode_port));
         let allowed = credentials.verdicts(Reference, new);
-        wait_until("the others are closed", PATIENCE, || beyond(&host.connected(), &allowed).is_empty());
+        wait_until("the others are closed", TIMEOUT, || beyond(&host.connected(), &allowed).is_empty());
         assert!(host.connected().contains_key(survivor));
         assert!(before != allowed || host.connected() == before);
     });

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use crate::support::installs::nats_server;
-use crate::support::{Client, PATIENCE, Server, ServerBuilder, wait_until};
+use crate::support::{Client, Server, ServerBuilder, TIMEOUT, wait_until};
 
 /// The version of the reference, unless `LEAT_TEST_REFERENCE_VERSION` names another one that PyPI has.
 const VERSION: &str = "2.15.1";
@@ -95,7 +95,7 @@ pub(crate) fn cluster(kinds: &[Kind]) -> Vec<Node> {
 }
 
 pub(crate) fn await_mesh(nodes: &[Node]) {
-    wait_until("each server is connected to all others", PATIENCE, || {
+    wait_until("each server is connected to all others", TIMEOUT, || {
         nodes.iter().all(|node| node.neighbours() == nodes.len() - 1)
     });
 }

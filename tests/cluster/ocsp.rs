@@ -6,7 +6,7 @@ use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, in_each_role};
 use crate::support::ocsp::{Answer, Responder};
 use crate::support::tls::TlsStream;
-use crate::support::{PATIENCE, free_port, side_by_side};
+use crate::support::{TIMEOUT, free_port, side_by_side};
 
 const ALWAYS: &str = "ocsp { mode: always }\n";
 
@@ -112,7 +112,7 @@ fn a_revocation_in_the_cache_of_the_reference_holds_until_it_is_taken_back() {
     let mut reference = Site::start(Reference, &text);
     assert_eq!(get_in(&reference), [true, false]);
     reference.server.signal(libc::SIGINT);
-    reference.server.wait_exit(PATIENCE).expect("it saves its cache and ends");
+    reference.server.wait_exit(TIMEOUT).expect("it saves its cache and ends");
 
     responder.answer(Answer::Down);
     let site = Site::start(Leat(1), &text);

@@ -7,7 +7,7 @@ use crate::cluster::logins::{read_through, upgrade};
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, tls};
 use crate::support::tls::{Authority, TlsStream, clear_line};
-use crate::support::{PATIENCE, free_port, wait_until};
+use crate::support::{TIMEOUT, free_port, wait_until};
 
 #[test]
 fn a_handshake_that_began_before_the_reload_is_no_way_in() {
@@ -66,7 +66,5 @@ fn gateways_are_closed_in_both_directions() {
     let far = Site::start(Leat(1), &text("FAR", "server", &remotes));
     near.talks_to(&far);
     near.reload(&text("NEAR", "stranger", ""));
-    wait_until("no connection is left", PATIENCE, || {
-        !near.server.get_json("/gatewayz").to_string().contains("\"cid\"")
-    });
+    wait_until("no connection is left", TIMEOUT, || !near.server.get_json("/gatewayz").to_string().contains("\"cid\""));
 }

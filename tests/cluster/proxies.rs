@@ -12,7 +12,7 @@ use crate::cluster::callouts::service::{Service, response, user};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::Site;
 use crate::support::jwt::World;
-use crate::support::{Client, PATIENCE, Server, free_port, side_by_side, wait_for};
+use crate::support::{Client, Server, TIMEOUT, free_port, side_by_side, wait_for};
 
 const REFUSED: &str = "-ERR 'Authorization Violation'\r\n";
 
@@ -40,7 +40,7 @@ fn connect(addr: SocketAddr, proxy: Option<&KeyPair>, options: &Value) -> Client
 fn expect_refused(server: &Server, mut client: Client, reason: &str) {
     client.expect(REFUSED);
     let path = format!("/connz?state=closed&cid={}", client.cid());
-    let shown = wait_for("it is closed", PATIENCE, || {
+    let shown = wait_for("it is closed", TIMEOUT, || {
         server.get_json(&path)["connections"][0]["reason"].as_str().map(str::to_owned)
     });
     assert_eq!(shown, reason);
@@ -142,7 +142,7 @@ fn leafnodes_may_require_a_proxy() {
             }
             let mut leafnode = connect(addr, Some(&proxy), &named("l"));
             let listed = || site.server.get_json("/leafz")["leafs"].get(0).cloned();
-            assert_eq!(wait_for("it has joined", PATIENCE, listed)["proxy"], json!({"key": proxy.public_key()}));
+            assert_eq!(wait_for("it has joined", TIMEOUT, listed)["proxy"], json!({"key": proxy.public_key()}));
             site.reload(&trusting(&[&proxy, &other], &text));
             leafnode.fence();
             site.reload(&trusting(&[&other], &text));

@@ -8,7 +8,7 @@ use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, sync};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Client, PATIENCE, free_port, side_by_side, skip_on_peer, wait_until};
+use crate::support::{Client, TIMEOUT, free_port, side_by_side, skip_on_peer, wait_until};
 
 const JOBS: usize = 800;
 
@@ -26,14 +26,14 @@ fn shares_at_home(more: &str, far_more: &str) -> [usize; 2] {
     workers[0].send("SUB work.a q 1\r\n");
     workers[0].fence();
     workers[1].send("SUB work.* q 1\r\nSUB work.* q 2\r\nSUB work.* q 3\r\nSUB known 4\r\n");
-    wait_until("the members are known", PATIENCE, || {
+    wait_until("the members are known", TIMEOUT, || {
         api.0.publish("known", "");
         !workers[1].messages_to_fence().is_empty()
     });
     let mut share = || {
         let jobs = |worker: &mut Client| worker.messages_to_fence().iter().filter(|it| it.text() == "job").count();
         let mut counts = [0, 0];
-        wait_until("each job has come once", PATIENCE, || {
+        wait_until("each job has come once", TIMEOUT, || {
             counts.iter_mut().zip(&mut workers).for_each(|(count, worker)| *count += jobs(worker));
             counts[0] + counts[1] == JOBS
         });

@@ -3,12 +3,12 @@
 use crate::cluster::gateways::gateway;
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, cluster};
-use crate::support::{PATIENCE, free_port, wait_until};
+use crate::support::{TIMEOUT, free_port, wait_until};
 
 const JETSTREAM: &str = "jetstream {}\n";
 
 fn await_health(site: &Site, status: u16) {
-    wait_until(&format!("health is {status}"), PATIENCE, || site.server.get("/healthz").status == status);
+    wait_until(&format!("health is {status}"), TIMEOUT, || site.server.get("/healthz").status == status);
 }
 
 #[test]
@@ -17,7 +17,7 @@ fn unnamed_replicas_that_refuse_each_other_are_alive_but_not_ready() {
     let text = cluster("no_advertise: true", &ports) + JETSTREAM;
     let sites = [0, 1, 2].map(|number| Site::start_at(Leat(1 + number % 2), ports[number], &text));
     for site in &sites {
-        wait_until("it is not ready", PATIENCE, || site.server.get("/healthz?js-server-only=true").status == 503);
+        wait_until("it is not ready", TIMEOUT, || site.server.get("/healthz?js-server-only=true").status == 503);
         let readiness = site.server.get("/healthz?js-server-only=true");
         assert!(readiness.body.contains("requires `server_name` to be set"), "{}", readiness.body);
         assert_eq!(site.server.get("/healthz?js-enabled-only=true").status, 200);

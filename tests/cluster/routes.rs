@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::cluster::nodes::{Kind, Node, await_mesh, cluster};
 use crate::support::js_api::JsApi;
-use crate::support::{Client, PATIENCE, shard_suite, wait_until};
+use crate::support::{Client, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     alone,
@@ -45,7 +45,7 @@ fn connect_all(clients: &mut [Client]) {
     clients.iter_mut().for_each(|client| listen(client, "ready.*"));
     for from in 0..clients.len() {
         for to in (0..clients.len()).filter(|to| *to != from) {
-            wait_until("interest has arrived", PATIENCE, || {
+            wait_until("interest has arrived", TIMEOUT, || {
                 clients[from].publish(&format!("ready.{from}"), "");
                 clients[from].messages_to_fence();
                 clients[to].messages_to_fence().iter().any(|message| message.subject == format!("ready.{from}"))
@@ -107,7 +107,7 @@ fn talk(kinds: &[Kind]) {
             let inbox = format!("inbox.{asking}.{asked}");
             listen(&mut clients[asking], &inbox);
             // Until the subscription is known there, nobody is.
-            wait_until("a question arrives", PATIENCE, || {
+            wait_until("a question arrives", TIMEOUT, || {
                 clients[asking].send(format!("PUB {subject} {inbox} 0\r\n\r\n"));
                 clients[asking].messages_to_fence();
                 clients[asked].messages_to_fence().iter().any(|message| message.reply.as_ref() == Some(&inbox))
@@ -130,7 +130,7 @@ fn a_server_that_ends_is_missed_and_comes_back(shards: usize) {
     let mut nodes = cluster(&[Kind::Leat(shards), Kind::Leat(shards)]);
     let (mut here, mut there) = (nodes[0].client(), nodes[1].client());
     there.subscribe("there", "1");
-    wait_until("there is known", PATIENCE, || {
+    wait_until("there is known", TIMEOUT, || {
         here.publish("there", "");
         here.messages_to_fence();
         !there.messages_to_fence().is_empty()
@@ -138,18 +138,18 @@ fn a_server_that_ends_is_missed_and_comes_back(shards: usize) {
     here.subscribe("answer", "1");
     drop(there);
     nodes[1].server.kill();
-    wait_until("nobody is there", PATIENCE, || {
+    wait_until("nobody is there", TIMEOUT, || {
         here.send("PUB there answer 0\r\n\r\n");
         here.messages_to_fence().iter().any(|message| message.headers.is_some())
     });
-    wait_until("clients are not sent there any more", PATIENCE, || {
+    wait_until("clients are not sent there any more", TIMEOUT, || {
         nodes[0].server.connect().info()["connect_urls"] == json!([nodes[0].server.addr()])
     });
     nodes.pop();
     let second = Node::start(Kind::Leat(shards), nodes.first());
     let mut there = second.client();
     there.subscribe("there", "1");
-    wait_until("there is known again", PATIENCE, || {
+    wait_until("there is known again", TIMEOUT, || {
         here.publish("there", "");
         here.messages_to_fence();
         !there.messages_to_fence().is_empty()
@@ -186,7 +186,7 @@ fn one_server_has_the_streams(shards: usize) {
     for (place, node) in others.iter().enumerate() {
         let mut api = JsApi::new(node.client());
         let subject = format!("S{place}");
-        wait_until("the streams are reached", PATIENCE, || {
+        wait_until("the streams are reached", TIMEOUT, || {
             api.0.send("PUB $JS.API.INFO _JS 0\r\n\r\n");
             api.0.next_msg().headers.is_none()
         });

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::cluster::nodes::{Kind, Node, cluster};
 use crate::cluster::sites::{self, Site};
 use crate::support::config::Config;
-use crate::support::{Client, PATIENCE, Server, free_port, side_by_side, wait_until};
+use crate::support::{Client, Server, TIMEOUT, free_port, side_by_side, wait_until};
 
 const APART: &str = "accounts { A { users: [{user: a, password: x}] }, B { users: [{user: b, password: x}] } }";
 const SHARING: &str = r#"accounts {
@@ -90,7 +90,7 @@ impl Pair {
 /// Asks with empty requests until the client's server knows of somebody who listens, or of nobody.
 fn await_interest(client: &mut Client, subject: &str, is_wanted: bool) {
     client.subscribe("probe", "probe");
-    wait_until(&format!("interest in {subject} is {is_wanted}"), PATIENCE, || {
+    wait_until(&format!("interest in {subject} is {is_wanted}"), TIMEOUT, || {
         client.send(format!("PUB {subject} probe 0\r\n\r\n"));
         client.messages_to_fence().is_empty() == is_wanted
     });
@@ -211,7 +211,7 @@ fn all_servers_of_a_cluster_share_what_comes_over_a_gateway() {
     let [mut publisher, mut members @ ..] = [&far, &first, &second].map(|site| site.server.client());
     members.iter_mut().for_each(|member| member.subscribe("job workers", "1"));
     for member in &mut members {
-        wait_until("this member gets some", PATIENCE, || {
+        wait_until("this member gets some", TIMEOUT, || {
             publisher.publish("job", "");
             !member.messages_to_fence().is_empty()
         });

@@ -8,7 +8,7 @@ use crate::cluster::gateways::gateway;
 use crate::cluster::logins::{read_through, upgrade};
 use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::sites::{Site, cluster};
-use crate::support::{PATIENCE, free_port, require, wait_until};
+use crate::support::{TIMEOUT, free_port, require, wait_until};
 
 const PATIENT: &str = "authorization { timeout: 600 }";
 const WEBSOCKET: &str = "websocket { listen: \"127.0.0.1:-1\", no_tls: true, handshake_timeout: \"10m\" }";
@@ -22,7 +22,7 @@ fn crowd(port: u16, limit: usize, first: &str) -> Vec<TcpStream> {
         socket
     };
     let mut sockets: Vec<_> = (0..limit + 20).map(connect).collect();
-    wait_until("the excess is closed", PATIENCE, || {
+    wait_until("the excess is closed", TIMEOUT, || {
         sockets.retain_mut(|it| it.read_to_end(&mut Vec::new()).is_err_and(|end| end.kind() == ErrorKind::WouldBlock));
         sockets.len() <= limit
     });
@@ -61,7 +61,7 @@ fn a_websocket_gets_in() {
     let _crowd = crowd(site.server.websocket_addr().port(), 4096, "");
     let mut socket = TcpStream::connect(site.server.websocket_addr()).expect("the port accepts");
     socket
-        .set_read_timeout(Some(PATIENCE))
+        .set_read_timeout(Some(TIMEOUT))
         .and_then(|()| socket.write_all(upgrade("/").as_bytes()))
         .expect("it is open");
     assert!(read_through(&mut socket, "INFO").is_some());

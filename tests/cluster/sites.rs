@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
 use crate::support::tls::Authority;
-use crate::support::{Client, Msg, PATIENCE, Server, free_port, side_by_side, wait_for, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, free_port, side_by_side, wait_for, wait_until};
 
 /// Accounts whose names hash to different members of a pool of three. Clients without credentials are in `A`.
 pub(crate) const ACCOUNTS: &str =
@@ -69,9 +69,7 @@ impl Site {
     }
 
     pub(crate) fn await_routes(&self, count: usize) -> Vec<Value> {
-        wait_for(&format!("there are {count} routes"), PATIENCE, || {
-            Some(self.routes()).filter(|all| all.len() == count)
-        })
+        wait_for(&format!("there are {count} routes"), TIMEOUT, || Some(self.routes()).filter(|all| all.len() == count))
     }
 
     /// A client in one of [`ACCOUNTS`].
@@ -111,7 +109,7 @@ pub(crate) fn sync(from: &mut Client, to: &mut Client) -> Vec<Msg> {
     let probe = format!("probe.{}", fastrand::u64(..));
     to.send(format!("SUB {probe} {probe}\r\nUNSUB {probe} 1\r\n"));
     let mut got = Vec::new();
-    wait_until("a message arrives", PATIENCE, || {
+    wait_until("a message arrives", TIMEOUT, || {
         from.publish(&probe, "");
         got.extend(to.messages_to_fence());
         got.iter().any(|message| message.subject == probe)

@@ -13,7 +13,7 @@ use crate::support::node_scripts::node_script;
 use crate::support::python_scripts::python_streaming_script;
 use crate::support::scripts::{run_case, run_case_with};
 use crate::support::tls::Authority;
-use crate::support::{PATIENCE, Server, ServerBuilder, free_port, side_by_side, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, free_port, side_by_side, wait_until};
 
 /// The service, with its store in its own directory, for the clients of these servers.
 fn service(shards: usize, urls: &str) -> ServerBuilder {
@@ -49,9 +49,9 @@ pub(crate) fn takeover(client: &str, urls: &str) -> Command {
 pub(crate) fn await_service(at: &Server) {
     let mut client = at.requester();
     client.subscribe("_INBOX.ready", "1");
-    wait_until("the service answers", PATIENCE, || {
+    wait_until("the service answers", TIMEOUT, || {
         client.send("PUB _STAN.discover.test-cluster _INBOX.ready 0\r\n\r\n");
-        client.next_msg_within(PATIENCE / 30).is_some_and(|answer| answer.headers.is_none())
+        client.next_msg_within(TIMEOUT / 30).is_some_and(|answer| answer.headers.is_none())
     });
 }
 
@@ -89,7 +89,7 @@ fn nothing_acknowledged_is_lost_when_either_server_ends() {
         run_case_with(&mut in_node("outage", &outer.url(), &service), |_| {
             let ending = if which == "service" { &mut service } else { &mut outer };
             ending.signal(signal);
-            let status = ending.wait_exit(PATIENCE).expect("it ends");
+            let status = ending.wait_exit(TIMEOUT).expect("it ends");
             assert_eq!(status.success(), signal == libc::SIGTERM);
             ending.restart_same_port();
         });
@@ -131,9 +131,9 @@ fn the_service_goes_on_at_a_server_that_it_was_told_of() {
     service.await_stderr(&format!("reconnected to NATS Server at \"{}\"", second.addr()));
     await_service(&second);
     second.signal(libc::SIGSTOP);
-    wait_until("the silence is noticed", PATIENCE, || service.get("/healthz").status != 200);
+    wait_until("the silence is noticed", TIMEOUT, || service.get("/healthz").status != 200);
     second.signal(libc::SIGCONT);
-    wait_until("the service is back", PATIENCE, || service.get("/healthz").status == 200);
+    wait_until("the service is back", TIMEOUT, || service.get("/healthz").status == 200);
     await_service(&second);
 }
 

@@ -7,7 +7,7 @@ use crate::jetstream::worker::{HOUR, Worker, request};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::copies;
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     flaws_are_named_and_leave_nothing,
@@ -117,14 +117,14 @@ fn flaws_are_named_and_leave_nothing(shards: usize) {
     ] {
         let answer = restore(&mut api, &json!({}), &entries);
         assert!(answer["error"]["description"].as_str().is_some_and(|text| text.ends_with(flaw)), "{flaw}: {answer}");
-        wait_until("nothing is left", PATIENCE, || {
+        wait_until("nothing is left", TIMEOUT, || {
             let info = api.expect("INFO", &Value::Null);
             [&info["streams"], &info["storage"], &info["consumers"]] == [0, 0, 0]
         });
     }
     let bytes = restore(&mut api, &json!({}), &messages(45, 10_000))["state"]["bytes"].as_u64();
     let bytes = bytes.expect("the stream is restored") * copies();
-    wait_until("the account is charged once", PATIENCE, || api.expect("INFO", &Value::Null)["storage"] == bytes);
+    wait_until("the account is charged once", TIMEOUT, || api.expect("INFO", &Value::Null)["storage"] == bytes);
 }
 
 fn gaps_of_any_length_are_passed(shards: usize) {
@@ -176,7 +176,7 @@ fn a_schedule_without_a_valid_target_publishes_nothing(shards: usize) {
     let config = json!({"subjects": ["a.*"], "allow_msg_schedules": true});
     assert_eq!(error_of(&restore(&mut api, &config, &[schedule(1, 2020, "a.x y"), schedule(2, 2021, "a.z")])), 0);
     let mut third = || api.request("STREAM.MSG.GET.A", &json!({"seq": 3}))["message"]["subject"].take();
-    wait_until("a schedule has run", PATIENCE, || third().is_string());
+    wait_until("a schedule has run", TIMEOUT, || third().is_string());
     assert_eq!(third(), "a.z");
 }
 
@@ -219,7 +219,7 @@ fn markers_come_behind_all_messages_of_an_archive() {
     entries.extend((2..=40).map(|seq| entry("a.lasting", seq, 1, &"x".repeat(10_000))));
     let config = json!({"subjects": ["a.*"], "allow_msg_ttl": true, "subject_delete_marker_ttl": HOUR, "allow_rollup_hdrs": true});
     assert_eq!(restore(api, &config, &entries)["error"], Value::Null);
-    wait_until("the marker is stored", PATIENCE, || {
+    wait_until("the marker is stored", TIMEOUT, || {
         api.request("STREAM.MSG.GET.A", &json!({"last_by_subj": "a.brief"}))["message"]["seq"] == 41
     });
     assert_eq!(api.messages("A"), 40);
@@ -235,7 +235,7 @@ fn a_restore_ends_when_its_account_loses_jetstream() {
     let answer = api.ask(begun["deliver_subject"].as_str().expect("a subject"), "data");
     assert!(answer["error"]["description"].as_str().is_some_and(|text| text.ends_with("has no JetStream")), "{answer}");
     config.reload(&server, CONFIG);
-    wait_until("the name is free", PATIENCE, || error_of(&api.create_stream("A", &json!({}))) == 0);
+    wait_until("the name is free", TIMEOUT, || error_of(&api.create_stream("A", &json!({}))) == 0);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_restored_marker_leaves_no_other() {
     let marker = entry_with_headers("a", 1, 1, "NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: 5s\r\n\r\n", "");
     let config = json!({"allow_msg_ttl": true, "subject_delete_marker_ttl": HOUR, "allow_rollup_hdrs": true});
     assert_eq!(restore(api, &config, &[marker])["error"], Value::Null);
-    wait_until("the marker has expired", PATIENCE, || api.stream_state("A")["first_seq"] == 2);
+    wait_until("the marker has expired", TIMEOUT, || api.stream_state("A")["first_seq"] == 2);
     assert_eq!(api.messages("A"), 0);
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::{Worker, request};
 use crate::support::js_api::error_of;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// No limit counts what backups hold, so they keep one earlier state of a stream in memory at most.
 ///
@@ -21,7 +21,7 @@ fn backups_of_a_stream_in_memory_overlap_only_without_a_publish_between() {
         let answers = api.0.next_msgs(3);
         let refused = answers.iter().filter(|answer| answer.text().contains("too many are under way"));
         assert_eq!(refused.count(), refusals, "{name}");
-        wait_until("another backup may begin", PATIENCE, || error_of(&api.request(&call, &body)) == 0);
+        wait_until("another backup may begin", TIMEOUT, || error_of(&api.request(&call, &body)) == 0);
     }
 }
 

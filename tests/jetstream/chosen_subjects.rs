@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::{LEAF_PORT, lead_here, replicas};
-use crate::support::{Client, PATIENCE, Server, free_port, shard_suite, wait_until};
+use crate::support::{Client, Server, TIMEOUT, free_port, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     what_the_server_sends_is_no_request,
@@ -116,7 +116,7 @@ fn an_inbox_does_not_write_into_a_stream(shards: usize) {
     api.create_stream("LITERAL", &json!({}));
     api.0.send("PUB $JS.API.INFO TAP 0\r\n\r\n");
     api.create_consumer("S", "feed", &json!({"deliver_subject": "LITERAL", "ack_policy": "none"}));
-    wait_until("both have stored", PATIENCE, || api.messages("TAP") == 1 && api.messages("LITERAL") == 1);
+    wait_until("both have stored", TIMEOUT, || api.messages("TAP") == 1 && api.messages("LITERAL") == 1);
 }
 
 fn a_leafnode_acts_on_the_subject_that_it_may_publish(shards: usize) {
@@ -127,7 +127,7 @@ fn a_leafnode_acts_on_the_subject_that_it_may_publish(shards: usize) {
     }
     let api = &mut setup.api;
     let mut subject = || api.request("STREAM.MSG.GET.S", &json!({"seq": 1}))["message"]["subject"].take();
-    wait_until("the message is stored", PATIENCE, || subject() != Value::Null);
+    wait_until("the message is stored", TIMEOUT, || subject() != Value::Null);
     assert_eq!(subject(), "s.mine");
     assert_eq!(api.messages("T"), 0);
 }
@@ -200,7 +200,7 @@ fn a_gateway_prefix_in_a_reply_subject_diverts_nothing(shards: usize) {
         let mut leaf = setup.leafnode_as(is_hub, "nothing");
         leaf.send("LMSG s.mine _GR_.Q9nuOZ.server.t.key 0\r\n\r\n");
         let mut sent = String::new();
-        wait_until("the other leafnode gets the request", PATIENCE, || {
+        wait_until("the other leafnode gets the request", TIMEOUT, || {
             sent += &String::from_utf8_lossy(&sibling.fence());
             sent.contains("LMSG s.mine")
         });
@@ -222,9 +222,9 @@ fn copies_in_a_circle_of_streams_come_to_an_end(shards: usize) {
     api.create_stream("S", &json!({"subjects": ["in.a"], "storage": "memory", "max_msgs": 1, "republish": republish}));
     assert_eq!(api.ask("in.a", "x")["seq"], 1);
     // The message itself, the six copies of two laps and 16 later ones are republished, and each comes back twice.
-    wait_until("the copies are stored", PATIENCE, || api.stream_state("S")["last_seq"] == 47);
+    wait_until("the copies are stored", TIMEOUT, || api.stream_state("S")["last_seq"] == 47);
     let warning = "Stream 'A > S' does not republish some messages";
-    wait_until("the log tells of it", PATIENCE, || server.processes().any(|it| it.stderr().contains(warning)));
+    wait_until("the log tells of it", TIMEOUT, || server.processes().any(|it| it.stderr().contains(warning)));
     assert_eq!(api.stream_state("S")["last_seq"], 47);
 }
 
@@ -237,11 +237,11 @@ fn equal_parts_of_a_republished_message_pass_two_more_hops(shards: usize) {
     let kept =
         ["Nats-Stream: IN", "Nats-Sequence: 1", "Nats-Time-Stamp: 2026-01-01T00:00:00Z", "Nats-Last-Sequence: 0"];
     (0..40).for_each(|_| api.send_with("A", "nowhere", &kept, "part"));
-    wait_until("all have arrived", PATIENCE, || api.messages("C") == 40);
+    wait_until("all have arrived", TIMEOUT, || api.messages("C") == 40);
     if replicas().is_none() {
         let counted =
             || server.get("/metrics").body.contains("leat_account_dropped_republishes_total{account=\"$G\"} 24");
-        wait_until("the third hop drops all but 16", PATIENCE, counted);
+        wait_until("the third hop drops all but 16", TIMEOUT, counted);
     }
 }
 

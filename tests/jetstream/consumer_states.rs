@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::jetstream::worker::Worker;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, skip_on_peer, wait_until};
 
 const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.S.C";
 
@@ -69,7 +69,7 @@ fn a_feature_flag_puts_domain_and_account_into_acknowledgements_and_flow_control
         worker.publish(&reply, "");
     }
     assert!(questions > 0);
-    wait_until("all are acknowledged", PATIENCE, || {
+    wait_until("all are acknowledged", TIMEOUT, || {
         api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"] == 0
     });
 }

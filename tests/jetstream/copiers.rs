@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::{HOUR, MS, Worker, seq_of, status};
 use crate::support::js_api::error_of;
-use crate::support::{Client, Msg, PATIENCE, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Msg, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     the_retention_decides_on_the_kind_of_consumer,
@@ -70,7 +70,7 @@ fn listed(worker: &mut Worker) -> Value {
 }
 
 fn await_messages(worker: &mut Worker, count: u64) {
-    wait_until(&format!("the stream has {count} messages"), PATIENCE, || worker.messages() == count);
+    wait_until(&format!("the stream has {count} messages"), TIMEOUT, || worker.messages() == count);
 }
 
 fn the_retention_decides_on_the_kind_of_consumer(shards: usize) {

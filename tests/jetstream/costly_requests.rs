@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::jetstream::worker::Worker;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 const CONFIG: &str = "jetstream { store_dir: jetstream }";
 
@@ -48,7 +48,7 @@ fn lists_of_consumers_are_bounded() {
         let request = json!({"stream_name": "A", "config": config}).to_string();
         api.0.send(format!("PUB $JS.API.CONSUMER.CREATE.A.{name} _JS {}\r\n{request}\r\n", request.len()));
         // A debug build compares for seconds until it reaches the limit, and shares its core with other tests.
-        let answer = api.0.next_msg_within(4 * PATIENCE).expect("the request is answered");
+        let answer = api.0.next_msg_within(4 * TIMEOUT).expect("the request is answered");
         serde_json::from_str::<Value>(answer.text()).expect("a document")
     };
     let crossing = |nth: usize| if nth.is_multiple_of(2) { format!("*.{nth}") } else { format!("{nth}.*") };
@@ -105,7 +105,7 @@ fn transforms_of_a_copy_do_not_multiply() {
     assert_eq!(refused["error"]["description"], why);
     let hashing = json!({"src": ">", "dest": "{{partition(9)}}.".repeat(64) + ">"});
     api.create_stream("B", &json!({"sources": [source(64)], "subject_transform": hashing}));
-    wait_until("the copy is refused", PATIENCE, || {
+    wait_until("the copy is refused", TIMEOUT, || {
         api.expect("STREAM.INFO.B", &Value::Null)["sources"][0]["error"].is_object()
     });
 }

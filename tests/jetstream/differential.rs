@@ -13,7 +13,7 @@ use crate::jetstream::answers::{differences, shown};
 use crate::jetstream::cases::{Case, Cases, Message, Part};
 use crate::support::config::Config;
 use crate::support::replicated::{cases_left_out, replicas};
-use crate::support::{Client, Msg, PATIENCE, Server, shard_suite};
+use crate::support::{Client, Msg, Server, TIMEOUT, shard_suite};
 
 /// Cases and refusals that there must be at least, lest unreadable files pass.
 const CASES_MIN: usize = 500;
@@ -236,7 +236,7 @@ impl User {
         let mut messages = self.request("$JS.API.INFO");
         messages.pop();
         while messages.len() < count
-            && let Some(message) = self.client.next_msg_within(PATIENCE)
+            && let Some(message) = self.client.next_msg_within(TIMEOUT)
         {
             add(&mut messages, message);
         }

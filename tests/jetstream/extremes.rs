@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     subjects_in_bodies_are_bounded, a_mirror_follows_any_jump, far_times_keep_their_meaning,
@@ -58,14 +58,14 @@ fn a_mirror_follows_any_jump(shards: usize) {
         // Otherwise the mirror would wait for the heartbeats of the deleted stream.
         server.restart_same_port();
         api = JsApi::new(server.requester());
-        wait_until("both are copied", PATIENCE, || api.stream_state("M")["last_seq"] == first + 1);
+        wait_until("both are copied", TIMEOUT, || api.stream_state("M")["last_seq"] == first + 1);
     }
     let state = api.stream_state("M");
     assert_eq!([&state["messages"], &state["first_seq"], &state["num_deleted"]], [4, FAR, FAR - 2]);
     // Read back from the log, and then from a checkpoint.
     for signal in [libc::SIGKILL, libc::SIGTERM] {
         server.signal(signal);
-        server.wait_exit(PATIENCE).expect("the server should end");
+        server.wait_exit(TIMEOUT).expect("the server should end");
         server.restart_same_port();
         assert_eq!(JsApi::new(server.requester()).stream_state("M"), state);
     }

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::jetstream::worker::request;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, wait_until};
+use crate::support::{Server, TIMEOUT, wait_until};
 
 const SUBJECTS: usize = 1000;
 const ROUNDS: usize = 10;
@@ -23,7 +23,7 @@ fn files_ending(folder: &Path, end: &str) -> Vec<PathBuf> {
 fn await_indexes(store: &Path) -> Vec<PathBuf> {
     let is_written = |path: &&PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 4096);
     // Segments of 1, 2, 4 and 8 MiB hold the messages.
-    wait_until("there are indexes", PATIENCE, || files_ending(store, ".index").iter().filter(is_written).count() >= 4);
+    wait_until("there are indexes", TIMEOUT, || files_ending(store, ".index").iter().filter(is_written).count() >= 4);
     files_ending(store, ".index")
 }
 
@@ -51,7 +51,7 @@ fn check(server: &Server, subject: usize) {
 
 fn restart(server: &mut Server, meanwhile: impl FnOnce()) {
     server.signal(libc::SIGKILL);
-    server.wait_exit(PATIENCE).expect("the server should end");
+    server.wait_exit(TIMEOUT).expect("the server should end");
     meanwhile();
     server.restart_same_port();
 }

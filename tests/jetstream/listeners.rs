@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Client, Msg, PATIENCE, Server, shard_suite, wait_for, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, shard_suite, wait_for, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_wildcard_subscriber_wakes_no_push_consumer,
@@ -60,13 +60,13 @@ fn waiting_guest(server: &Server, shard: usize, owner: &mut JsApi, request: &Val
         server.connect_on(shard).login(&json!({"verbose": false, "headers": true, "user": "guest", "pass": "x"}));
     let body = request.to_string();
     guest.send(format!("SUB inbox 1\r\nPUB far.CONSUMER.MSG.NEXT.S.c inbox {}\r\n{body}\r\n", body.len()));
-    wait_until("the pull waits", PATIENCE, || info(owner, "c")["num_waiting"] == 1);
+    wait_until("the pull waits", TIMEOUT, || info(owner, "c")["num_waiting"] == 1);
     guest
 }
 
 /// Skips heartbeats.
 fn next_delivery(client: &mut Client) -> Msg {
-    wait_for("a delivery", PATIENCE, || Some(client.next_msg()).filter(|message| message.reply.is_some()))
+    wait_for("a delivery", TIMEOUT, || Some(client.next_msg()).filter(|message| message.reply.is_some()))
 }
 
 fn assert_owner_gets_next_message(owner: &mut JsApi) {
@@ -90,7 +90,7 @@ fn a_wildcard_subscriber_wakes_no_push_consumer(shards: usize) {
         assert_eq!((&waiting["num_pending"], &waiting["push_bound"]), (&json!(1), &Value::Null), "{name}");
         let mut client = server.user(user);
         client.send(format!("SUB push.{name} {group} 1\r\n"));
-        wait_until("the job is delivered", PATIENCE, || info(&mut owner, name)["num_pending"] == 0);
+        wait_until("the job is delivered", TIMEOUT, || info(&mut owner, name)["num_pending"] == 0);
     }
 }
 
@@ -99,7 +99,7 @@ fn a_push_consumer_follows_imports_across_reloads(shards: usize) {
     owner.create_consumer("S", "p", &json!({"deliver_subject": "push.p", "ack_policy": "none"}));
     let mut guest = server.user("guest");
     guest.subscribe("push.p", "1");
-    wait_until("the consumer is bound", PATIENCE, || info(&mut owner, "p")["push_bound"] == true);
+    wait_until("the consumer is bound", TIMEOUT, || info(&mut owner, "p")["push_bound"] == true);
     config.reload(&server, &text(STREAMED, ""));
     owner.ask("S", "meanwhile");
     assert_eq!(info(&mut owner, "p")["num_pending"], 1);
@@ -151,7 +151,7 @@ fn audits_reach_a_stream_through_a_service_import(shards: usize) {
     let mut guest = JsApi::new(server.user("guest"));
     guest.create_stream("AUDITS", &json!({}));
     info(&mut owner, "c");
-    wait_until("the request is recorded", PATIENCE, || guest.messages("AUDITS") > 0);
+    wait_until("the request is recorded", TIMEOUT, || guest.messages("AUDITS") > 0);
 }
 
 fn the_first_login_after_a_start_reaches_a_stream(shards: usize) {
@@ -161,11 +161,11 @@ fn the_first_login_after_a_start_reaches_a_stream(shards: usize) {
     server.kill();
     let address = server.addr();
     let early = std::thread::spawn(move || {
-        let socket = wait_for("the port is open", PATIENCE, || (0..100).find_map(|_| TcpStream::connect(address).ok()));
+        let socket = wait_for("the port is open", TIMEOUT, || (0..100).find_map(|_| TcpStream::connect(address).ok()));
         Client::greeted(socket).login(&json!({"verbose": false, "user": "owner", "pass": "x"}))
     });
     server.restart_same_port();
     let _owner = early.join().expect("the owner logs in");
     let mut guest = JsApi::new(server.user("guest"));
-    wait_until("the login is recorded", PATIENCE, || guest.messages("LOGINS") == 1);
+    wait_until("the login is recorded", TIMEOUT, || guest.messages("LOGINS") == 1);
 }

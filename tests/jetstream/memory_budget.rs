@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::lead_here;
-use crate::support::{PATIENCE, Server, free_port, wait_until};
+use crate::support::{Server, TIMEOUT, free_port, wait_until};
 
 const CONFIG: &str = "write_deadline: 60s, jetstream { store_dir: jetstream }, leat { memory_limit: 64MB }";
 const MIB: u64 = 1 << 20;
@@ -48,7 +48,7 @@ fn publishers_that_do_not_wait_are_suspended_and_lose_nothing() {
                 publisher.fence();
             });
         }
-        wait_until("all is stored", PATIENCE, || {
+        wait_until("all is stored", TIMEOUT, || {
             assert!(used(&server, "unflushed") < LIMIT / 8);
             api.messages("S") == all
         });
@@ -69,7 +69,7 @@ fn memory_streams_are_refused_at_their_share_and_file_streams_go_on() {
     api.expect("STREAM.PURGE.M", &Value::Null);
     assert_eq!(api.ask("m", &payload)["error"], Value::Null);
     api.expect("STREAM.DELETE.M", &Value::Null);
-    wait_until("the memory is free", PATIENCE, || used(&server, "streams") == 0);
+    wait_until("the memory is free", TIMEOUT, || used(&server, "streams") == 0);
 }
 
 /// The log with the cache may be on a shard that is idle.
@@ -88,7 +88,7 @@ fn caches_make_room_for_memory_streams() {
     api.expect("STREAM.CREATE.M", &json!({"name": "M", "storage": "memory"}));
     lead_here(server.requester(), "M");
     while api.ask("M", &payload)["error"] == Value::Null {}
-    wait_until("caches shrink", PATIENCE, || used(&server, "caches") < 9 * MIB);
+    wait_until("caches shrink", TIMEOUT, || used(&server, "caches") < 9 * MIB);
     for name in ["A", "B"] {
         assert_eq!(api.expect(&format!("STREAM.MSG.GET.{name}"), &json!({"seq": 1}))["message"]["seq"], 1);
     }
@@ -105,7 +105,7 @@ fn a_replay_that_is_repeated_comes_to_be_served_from_memory() {
     api.expect("STREAM.CREATE.S", &json!({"name": "S"}));
     let payload = vec![b'x'; MIB as usize / 2];
     (0..MESSAGES).for_each(|_| api.0.publish("S", &payload));
-    wait_until("all is stored", PATIENCE, || api.messages("S") == MESSAGES as u64);
+    wait_until("all is stored", TIMEOUT, || api.messages("S") == MESSAGES as u64);
     let mut reader = server.client();
     let is_served_from_memory = |pass: usize| {
         let (before, subject) = (figure(&server, "/leat/store/cache_misses"), format!("pass.{pass}"));
@@ -242,7 +242,7 @@ fn publishers_in_the_middle_of_large_messages_wait_for_each_other() {
             });
         }
         let waiting = || server.get_json("/varz")["stalled_clients"].as_u64().expect("a figure");
-        wait_until("those wait that do not fit", PATIENCE, || waiting() >= PUBLISHERS - LIMIT / 4 / MIB);
+        wait_until("those wait that do not fit", TIMEOUT, || waiting() >= PUBLISHERS - LIMIT / 4 / MIB);
         assert!(used(&server, "connections") < LIMIT / 3);
     });
     let varz = server.get_json("/varz");
@@ -255,11 +255,11 @@ fn a_publisher_that_trickles_a_message_is_closed_when_another_waits_for_it() {
     let server = config.server().shards(1).monitor().start();
     let (mut stuck, mut gone, mut other) = (server.client().ignoring_pings(), server.client(), server.client());
     stuck.send("PUB a 16000000\r\nx");
-    wait_until("it has begun", PATIENCE, || used(&server, "connections") > 0);
+    wait_until("it has begun", TIMEOUT, || used(&server, "connections") > 0);
     gone.send("PUB a 100000\r\nx");
     drop(gone);
     other.publish("a", vec![b'x'; 100_000]);
-    wait_until("it is closed", PATIENCE, || !stuck.send_if_open(b"x"));
+    wait_until("it is closed", TIMEOUT, || !stuck.send_if_open(b"x"));
     other.fence();
     assert_eq!(server.get_json("/connz?state=closed&sort=cid")["connections"][0]["reason"], "Stale Connection");
 }
@@ -301,7 +301,7 @@ fn indexes_stop_growing_at_their_share_until_a_purge() {
         numbers.by_ref().take(19).for_each(|number| api.0.publish(&key(number), "v"));
         api.ask(&key(numbers.next().unwrap()), "v")["error"]["err_code"] == INSUFFICIENT_RESOURCES
     };
-    wait_until("new keys are refused", PATIENCE, || is_refused(&mut api));
+    wait_until("new keys are refused", TIMEOUT, || is_refused(&mut api));
     server.await_stderr("new subjects, message ids and streams are refused");
     assert!(api.messages("K") * 30_000 < LIMIT);
 
@@ -325,7 +325,7 @@ fn indexes_stop_growing_at_their_share_until_a_purge() {
     assert!(api.expect("CONSUMER.INFO.S.C", &Value::Null)["num_ack_pending"].as_u64() < Some(2100));
 
     api.expect("STREAM.PURGE.K", &Value::Null);
-    wait_until("ids are taken again", PATIENCE, || with_id(&mut api, 5001)["error"] == Value::Null);
+    wait_until("ids are taken again", TIMEOUT, || with_id(&mut api, 5001)["error"] == Value::Null);
     reader.next_msgs(4002);
     api.expect("STREAM.CREATE.T", &json!({"name": "T"}));
 }
@@ -367,7 +367,7 @@ fn a_client_with_very_many_waiting_gets_is_suspended_and_gets_all_answers() {
     let (server, mut api, _config) = start(&["--commit_delay_us", "100000"]);
     api.expect("STREAM.CREATE.S", &json!({"name": "S", "allow_direct": true, "persist_mode": "async"}));
     let commands = format!("PUB S 1\r\nx\r\n{}", "PUB $JS.API.DIRECT.GET.S.S _JS 0\r\n\r\n".repeat(GETS));
-    wait_until("it is suspended", PATIENCE, || {
+    wait_until("it is suspended", TIMEOUT, || {
         api.0.send(&commands);
         assert!(api.0.next_msgs(GETS).iter().all(|one| one.payload == b"x"));
         figure(&server, "/stalled_clients") > 0
@@ -411,7 +411,7 @@ fn the_tenant_that_has_filled_the_memory_is_refused_and_another_goes_on() {
     let is_charged = || server.get("/metrics").body.contains("leat_account_memory_bytes{account=\"A\"}");
     assert!(is_charged());
     large.expect("STREAM.DELETE.S", &Value::Null);
-    wait_until("the charge ends", PATIENCE, || !is_charged());
+    wait_until("the charge ends", TIMEOUT, || !is_charged());
 }
 
 #[test]
@@ -426,7 +426,7 @@ fn unacknowledged_messages_and_waiting_pulls_are_charged_and_bounded() {
     worker.subscribe("jobs.*", "1");
     worker.send("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.all 5\r\n10000\r\n");
     worker.next_msgs(10_000);
-    wait_until("they are charged", PATIENCE, || charged() > 200_000);
+    wait_until("they are charged", TIMEOUT, || charged() > 200_000);
 
     let pulls = format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.c jobs.{} 0\r\n\r\n", "x".repeat(3000)).repeat(50);
     let refusal = (0..2000).find_map(|_| {
@@ -443,16 +443,16 @@ fn the_subscriptions_of_a_leafnode_are_charged_and_bounded() {
     let hub = config.server().shards(2).monitor().start();
     let remotes = Config::new(&format!("leafnodes {{ remotes: [{{ url: \"nats://{address}\" }}] }}"));
     let leafnode = remotes.server().shards(1).start();
-    wait_until("it is connected", PATIENCE, || hub.get_json("/leafz")["leafnodes"] == 1);
+    wait_until("it is connected", TIMEOUT, || hub.get_json("/leafz")["leafnodes"] == 1);
     let (mut client, padding, mut sids) = (leafnode.requester(), "x".repeat(3000), 0..100_000);
-    wait_until("the hub refuses", PATIENCE, || {
+    wait_until("the hub refuses", TIMEOUT, || {
         sids.by_ref().take(1000).for_each(|sid| client.subscribe(&format!("{sid}{padding}"), &sid.to_string()));
         hub.stderr().contains("maximum subscriptions exceeded")
     });
     let (mut bystander, mut publisher) = (leafnode.requester(), hub.requester());
     bystander.subscribe("news", "1");
     drop(client);
-    wait_until("the leafnode is served again", PATIENCE, || {
+    wait_until("the leafnode is served again", TIMEOUT, || {
         publisher.publish("news", "");
         !bystander.messages_to_fence().is_empty() && hub.charged_bytes("$G") == 0
     });

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::{Worker, request, seq_of, status};
 use crate::support::js_api::error_of;
-use crate::support::{Client, PATIENCE, shard_suite};
+use crate::support::{Client, TIMEOUT, shard_suite};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     gets_and_new_watchers_find_every_key,
@@ -88,7 +88,7 @@ fn a_watcher_hears_of_a_key_that_changes_faster_than_the_disk_flushes(shards: us
     writer.send("PUB k.0 written 1\r\nv\r\n".repeat(50));
     let begun = Instant::now();
     while values < 20 {
-        assert!(begun.elapsed() < PATIENCE, "only {values} values have come while the key is written");
+        assert!(begun.elapsed() < TIMEOUT, "only {values} values have come while the key is written");
         writer.next_msg();
         writer.send("PUB k.0 written 1\r\nv\r\n");
         values += watcher.messages_to_fence().len();

@@ -8,7 +8,7 @@ use crate::jetstream::worker::status;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::replicated::lead_here;
-use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, free_port, wait_until};
 
 const MAX_PENDING: u64 = 8 << 20;
 /// Three times that, and more than it and the buffers of a socket.
@@ -41,7 +41,7 @@ fn lagging(server: &Server, shard: usize, subject: &str, bodies: impl Iterator<I
 }
 
 fn await_lag(server: &Server, client: &Client) {
-    wait_until("it falls behind", PATIENCE, || {
+    wait_until("it falls behind", TIMEOUT, || {
         let connz = server.get_json(&format!("/connz?cid={}", client.cid()));
         let pending = connz["connections"][0]["pending_bytes"].as_u64().expect("it is still connected");
         assert!(pending < MAX_PENDING);
@@ -93,9 +93,9 @@ fn waiting_batch_gets_are_charged_and_go_with_their_connection() {
     let charged = || server.get_json("/varz")["leat"]["memory"]["batches"].as_u64().expect("a figure");
     for shard in 0..2 {
         let slow = lagging(&server, shard, "DIRECT.GET.S", (0..500).map(|_| json!({"seq": 1, "batch": 100})));
-        wait_until("they are charged", PATIENCE, || charged() > 0);
+        wait_until("they are charged", TIMEOUT, || charged() > 0);
         drop(slow);
-        wait_until("they are dropped", PATIENCE, || charged() == 0);
+        wait_until("they are dropped", TIMEOUT, || charged() == 0);
     }
 }
 
@@ -201,10 +201,10 @@ fn consumers_wait_for_a_gateway_that_is_behind() {
     push_to(&mut api, "PUSH", "pushed");
     client.subscribe("pulled", "1");
     client.subscribe("pushed", "2");
-    wait_until("the push consumer is bound", PATIENCE, || {
+    wait_until("the push consumer is bound", TIMEOUT, || {
         api.expect("CONSUMER.INFO.S.PUSH", &Value::Null)["push_bound"] == true
     });
-    wait_until("a pull request waits", PATIENCE, || {
+    wait_until("a pull request waits", TIMEOUT, || {
         client.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.S.PULL pulled 3\r\n{MESSAGES}\r\n"));
         client.messages_to_fence();
         api.expect("CONSUMER.INFO.S.PULL", &Value::Null)["num_waiting"] != 0

@@ -9,7 +9,7 @@ use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::replicated::{copies, replicas};
 use crate::support::small_disk::{SmallDisk, long_subjects};
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     copies_wait_for_room_and_skip_nothing, a_schedule_waits_for_room, pipelined_publishes_stop_at_the_limit,
@@ -40,13 +40,13 @@ fn copies_wait_for_room_and_skip_nothing(shards: usize) {
     {
         api.expect("STREAM.CREATE.C", &json!({"name": "C", "storage": "memory", kind: origin}));
         // In a cluster it may stop earlier too, until its server has heard that the former copy takes no room any more.
-        wait_until("the copy stops", PATIENCE, || {
+        wait_until("the copy stops", TIMEOUT, || {
             let info = info();
             info.pointer(error).is_some() && (replicas().is_none() || info["state"]["messages"].as_u64() >= Some(9))
         });
         assert_eq!(info()["state"]["messages"], 9, "{kind}");
         api.expect("STREAM.PURGE.C", &Value::Null);
-        wait_until("the copy goes on", PATIENCE, || info()["state"]["messages"] == 6);
+        wait_until("the copy goes on", TIMEOUT, || info()["state"]["messages"] == 6);
         assert_eq!(info()["state"]["last_seq"], 15, "{kind}");
         api.expect("STREAM.DELETE.C", &Value::Null);
     }
@@ -68,7 +68,7 @@ fn a_schedule_waits_for_room(shards: usize) {
     api.stream_state("S");
     assert_eq!(api.stream_state("S")["last_seq"], 2);
     api.expect("STREAM.PURGE.S", &json!({"filter": "s.ballast"}));
-    wait_until("the schedule fires", PATIENCE, || api.stream_state("S")["last_seq"] == 3);
+    wait_until("the schedule fires", TIMEOUT, || api.stream_state("S")["last_seq"] == 3);
     assert_eq!(api.messages("S"), 1);
 }
 
@@ -91,7 +91,7 @@ fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
     api.create_stream("S", &json!({}));
     let payload = "x".repeat(100_000);
     let mut refusals = 0;
-    wait_until("the disk is full", PATIENCE, || {
+    wait_until("the disk is full", TIMEOUT, || {
         refusals = if error_of(&api.ask("S", &payload)) == 10023 { refusals + 1 } else { 0 };
         refusals == 20
     });
@@ -115,10 +115,10 @@ fn large_configurations_leave_a_full_disk_the_room_for_a_purge(shards: usize) {
     api.expect("STREAM.UPDATE.S", &json!({"name": "S", "max_msgs": 1000}));
     api.expect("STREAM.PURGE.S", &Value::Null);
     for _ in 0..50 {
-        wait_until("there is room", PATIENCE, || error_of(&api.ask("S", &payload)) == 0);
+        wait_until("there is room", TIMEOUT, || error_of(&api.ask("S", &payload)) == 0);
     }
     let large = json!({"name": "U19", "metadata": {"text": "x".repeat(120_001)}});
-    wait_until("an update finds room", PATIENCE, || error_of(&api.request("STREAM.UPDATE.U19", &large)) == 0);
+    wait_until("an update finds room", TIMEOUT, || error_of(&api.request("STREAM.UPDATE.U19", &large)) == 0);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_restore_that_fills_the_disk_fails_and_gives_its_space_back() {
     let answer = restore(&mut api, &json!({"name": "A", "subjects": ["a"]}), &entries);
     assert!(answer["error"]["description"].as_str().unwrap().contains("insufficient resources"), "{answer}");
     for _ in 0..50 {
-        wait_until("there is room", PATIENCE, || error_of(&api.ask("B", &payload)) == 0);
+        wait_until("there is room", TIMEOUT, || error_of(&api.ask("B", &payload)) == 0);
     }
 }
 
@@ -157,7 +157,7 @@ fn a_full_disk_ends_the_updates_of_consumers_but_not_the_moves_of_a_copier() {
     assert_eq!(error_of(&api.create_consumer("U", "C", &large(0))), 0);
     // Another program takes the space, and messages find that out.
     let _ = std::fs::write(format!("{}/other", disk.path()), vec![0; 12 << 20]);
-    wait_until("the disk is full", PATIENCE, || error_of(&api.ask("U", &"x".repeat(100_000))) == 10023);
+    wait_until("the disk is full", TIMEOUT, || error_of(&api.ask("U", &"x".repeat(100_000))) == 10023);
     let mut is_refused = |name: &str, nth| error_of(&api.create_consumer("U", name, &large(nth))) == 10023;
     assert!((1..2000).any(|nth| is_refused(&format!("C{nth}"), nth) && is_refused("C", nth)), "the allowance ends");
     (1..100).for_each(|nth| drop(api.expect("CONSUMER.CREATE.Q.copy", &copier(nth))));
@@ -179,7 +179,7 @@ fn a_disk_that_is_full_of_messages_larger_than_a_segment_keeps_room_for_a_purge(
     let small = "x".repeat(200_000);
     for bytes in [4_000_000, 3_500_000, 4_500_000] {
         let large = "x".repeat(bytes);
-        wait_until("there is room", PATIENCE, || error_of(&api.ask("A", &large)) == 0);
+        wait_until("there is room", TIMEOUT, || error_of(&api.ask("A", &large)) == 0);
         while error_of(&api.ask("B", &small)) == 0 && error_of(&api.ask("A", &large)) == 0 {}
         api.expect("STREAM.PURGE.B", &Value::Null);
         let state = api.stream_state("A");
@@ -204,10 +204,10 @@ fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
     let refused = (0..100_000).find(|key| error_of(&api.ask(&format!("K.{key:03900}"), "")) != 0);
     assert!(refused.is_some(), "the disk does not get full");
     api.expect("STREAM.DELETE.A", &Value::Null);
-    wait_until("there is room", PATIENCE, || error_of(&api.ask("K.last", "")) == 0);
+    wait_until("there is room", TIMEOUT, || error_of(&api.ask("K.last", "")) == 0);
 
     // A kill wastes the checkpoint that a purge has begun.
-    wait_until("there is room", PATIENCE, || error_of(&api.request("STREAM.CREATE.A", &json!({"name": "A"}))) == 0);
+    wait_until("there is room", TIMEOUT, || error_of(&api.request("STREAM.CREATE.A", &json!({"name": "A"}))) == 0);
     // Each segment keeps a few keys.
     while let Some(seq @ 1..) = api.ask("A", &"x".repeat(100_000))["seq"].as_u64() {
         api.ask(&format!("K.{seq}"), "");
@@ -216,5 +216,5 @@ fn a_disk_that_is_full_of_keys_takes_more_when_another_stream_is_deleted() {
     server.kill();
     let server = start();
     let mut api = JsApi::new(server.requester());
-    wait_until("there is room after a kill", PATIENCE, || error_of(&api.ask("A", "")) == 0);
+    wait_until("there is room after a kill", TIMEOUT, || error_of(&api.ask("A", "")) == 0);
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     taken_copies_are_not_copied_again,
@@ -22,12 +22,12 @@ fn taken_copies_are_not_copied_again(shards: usize) {
     let queue = json!({"subjects": [], "retention": "workqueue", "sources": [{"name": "A"}]});
     assert_eq!(api.create_stream("Q", &queue)["error"], Value::Null);
     api.store("A", 5);
-    wait_until("all are copied", PATIENCE, || number(api.expect("STREAM.INFO.Q", &Value::Null), "messages") == 5);
+    wait_until("all are copied", TIMEOUT, || number(api.expect("STREAM.INFO.Q", &Value::Null), "messages") == 5);
     api.expect("STREAM.PURGE.Q", &Value::Null);
     server.restart_same_port();
     let mut api = JsApi::new(server.connect().login(&json!({"verbose": false})));
     api.store("A", 1);
-    wait_until("the new one is copied", PATIENCE, || number(api.expect("STREAM.INFO.Q", &Value::Null), "messages") > 0);
+    wait_until("the new one is copied", TIMEOUT, || number(api.expect("STREAM.INFO.Q", &Value::Null), "messages") > 0);
     let state = api.expect("STREAM.INFO.Q", &Value::Null);
     assert_eq!((number(state.clone(), "messages"), number(state, "last_seq")), (1, 6));
 }
@@ -63,14 +63,14 @@ fn who_has_gone_holds_no_place(shards: usize) {
     gone.subscribe("gone", "1");
     gone.send(ask("gone").repeat(4));
     gone.fence();
-    wait_until("four wait", PATIENCE, || waiting(&mut api) == 4);
+    wait_until("four wait", TIMEOUT, || waiting(&mut api) == 4);
     drop(gone);
-    wait_until("none waits", PATIENCE, || waiting(&mut api) == 0);
+    wait_until("none waits", TIMEOUT, || waiting(&mut api) == 0);
     let mut gone = server.connect().login(&json!({"verbose": false}));
     gone.subscribe("gone", "1");
     gone.send(ask("gone").repeat(4));
     gone.fence();
-    wait_until("four wait", PATIENCE, || waiting(&mut api) == 4);
+    wait_until("four wait", TIMEOUT, || waiting(&mut api) == 4);
     gone.send("UNSUB 1\r\n");
     gone.fence();
     let mut here = server.connect().login(&json!({"verbose": false, "headers": true}));

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::jetstream::worker::{Worker, request};
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     skipped_jobs_stay,
@@ -70,7 +70,7 @@ fn copied_jobs_outlast_their_worker(shards: usize) {
     worker.api.store("s.a", 3);
     worker.api.store("s.b", 1);
     worker.api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "S"}}));
-    wait_until("the mirror has taken the job that no worker wants", PATIENCE, || worker.messages() == 3);
+    wait_until("the mirror has taken the job that no worker wants", TIMEOUT, || worker.messages() == 3);
     worker.api.expect("CONSUMER.DELETE.S.C", &Value::Null);
     worker.across_restarts(|worker| assert_eq!(worker.messages(), 3));
     worker.consumer("C", &Value::Null);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_refusal_or_duplicate_moves_no_schedule, a_message_ends_a_schedule_only_if_it_is_stored
@@ -38,7 +38,7 @@ fn a_refusal_or_duplicate_moves_no_schedule(shards: usize) {
     assert_eq!(worker.api.ask_with("a.soon", &[FAR, target, id], "")["duplicate"], true);
     worker.across_restarts(|worker| {
         let before = worker.api.stream_state("A")["last_seq"].take();
-        wait_until("a schedule fires", PATIENCE, || worker.api.stream_state("A")["last_seq"] != before);
+        wait_until("a schedule fires", TIMEOUT, || worker.api.stream_state("A")["last_seq"] != before);
         assert_eq!(subjects(worker), json!({"a.late": 1, "a.soon": 1, "a.fired": 1}));
     });
 }
@@ -61,10 +61,10 @@ fn schedules_that_are_due_together_fire_once_each() {
     for number in 0..3000 {
         worker.api.send_with(&format!("a.{number}"), "", &[PAST, "Nats-Schedule-Target: a.fired"], "");
     }
-    wait_until("half have fired", PATIENCE, || worker.api.stream_state("A")["last_seq"].as_u64() > Some(4500));
+    wait_until("half have fired", TIMEOUT, || worker.api.stream_state("A")["last_seq"].as_u64() > Some(4500));
     worker.api.store("a.fence", 1);
     worker.restart(libc::SIGKILL);
-    wait_until("all have fired", PATIENCE, || worker.api.stream_state("A")["last_seq"] == 6001);
+    wait_until("all have fired", TIMEOUT, || worker.api.stream_state("A")["last_seq"] == 6001);
     assert_eq!(subjects(&mut worker), json!({"a.fired": 3000, "a.fence": 1}));
 }
 
@@ -87,9 +87,9 @@ fn a_schedule_outlasts_what_another_one_publishes_on_its_subject() {
     let mut worker = start(1);
     worker.api.ask_with("a.plan", &["Nats-Schedule: @every 1s", "Nats-Schedule-Target: a.fired"], "");
     worker.api.ask_with("a.other", &[PAST, "Nats-Schedule-Target: a.plan"], "");
-    wait_until("the other one fires", PATIENCE, || subjects(&mut worker)["a.plan"] == 2);
+    wait_until("the other one fires", TIMEOUT, || subjects(&mut worker)["a.plan"] == 2);
     worker.across_restarts(|worker| {
         let before = subjects(worker)["a.fired"].take();
-        wait_until("the schedule fires", PATIENCE, || subjects(worker)["a.fired"] != before);
+        wait_until("the schedule fires", TIMEOUT, || subjects(worker)["a.fired"] != before);
     });
 }

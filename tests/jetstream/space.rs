@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, skip_on_peer, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -50,7 +50,7 @@ fn an_idle_server_gives_the_space_of_deleted_streams_back() {
     for name in names {
         api.expect(&format!("STREAM.DELETE.{name}"), &Value::Null);
     }
-    wait_until("the files shrink", PATIENCE, || file_bytes(&server) <= 16 * MIB);
+    wait_until("the files shrink", TIMEOUT, || file_bytes(&server) <= 16 * MIB);
     assert_eq!(api.expect("STREAM.MSG.GET.KEPT", &json!({"seq": 3}))["message"]["data"], "eA==");
 }
 
@@ -100,7 +100,7 @@ fn compression_leaves_no_original() {
     // The last few may stay as they are.
     let (later, secrets) = ("nothing  ".repeat(5000), std::iter::repeat_n(&payload, 100));
     secrets.chain([&later; 50]).for_each(|payload| assert_eq!(error_of(&api.ask("A", payload)), 0));
-    wait_until("the originals leave the disk", PATIENCE, || !is_on_disk(&server, &payload));
+    wait_until("the originals leave the disk", TIMEOUT, || !is_on_disk(&server, &payload));
     assert_eq!(api.messages("A"), 150);
 }
 
@@ -119,6 +119,6 @@ fn erased_messages_leave_the_disk_also_after_a_kill() {
             server.restart_same_port();
             api = JsApi::new(server.requester());
         }
-        wait_until("the secret leaves the disk", PATIENCE, || !is_on_disk(&server, "a secret"));
+        wait_until("the secret leaves the disk", TIMEOUT, || !is_on_disk(&server, "a secret"));
     }
 }

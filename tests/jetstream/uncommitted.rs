@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::jetstream::worker::Worker;
 use crate::support::js_api::error_of;
-use crate::support::{PATIENCE, shard_suite, skip_on_peer, wait_until};
+use crate::support::{TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => { streams_are_told_of_when_committed, consumers_are_told_of_when_committed, a_fast_batch_that_ends_with_a_duplicate_waits_for_its_messages });
 
@@ -92,7 +92,7 @@ fn a_server_is_alive_but_not_ready_while_its_disk_fails() {
     };
     server.limit_file_size(0);
     api.0.send("PUB s.a 0\r\n\r\n");
-    wait_until("it is not ready", PATIENCE, || statuses() == [503, 503, 200]);
+    wait_until("it is not ready", TIMEOUT, || statuses() == [503, 503, 200]);
     server.limit_file_size(libc::RLIM_INFINITY);
-    wait_until("it is ready again", PATIENCE, || statuses() == [200; 3]);
+    wait_until("it is ready again", TIMEOUT, || statuses() == [200; 3]);
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::jetstream::worker::{HOUR, MS, Worker, request, status};
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     a_shutdown_is_announced,
@@ -20,7 +20,7 @@ fn a_shutdown_is_announced(shards: usize) {
     for (index, client) in clients.iter_mut().enumerate() {
         client.send(format!("SUB in.{index} 1\r\nPUB $JS.API.CONSUMER.MSG.NEXT.S.C in.{index} 1\r\n7\r\n"));
     }
-    wait_until("all wait", PATIENCE, || worker.info("C")["num_waiting"] == shards);
+    wait_until("all wait", TIMEOUT, || worker.info("C")["num_waiting"] == shards);
     worker.server.signal(libc::SIGTERM);
     for client in &mut clients {
         let headers = String::from_utf8(client.next_msg().headers.expect("a status")).expect("text");
@@ -71,7 +71,7 @@ fn a_departed_client_keeps_no_consumer_active(shards: usize) {
     worker.consumer("updated", &json!({"inactive_threshold": 1000 * MS}));
     worker.api.0.send("UNSUB leaves\r\nUNSUB updated\r\n");
     // Asking for the consumer's info would drop the request.
-    wait_until("two consumers are deleted", PATIENCE, || {
+    wait_until("two consumers are deleted", TIMEOUT, || {
         worker.api.expect("CONSUMER.NAMES.S", &Value::Null)["consumers"] == json!(["stays"])
     });
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Msg, PATIENCE, Server};
+use crate::support::{Msg, Server, TIMEOUT};
 
 pub(crate) const MS: i64 = 1_000_000;
 pub(crate) const HOUR: i64 = 3_600_000 * MS;
@@ -28,7 +28,7 @@ impl Worker {
     /// Ends the server with a signal and starts it again.
     pub(crate) fn restart(&mut self, signal: i32) {
         self.server.signal(signal);
-        self.server.wait_exit(PATIENCE).expect("the server should end");
+        self.server.wait_exit(TIMEOUT).expect("the server should end");
         self.server.restart_same_port();
         self.api = JsApi::new(self.server.requester());
     }

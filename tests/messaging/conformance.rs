@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::messaging::transcripts::{
     MAX_CONTROL_LINE, MAX_PAYLOAD, MAX_SUBSCRIPTIONS, QUIET, Row, TOO_LONG, UNAUTHORIZED, UNKNOWN, closed, open, rows,
 };
-use crate::support::{PATIENCE, Server, shard_suite, show};
+use crate::support::{Server, TIMEOUT, shard_suite, show};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     transcripts_do_not_depend_on_how_the_bytes_arrive,
@@ -39,11 +39,11 @@ fn play(server: &Server, row: &Row, cuts: &[usize]) -> Result<(), String> {
         }
         from = to;
     }
-    let result = if row.closed { client.read_to_end_within(PATIENCE) } else { Ok(client.read_up_to(row.server.len())) };
+    let result = if row.closed { client.read_to_end_within(TIMEOUT) } else { Ok(client.read_up_to(row.server.len())) };
     // The end of the connection tells that its subscriptions are gone on every shard: the next row starts afresh.
     if !row.closed {
         client.finish_sending_if_open();
-        let _ = client.read_to_end_within(PATIENCE);
+        let _ = client.read_to_end_within(TIMEOUT);
     }
     if result.as_ref() == Ok(&row.server) {
         return Ok(());

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::support::{Client, Msg, PATIENCE, Server, matches, shard_suite};
+use crate::support::{Client, Msg, Server, TIMEOUT, matches, shard_suite};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     wildcards_match_as_specified,
@@ -499,7 +499,7 @@ fn settle(
     client: usize,
     steps: &[Step],
 ) -> Result<Model, String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         for (client, received) in clients.iter_mut().zip(&mut received) {
             received.extend(client.messages_to_fence());

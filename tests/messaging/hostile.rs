@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use socket2::SockRef;
 
-use crate::support::{Client, PATIENCE, Server, shard_suite, show, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, show, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     mutated_transcripts_harm_nobody_else,
@@ -123,7 +123,7 @@ fn mutated_transcripts_harm_nobody_else(shards: usize) {
         match random.u32(0..3) {
             0 => {
                 client.finish_sending_if_open();
-                let answer = client.read_to_end_within(PATIENCE);
+                let answer = client.read_to_end_within(TIMEOUT);
                 assert!(answer.is_ok(), "seed {seed}: open after the end of {}", show(&bytes));
             }
             1 => open.push(client),
@@ -300,7 +300,7 @@ fn thousands_of_long_subscriptions_come_and_go(shards: usize) {
     publisher.publish(&subject(777), "x");
     assert_eq!(client.next_msg().sid, "777");
     drop(client);
-    wait_until("the subscriptions are gone", PATIENCE, || subscriptions() == before);
+    wait_until("the subscriptions are gone", TIMEOUT, || subscriptions() == before);
     publisher.publish(&subject(777), "x");
     assert_healthy(&server);
 }
@@ -321,7 +321,7 @@ fn a_reset_in_mid_message_delivers_nothing_of_it(shards: usize) {
         drop(client);
         assert_eq!(subscriber.next_msg().text(), "whole");
     }
-    wait_until("the broken connections are gone", PATIENCE, || server.get_json("/varz")["connections"] == 1);
+    wait_until("the broken connections are gone", TIMEOUT, || server.get_json("/varz")["connections"] == 1);
     subscriber.expect_nothing();
     assert_healthy(&server);
 }
@@ -409,8 +409,8 @@ fn connections_that_come_and_go_leave_nothing_behind(shards: usize) {
             }
         }
     }
-    wait_until("all connections are gone", PATIENCE, || server.get_json("/varz")["connections"] == 0);
-    wait_until("all subscriptions are gone", PATIENCE, || subscriptions() == before);
+    wait_until("all connections are gone", TIMEOUT, || server.get_json("/varz")["connections"] == 0);
+    wait_until("all subscriptions are gone", TIMEOUT, || subscriptions() == before);
     assert_healthy(&server);
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 use socket2::{Domain, Socket, Type};
 
 use crate::support::config::Config;
-use crate::support::{Client, PATIENCE, Server, require, shard_suite, wait_until};
+use crate::support::{Client, Server, TIMEOUT, require, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_client_that_stops_reading_is_cut_off,
@@ -96,7 +96,7 @@ fn a_client_that_stops_reading_is_cut_off(shards: usize) {
         let left_over = sluggish.read_to_end();
         assert!(!left_over.windows(4).any(|window| window == b"-ERR"), "a slow consumer is closed without a word");
         assert_eq!(slow_consumers(&server), before + 1);
-        wait_until("the close is listed", PATIENCE, || !close_reason(&server, sluggish.cid()).is_empty());
+        wait_until("the close is listed", TIMEOUT, || !close_reason(&server, sluggish.cid()).is_empty());
         assert_eq!(close_reason(&server, sluggish.cid()), "Slow Consumer (Pending Bytes)");
     }
     publisher.expect_nothing();
@@ -118,9 +118,9 @@ fn a_write_that_takes_too_long_ends_the_connection(shards: usize) {
         let frame = [format!("PUB foo {PAYLOAD_BYTES}\r\n").as_bytes(), &[b'x'; PAYLOAD_BYTES], b"\r\n"].concat();
         publisher.send(frame.repeat(MESSAGES));
         publisher.expect_nothing();
-        wait_until("the deadline has passed", PATIENCE, || slow_consumers(&server) == before + 1);
+        wait_until("the deadline has passed", TIMEOUT, || slow_consumers(&server) == before + 1);
         sluggish.read_to_end();
-        wait_until("the close is listed", PATIENCE, || !close_reason(&server, sluggish.cid()).is_empty());
+        wait_until("the close is listed", TIMEOUT, || !close_reason(&server, sluggish.cid()).is_empty());
         assert_eq!(close_reason(&server, sluggish.cid()), "Slow Consumer (Write Deadline)");
     }
     publisher.expect_nothing();
@@ -140,11 +140,11 @@ fn a_subscriber_that_makes_progress_may_get_more_time() {
     (0..MESSAGES).for_each(|_| publisher.publish("foo", vec![b'x'; 500_000]));
     let began = Instant::now();
     for number in 0..MESSAGES {
-        wait_until("the next one is due", PATIENCE, || began.elapsed() >= READING_TIME * number / MESSAGES);
+        wait_until("the next one is due", TIMEOUT, || began.elapsed() >= READING_TIME * number / MESSAGES);
         slow.next_msg();
     }
     slow.expect_nothing();
-    wait_until("the other is cut off", PATIENCE, || {
+    wait_until("the other is cut off", TIMEOUT, || {
         close_reason(&server, stuck.cid()) == "Slow Consumer (Write Deadline)"
     });
     let varz = server.get_json("/varz");
@@ -161,7 +161,7 @@ fn pending_bytes(server: &Server, cid: u64) -> u64 {
 fn publish_until_blocked(server: &Server, publisher: &mut Client, cid: u64, frame: &[u8], count: usize) {
     publisher.send(frame.repeat(count));
     publisher.expect_nothing();
-    wait_until("the subscriber is behind", PATIENCE, || pending_bytes(server, cid) > 0);
+    wait_until("the subscriber is behind", TIMEOUT, || pending_bytes(server, cid) > 0);
 }
 
 /// A subscriber that has caught up before the deadline and falls behind again has the full time once more, and is cut
@@ -176,7 +176,7 @@ fn each_blocked_write_has_a_deadline_of_its_own(shards: usize) {
     let cid = sluggish.cid();
     let frame = [format!("PUB foo {PAYLOAD_BYTES}\r\n").as_bytes(), &[b'x'; PAYLOAD_BYTES], b"\r\n"].concat();
     let passes = |began: Instant, limit: Duration| {
-        wait_until("time has passed", PATIENCE, || {
+        wait_until("time has passed", TIMEOUT, || {
             assert_eq!(close_reason(&server, cid), "", "after {:?}", began.elapsed());
             began.elapsed() >= limit
         });
@@ -186,7 +186,7 @@ fn each_blocked_write_has_a_deadline_of_its_own(shards: usize) {
     publish_until_blocked(&server, &mut publisher, cid, &frame, MESSAGES);
     passes(first, DEADLINE * 6 / 10);
     sluggish.next_msgs(MESSAGES);
-    wait_until("the subscriber has caught up", PATIENCE, || pending_bytes(&server, cid) == 0);
+    wait_until("the subscriber has caught up", TIMEOUT, || pending_bytes(&server, cid) == 0);
     let second = Instant::now();
     publish_until_blocked(&server, &mut publisher, cid, &frame, MESSAGES);
     passes(first, DEADLINE * 13 / 10);
@@ -195,7 +195,7 @@ fn each_blocked_write_has_a_deadline_of_its_own(shards: usize) {
     sluggish.expect_nothing();
 
     publish_until_blocked(&server, &mut publisher, cid, &frame, MESSAGES);
-    wait_until("the deadline has passed", PATIENCE, || close_reason(&server, cid) == "Slow Consumer (Write Deadline)");
+    wait_until("the deadline has passed", TIMEOUT, || close_reason(&server, cid) == "Slow Consumer (Write Deadline)");
     assert_eq!(slow_consumers(&server), 1);
 }
 
@@ -212,7 +212,7 @@ fn a_client_that_has_ended_its_sending_side_gets_what_waits_for_it(shards: usize
         publish_until_blocked(&server, &mut publisher, subscriber.cid(), &frame, MESSAGES);
         subscriber.finish_sending();
         let began = Instant::now();
-        wait_until("the server has noticed, and waited", PATIENCE, || {
+        wait_until("the server has noticed, and waited", TIMEOUT, || {
             close_reason(&server, subscriber.cid()) == "Client Closed" && began.elapsed() >= HESITATION
         });
         let received = subscriber.read_to_end();
@@ -246,7 +246,7 @@ fn a_client_that_never_answers_pings_is_stale(shards: usize) {
     let mut client = server.connect().ignoring_pings();
     client.send("CONNECT {\"verbose\":false}\r\n");
     client.expect_then_close("PING\r\nPING\r\n-ERR 'Stale Connection'\r\n");
-    wait_until("the close is listed", PATIENCE, || !close_reason(&server, client.cid()).is_empty());
+    wait_until("the close is listed", TIMEOUT, || !close_reason(&server, client.cid()).is_empty());
     assert_eq!(close_reason(&server, client.cid()), "Stale Connection");
     assert_eq!(server.get_json("/varz")["stale_connections"], 1);
 }
@@ -285,7 +285,7 @@ fn a_busy_client_that_answers_no_ping_stays(shards: usize) {
     let mut client = server.connect().ignoring_pings();
     client.send("CONNECT {\"verbose\":false,\"pedantic\":false}\r\n");
     let began = Instant::now();
-    wait_until("many intervals have passed", PATIENCE, || {
+    wait_until("many intervals have passed", TIMEOUT, || {
         client.publish("foo", "x");
         assert_eq!(close_reason(&server, client.cid()), "", "after {:?}", began.elapsed());
         began.elapsed() >= INTERVAL * 8
@@ -307,7 +307,7 @@ fn connections_are_limited(shards: usize) {
         client.expect_nothing();
     }
     drop(clients.pop());
-    wait_until("the place of a client that left is free", PATIENCE, || {
+    wait_until("the place of a client that left is free", TIMEOUT, || {
         let mut client = server.connect();
         client.send_if_open(b"CONNECT {\"verbose\":false}\r\nPING\r\n");
         client.read_up_to(b"PONG\r\n".len()) == b"PONG\r\n"
@@ -370,7 +370,7 @@ fn a_fast_publisher_is_slowed_down_before_anybody_is_cut_off(shards: usize) {
         let stalled_before = stalled();
         thread::scope(|scope| {
             scope.spawn(|| write_numbered(publisher.socket(), "foo", MESSAGES, PAYLOAD_BYTES));
-            wait_until("the publisher is stalled", PATIENCE, || stalled() > stalled_before);
+            wait_until("the publisher is stalled", TIMEOUT, || stalled() > stalled_before);
             for expected in 0..MESSAGES {
                 assert_eq!(read_number(&mut subscriber, PAYLOAD_BYTES), expected);
             }
@@ -425,8 +425,8 @@ fn two_thousand_connections_are_served(shards: usize) {
         client.expect("MSG all 1 1\r\nx\r\n");
     }
     drop(clients);
-    wait_until("no connection is left", PATIENCE, || server.get_json("/varz")["connections"] == 0);
-    wait_until("no subscription is left", PATIENCE, || server.get_json("/connz")["num_connections"] == 0);
+    wait_until("no connection is left", TIMEOUT, || server.get_json("/varz")["connections"] == 0);
+    wait_until("no subscription is left", TIMEOUT, || server.get_json("/connz")["num_connections"] == 0);
 }
 
 /// A server whose rings between shards hold next to nothing.

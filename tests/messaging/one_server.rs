@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, TryRecvError};
 use std::thread;
 use std::time::Instant;
 
-use crate::support::{Client, Msg, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(two_shards = 2, three_shards = 3 => {
     connections_are_spread,
@@ -326,7 +326,7 @@ fn a_churning_queue_member_costs_no_message(shards: usize) {
         churn.join().expect("the churning member should not fail")
     });
     let by_churning = received.len();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while received.len() < MESSAGES && Instant::now() < deadline {
         received.extend(staying.messages_to_fence());
     }
@@ -386,7 +386,7 @@ fn everybody_hears_one_of_many(shards: usize) {
             client.expect(format!("MSG all.{publisher} 1 1\r\nx\r\n"));
         }
     }
-    wait_until("all subscriptions are counted", PATIENCE, || {
+    wait_until("all subscriptions are counted", TIMEOUT, || {
         let connections = server.get_json("/connz?limit=1000")["connections"].clone();
         connections
             .as_array()

@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::json;
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, is_peer_tested, run, shard_suite, skip_on_peer, wait_until};
+use crate::support::{TIMEOUT, is_peer_tested, run, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_file_describes_a_server,
@@ -144,7 +144,7 @@ fn log_files_are_kept_in_part() {
         names.into_iter().filter(|name| name.starts_with("log")).collect::<Vec<_>>()
     };
     let mut newest = String::new();
-    wait_until("three files have been there and one has gone", PATIENCE, || {
+    wait_until("three files have been there and one has gone", TIMEOUT, || {
         server.client().fence();
         let mut names = purges();
         names.sort();
@@ -247,5 +247,5 @@ fn the_sample_can_be_printed() {
     }
     let config = Config::new(&sample.stdout);
     let server = config.server().start();
-    wait_until("the sample starts", PATIENCE, || server.stderr().contains("Server is ready"));
+    wait_until("the sample starts", TIMEOUT, || server.stderr().contains("Server is ready"));
 }

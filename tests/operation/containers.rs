@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, ServerBuilder, free_port, skip_on_peer, wait_for, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, free_port, skip_on_peer, wait_for, wait_until};
 
 /// For elections on a busy machine.
 const SETTLING: Duration = Duration::from_secs(60);
@@ -128,17 +128,17 @@ fn the_helm_chart_starts_reloads_and_replaces_pods() {
     mount_config_map(&pods[1], ports[1], &ports, 2 << 20);
     assert_eq!(fs::read_to_string(pods[1].join("nats.pid")).expect("a pid file"), servers[1].pid().to_string());
     servers[1].signal(libc::SIGHUP);
-    wait_until("the change is in force", PATIENCE, || servers[1].get_json("/varz")["max_payload"] == 2 << 20);
+    wait_until("the change is in force", TIMEOUT, || servers[1].get_json("/varz")["max_payload"] == 2 << 20);
 
     // The kubelet runs preStop, and sends SIGTERM as soon as that has returned. Clients get their grace period.
     let mut client = servers[0].connect().login(&json!({"verbose": false, "protocol": 0}));
     image.exec(&["nats-server", &format!("-sl=ldm={}", pods[0].join("nats.pid").display())]);
     servers[0].signal(libc::SIGTERM);
-    wait_until("the pod is not ready", PATIENCE, || servers[0].get(readiness).status != 200);
+    wait_until("the pod is not ready", TIMEOUT, || servers[0].get(readiness).status != 200);
     client.expect_nothing();
     let during = publish(&servers[1]);
     drop(client);
-    assert!(servers[0].wait_exit(PATIENCE).is_some_and(|status| status.success()));
+    assert!(servers[0].wait_exit(TIMEOUT).is_some_and(|status| status.success()));
     assert!(servers[0].stderr().contains("Entering lame duck mode"));
 
     servers[0] = start(0);
@@ -197,6 +197,6 @@ fn servers_join_one_with_the_default_configuration() {
     };
     let seed = start(port, &[]);
     let _other = start(free_port(), &[&format!("--routes=nats-route://ruser:T0pS3cr3t@127.0.0.1:{port}")]);
-    wait_until("they are one cluster", PATIENCE, || seed.get_json("/varz")["remotes"] == 1);
+    wait_until("they are one cluster", TIMEOUT, || seed.get_json("/varz")["remotes"] == 1);
     assert_eq!(seed.get_json("/varz")["cluster"]["name"], "my_cluster");
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::sandbox::Sandbox;
-use crate::support::{Client, Finished, PATIENCE, Server, run, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Finished, Server, TIMEOUT, run, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     readiness_is_logged,
@@ -78,7 +78,7 @@ fn readiness_is_logged(shards: usize) {
 /// `-l FILE` takes the log from standard error to the file.
 fn the_log_may_go_to_a_file(shards: usize) {
     let server = Server::builder().shards(shards).args(&["-l", "server.log"]).start();
-    wait_until("the log file says ready", PATIENCE, || server.file("server.log").contains("Server is ready"));
+    wait_until("the log file says ready", TIMEOUT, || server.file("server.log").contains("Server is ready"));
     assert_announces_readiness(&server.file("server.log"), &server);
     assert_eq!(server.stderr(), "");
 }
@@ -86,10 +86,10 @@ fn the_log_may_go_to_a_file(shards: usize) {
 /// After `--signal reopen` the log continues in a new file of the old name.
 fn a_moved_log_file_is_reopened(shards: usize) {
     let mut server = Server::builder().shards(shards).args(&["-l", "server.log"]).start();
-    wait_until("the log file says ready", PATIENCE, || server.file("server.log").contains("Server is ready"));
+    wait_until("the log file says ready", TIMEOUT, || server.file("server.log").contains("Server is ready"));
     fs::rename(server.dir().join("server.log"), server.dir().join("old.log")).expect("the log should be movable");
     assert_eq!(run(&["--signal", &format!("reopen={}", server.pid())]).code, Some(0));
-    wait_until("the log is reopened", PATIENCE, || server.file("server.log").contains("[INF] File log re-opened"));
+    wait_until("the log is reopened", TIMEOUT, || server.file("server.log").contains("[INF] File log re-opened"));
     server.signal(libc::SIGTERM);
     assert_eq!(exit_code(&mut server), Some(0));
     assert!(server.file("server.log").contains("Server Exiting.."), "{}", server.file("server.log"));
@@ -101,7 +101,7 @@ fn a_log_file_that_cannot_grow_costs_lines_only(shards: usize) {
     const LIMIT: u64 = 20_000;
     let sandbox = Sandbox { file_size: Some(LIMIT), ..Sandbox::default() };
     let mut server = Server::builder().shards(shards).args(&["-D", "-l", "server.log"]).within(sandbox).start();
-    wait_until("the log file is full", PATIENCE, || {
+    wait_until("the log file is full", TIMEOUT, || {
         server.client().fence();
         fs::metadata(server.dir().join("server.log")).is_ok_and(|file| file.len() == LIMIT)
     });
@@ -524,7 +524,7 @@ fn a_start_that_waits_can_be_ended() {
         let read = || fs::read_to_string(&log).unwrap_or_default();
         let (finished, time) = std::thread::scope(|scope| {
             let server = scope.spawn(|| Server::builder().shards(1).args(args).args(&["-l", &log]).start_in_vain());
-            wait_until("signals are received", PATIENCE, || read().contains("Starting leat\n"));
+            wait_until("signals are received", TIMEOUT, || read().contains("Starting leat\n"));
             let pid = log_fields(read().lines().next().expect("there is a line")).expect("it is a log line").0;
             let pid = libc::pid_t::try_from(pid).expect("a process id fits pid_t");
             let sent = Instant::now();

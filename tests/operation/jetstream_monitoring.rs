@@ -238,7 +238,7 @@ fn many_streams_are_listed_whole(shards: usize) {
         }
         running.store(false, std::sync::atomic::Ordering::Relaxed);
     });
-    wait_until("all streams are counted", crate::support::PATIENCE, || {
+    wait_until("all streams are counted", crate::support::TIMEOUT, || {
         server.get_json("/jsz")["streams"].as_u64() == Some(COUNT as u64 + 3)
     });
 }

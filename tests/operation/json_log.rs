@@ -6,7 +6,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, run, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, run, skip_on_peer, wait_until};
 
 /// The objects of a log, up to its last complete line.
 fn records(log: &str) -> Vec<Value> {
@@ -40,7 +40,7 @@ fn what_clients_send_stays_text() {
     let time = ready["time"].as_str().expect("lines have a time");
     assert!(ready["level"] == "info" && time.ends_with("-03:30"), "{ready}");
     let age = jiff::Timestamp::now().duration_since(time.parse().expect("RFC 3339"));
-    assert!(age.unsigned_abs() < 10 * PATIENCE, "{time}");
+    assert!(age.unsigned_abs() < 10 * TIMEOUT, "{time}");
 }
 
 #[test]
@@ -74,9 +74,9 @@ fn rotated_and_reopened_files_have_objects_only() {
     (0..50).for_each(|n| client.publish(&format!("number.{n}"), "x"));
     client.expect_nothing();
     server.signal(libc::SIGUSR1);
-    wait_until("the file is reopened", PATIENCE, || all().contains("re-opened"));
+    wait_until("the file is reopened", TIMEOUT, || all().contains("re-opened"));
     server.signal(libc::SIGINT);
-    assert!(server.wait_exit(PATIENCE).is_some_and(|status| status.success()));
+    assert!(server.wait_exit(TIMEOUT).is_some_and(|status| status.success()));
 
     let records = records(&all());
     let count = |text| records.iter().filter(|record| message(record).contains(text)).count();

@@ -11,7 +11,7 @@ use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::node_scripts::node_script;
 use crate::support::scripts::run_case_with;
-use crate::support::{PATIENCE, Server, require, skip_on_peer, wait_for, wait_until};
+use crate::support::{Server, TIMEOUT, require, skip_on_peer, wait_for, wait_until};
 
 /// Names that would do something if they were taken for markup.
 const CLIENT_NAME: &str = "<img src=x onerror=\"document.title='run'\"></td><script>alert(1)</script>";
@@ -51,7 +51,7 @@ fn page_metrics_and_clients_agree_on_a_cluster() {
     worker.subscribe("work", "1");
     worker.send("PUB $JS.API.CONSUMER.MSG.NEXT.ORDERS.billing work 2\r\n40\r\n");
     worker.next_msgs(40).iter().take(30).for_each(|msg| worker.publish(msg.reply.as_deref().unwrap(), ""));
-    let consumer = wait_for("the acknowledgements count", PATIENCE, || {
+    let consumer = wait_for("the acknowledgements count", TIMEOUT, || {
         Some(caller.expect("CONSUMER.INFO.ORDERS.billing", &Value::Null)).filter(|it| it["num_ack_pending"] == 10)
     });
     let state = caller.expect("STREAM.INFO.ORDERS", &Value::Null)["state"].clone();
@@ -136,7 +136,7 @@ fn viewers_share_their_samples() {
     let server = Server::start(2);
     for path in ["/live/server.json", "/live/connections.json"] {
         let mut times: Vec<u64> = Vec::new();
-        wait_until("there is a second sample", PATIENCE, || {
+        wait_until("there is a second sample", TIMEOUT, || {
             times.push(server.get_json(path)["data"]["uptime_ms"].as_u64().unwrap());
             times.dedup();
             times.len() == 2

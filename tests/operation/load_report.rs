@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, ServerBuilder, skip_on_peer, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, skip_on_peer, wait_until};
 
 fn with_jetstream() -> ServerBuilder {
     Server::builder().args(&["-js", "-sd", "store"])
@@ -107,7 +107,7 @@ fn ctrl_c_leaves_the_rows_so_far_and_no_stream() {
     let (server, out) = (with_jetstream().option("max_payload", "512").start(), folder());
     let child = report(out.path(), [server.url(), server.url()], "1h", &["1:1 1 KiB", "in memory"]).spawn();
     let child = child.expect("leat-bench should start");
-    wait_until("the run has made its stream", PATIENCE, || streams(&server) == 1);
+    wait_until("the run has made its stream", TIMEOUT, || streams(&server) == 1);
     // SAFETY: kill takes integers only, and the child has not been waited for.
     assert_eq!(unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGINT) }, 0);
     assert_ends(&child.wait_with_output().expect("leat-bench should end"), 1, "interrupted");

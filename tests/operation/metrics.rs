@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::jwt::{self, World};
-use crate::support::{Client, PATIENCE, Server, require, skip_on_peer, wait_for, wait_until};
+use crate::support::{Client, Server, TIMEOUT, require, skip_on_peer, wait_for, wait_until};
 
 /// One answer.
 pub(crate) struct Metrics(pub(crate) String);
@@ -22,7 +22,7 @@ impl Metrics {
 
     /// The first answer of which something holds. The numbers of streams and connections are a little older than a scrape.
     pub(crate) fn when(server: &Server, what: &str, holds: impl Fn(&Self) -> bool) -> Self {
-        wait_for(what, PATIENCE, || Some(Self::of(server, "")).filter(&holds))
+        wait_for(what, TIMEOUT, || Some(Self::of(server, "")).filter(&holds))
     }
 
     /// The values of a metric's series whose labels contain this text.
@@ -92,7 +92,7 @@ pub(crate) fn slow_client(server: &Server, base_path: &str, name: &str) -> Clien
     let mut slow = server.connect().login(&json!({"verbose": false, "name": name}));
     slow.subscribe("flood", "1");
     let (mut publisher, page) = (server.client(), format!("{base_path}/connz?cid={}", slow.cid()));
-    wait_until("the subscriber is behind", PATIENCE, || {
+    wait_until("the subscriber is behind", TIMEOUT, || {
         publisher.publish("flood", vec![b'x'; 1 << 20]);
         publisher.fence();
         server.get_json(&page)["connections"][0]["pending_bytes"].as_u64() > Some(2 << 20)
@@ -120,11 +120,11 @@ fn traffic_and_slow_clients_are_counted() {
     let metrics = Metrics::when(&server, "a client is slow", |it| it.sum("leat_slow_connections", "") == 1);
     assert!(metrics.sum("leat_queued_bytes", "") > 1 << 20);
     assert_eq!(metrics.sum("leat_slow_consumers_total", ""), 0);
-    wait_until("it is cut off", PATIENCE, || {
+    wait_until("it is cut off", TIMEOUT, || {
         publisher.publish("flood", vec![b'x'; 1 << 20]);
         Metrics::of(&server, "").sum("leat_slow_consumers_total", "kind=\"client\"") == 1
     });
-    wait_until("the page still shows it", PATIENCE, || {
+    wait_until("the page still shows it", TIMEOUT, || {
         let slow = server.get_json("/live/connections.json")["data"]["slow"]["rows"].to_string();
         slow.contains("\"slow\"") && slow.contains("Slow Consumer")
     });
@@ -218,7 +218,7 @@ fn mirrors_and_sources_are_reported() {
     api.expect("STREAM.CREATE.ALL", &json!({"name": "ALL", "sources": [part("a"), part("b"), away]}));
     api.expect("STREAM.CREATE.M", &json!({"name": "M", "mirror": {"name": "S"}}));
     api.store("a", 3);
-    wait_until("all is copied", PATIENCE, || api.messages("M") + api.messages("ALL") == 6);
+    wait_until("all is copied", TIMEOUT, || api.messages("M") + api.messages("ALL") == 6);
     let jsz = server.get_json("/jsz?streams=1");
     let streams = jsz["account_details"][0]["stream_detail"].as_array().expect("a list");
     assert!(streams.iter().any(|it| it["mirror"]["name"] == "S" && it["mirror"]["lag"] == 0), "{jsz}");
@@ -259,7 +259,7 @@ fn accounts_have_names_and_quotas() {
     let names = ["account_max_memory", "account_max_storage", "stream_subject_count", "stream_consumer_count"];
     assert_eq!(names.map(values), [[5000.0], [u64::MAX as f64], [1.0], [1.0]]);
     assert_eq!(values("account_storage_used"), values("stream_total_bytes"));
-    assert!((0.0..PATIENCE.as_secs_f64()).contains(&values("consumer_last_delivery_seconds")[0]));
+    assert!((0.0..TIMEOUT.as_secs_f64()).contains(&values("consumer_last_delivery_seconds")[0]));
     assert!(values("consumer_last_ack_seconds").is_empty());
     assert_eq!(
         metrics.names().filter(|name| name.starts_with("jetstream_")).count(),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::support::jwt::World;
-use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     varz_has_the_fields_that_exporters_read,
@@ -161,10 +161,10 @@ fn varz_counts_exactly(shards: usize) {
         assert_eq!(subscriber.messages_to_fence().len(), 2 * MESSAGES);
     }
     drop(gone);
-    wait_until("the client that left is not counted", PATIENCE, || server.get_json("/varz")["connections"] == 4);
+    wait_until("the client that left is not counted", TIMEOUT, || server.get_json("/varz")["connections"] == 4);
     let count = |varz: &Value, field: &str| varz[field].as_u64().unwrap_or_else(|| panic!("no count {field}: {varz}"));
     // The reference server counts a moment after its PONG.
-    wait_until("all messages are counted", PATIENCE, || {
+    wait_until("all messages are counted", TIMEOUT, || {
         count(&server.get_json("/varz"), "in_msgs") - count(&before, "in_msgs") >= 3 * MESSAGES as u64
     });
     let after = server.get_json("/varz");
@@ -263,9 +263,9 @@ fn connz_describes_each_connection(shards: usize) {
     named.expect_nothing();
     let silent = server.connect();
     // The reference server lists a connection a moment after its INFO, and counts a moment after its PONG.
-    wait_until("both connections are listed", PATIENCE, || connections(&server, "").len() == 2);
+    wait_until("both connections are listed", TIMEOUT, || connections(&server, "").len() == 2);
     let of_named = || connections(&server, &format!("cid={}", named.cid())).swap_remove(0);
-    wait_until("the messages are counted", PATIENCE, || of_named()["in_msgs"] == 2);
+    wait_until("the messages are counted", TIMEOUT, || of_named()["in_msgs"] == 2);
 
     let answer = server.get_json("/connz");
     assert_fields(
@@ -393,7 +393,7 @@ fn connz_remembers_what_connections_had(shards: usize) {
     let (cid, stranger_cid) = (client.cid(), stranger.cid());
     drop(client);
     let closed = |cid: u64| connections(&server, &format!("state=closed&auth=1&cid={cid}"));
-    wait_until("both are listed as closed", PATIENCE, || !closed(cid).is_empty() && !closed(stranger_cid).is_empty());
+    wait_until("both are listed as closed", TIMEOUT, || !closed(cid).is_empty() && !closed(stranger_cid).is_empty());
     assert_eq!((&closed(cid)[0]["subscriptions"], &closed(cid)[0]["authorized_user"]), (&json!(2), &json!("alice")));
     let detailed = connections(&server, &format!("state=closed&subs=detail&cid={cid}"));
     let subs = detailed[0]["subscriptions_list_detail"].as_array().expect("a list");
@@ -411,7 +411,7 @@ fn connz_tells_how_long_a_client_has_been_idle(shards: usize) {
     idle.subscribe("foo", "1");
     let listed = |cid: u64| connections(&server, &format!("cid={cid}")).swap_remove(0);
     let began = Instant::now();
-    wait_until("a second has passed", PATIENCE, || {
+    wait_until("a second has passed", TIMEOUT, || {
         idle.expect_nothing();
         began.elapsed() > IDLE
     });
@@ -420,12 +420,12 @@ fn connz_tells_how_long_a_client_has_been_idle(shards: usize) {
     assert_eq!(before["last_activity"], listed(idle.cid())["last_activity"]);
     publisher.publish("foo", "x");
     idle.expect("MSG foo 1 1\r\nx\r\n");
-    wait_until("both were active", PATIENCE, || {
+    wait_until("both were active", TIMEOUT, || {
         [idle.cid(), publisher.cid()].iter().all(|cid| listed(*cid)["idle"] == "0s")
     });
     // Nobody looks at the shards meanwhile.
     let began = Instant::now();
-    wait_until("a second has passed", PATIENCE, || server.get("/healthz").status == 200 && began.elapsed() > IDLE);
+    wait_until("a second has passed", TIMEOUT, || server.get("/healthz").status == 200 && began.elapsed() > IDLE);
     let after = listed(idle.cid());
     assert_ne!(after["idle"], "0s", "{after}");
     assert!(after["last_activity"].as_str() > before["last_activity"].as_str(), "{after}");
@@ -436,7 +436,7 @@ fn connz_shows_the_round_trip(shards: usize) {
     let server = Server::start(shards);
     let silent = server.connect();
     let client = server.client();
-    wait_until("both connections are listed", PATIENCE, || connections(&server, "").len() == 2);
+    wait_until("both connections are listed", TIMEOUT, || connections(&server, "").len() == 2);
     let rtt = |cid: u64| connections(&server, &format!("cid={cid}"))[0]["rtt"].clone();
     assert_eq!(rtt(silent.cid()), "0s");
     assert_ne!(rtt(client.cid()), "0s");
@@ -466,7 +466,7 @@ fn connz_sorts_and_cuts_over_all_shards(shards: usize) {
         }
         assert_eq!(client.messages_to_fence().len(), index);
     }
-    wait_until("all messages are counted", PATIENCE, || {
+    wait_until("all messages are counted", TIMEOUT, || {
         let listed = connections(&server, "");
         listed.iter().map(|one| one["in_msgs"].as_u64().unwrap_or(0)).sum::<u64>() == all_sent
     });
@@ -540,7 +540,7 @@ fn connz_remembers_why_connections_ended(shards: usize) {
     drop(leaving);
 
     let closed = |query: &str| connections(&server, &format!("state=closed{query}"));
-    wait_until("all are listed as closed", PATIENCE, || closed("").len() == expected.len());
+    wait_until("all are listed as closed", TIMEOUT, || closed("").len() == expected.len());
     for (cid, reason) in &expected {
         let list = closed(&format!("&cid={cid}"));
         assert_eq!(list.len(), 1, "{reason}");
@@ -636,7 +636,7 @@ fn subscriptions_of_closed_connections_are_bounded() {
         let mut client = server.client();
         (0..count).for_each(|sid| client.send(format!("SUB {sid:01000} {sid}\r\n")));
         client.finish_sending();
-        wait_until("it is closed", PATIENCE, || connections(&server, "state=closed").len() > before);
+        wait_until("it is closed", TIMEOUT, || connections(&server, "state=closed").len() > before);
     }
     let closed = connections(&server, "state=closed&subs=1");
     let listed = closed.iter().map(|it| it["subscriptions_list"].as_array().map_or(0, Vec::len));

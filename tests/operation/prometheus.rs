@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::metrics::{Metrics, promtool};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::scripts::KillOnDrop;
-use crate::support::{PATIENCE, free_port, http_get, require, skip_on_peer, wait_until};
+use crate::support::{TIMEOUT, free_port, http_get, require, skip_on_peer, wait_until};
 
 const RULES_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/monitoring/alerts.yml");
 const RULES: &str = include_str!("../../tools/monitoring/alerts.yml");
@@ -47,7 +47,7 @@ impl Prometheus {
         command.args(["--config.file=config.yml", "--storage.tsdb.path=data", "--log.level=error"]);
         command.arg(format!("--web.listen-address={addr}")).current_dir(&dir).stdin(Stdio::null());
         let process = KillOnDrop(command.spawn().expect("prometheus should start"));
-        wait_until("Prometheus is ready", PATIENCE, || {
+        wait_until("Prometheus is ready", TIMEOUT, || {
             TcpStream::connect(addr).is_ok() && http_get(addr, "/-/ready").status == 200
         });
         Self { addr, _process: process, _dir: dir }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::{Config, reload};
 use crate::support::js_api::{JsApi, error_of};
-use crate::support::{Client, PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     live_keys_are_applied,
@@ -85,13 +85,13 @@ fn live_keys_are_applied(shards: usize) {
     assert_eq!((&varz["tags"], &varz["metadata"]), (&json!(["a", "b"]), &json!({"k": "v"})));
     assert!(said.contains(varz["config_digest"].as_str().expect("a digest")), "{varz}");
     assert_ne!(varz["config_load_time"], varz["start"]);
-    wait_until("the pid file is there", PATIENCE, || std::fs::read_to_string(in_dir("pid")).is_ok());
+    wait_until("the pid file is there", TIMEOUT, || std::fs::read_to_string(in_dir("pid")).is_ok());
     // The log has changed as well: no time, and payloads are traced up to three bytes.
     client.publish("traced", "abcdef");
     client.fence();
     server.await_stderr("[\"abc...\"]");
     let line = format!("[{}] [DBG] ", server.pid());
-    wait_until("there are debug lines without time", PATIENCE, || server.stderr().contains(&line));
+    wait_until("there are debug lines without time", TIMEOUT, || server.stderr().contains(&line));
 
     let said = config.reload(&server, "debug: false\n");
     assert!(said.contains("Reloaded: debug = false") && said.contains("Reloaded: max_payload = 1048576"), "{said}");
@@ -365,7 +365,7 @@ fn a_new_account_creates_streams_while_its_reload_is_under_way() {
         let (connect, request) = (options(user, "p"), json!({"name": format!("S{stream}"), "storage": "memory"}));
         let create =
             format!("PUB $JS.API.STREAM.CREATE.S{stream} r{stream} {}\r\n{request}", request.to_string().len());
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut client = server.connect();
             client.send(format!("CONNECT {connect}\r\nSUB r{stream} 1\r\n{create}\r\n"));
@@ -444,14 +444,12 @@ fn the_log_moves() {
     config.rewrite(&format!("log_file: \"{}\"\nping_max: 6\nserver_tags: [a]\n", in_dir("log")));
     server.signal(libc::SIGHUP);
     let log = || std::fs::read_to_string(in_dir("log")).unwrap_or_default();
-    wait_until("the new log says that the reload is over", PATIENCE, || {
-        log().contains("Reloaded server configuration")
-    });
+    wait_until("the new log says that the reload is over", TIMEOUT, || log().contains("Reloaded server configuration"));
     assert!(log().contains("Reloaded: ping_max = 6") && log().contains("Reloaded: tags"), "{}", log());
     let before = server.stderr();
     config.rewrite("ping_max: 7\n");
     server.signal(libc::SIGHUP);
-    wait_until("standard error is written again", PATIENCE, || server.stderr().contains("Reloaded: ping_max = 7"));
+    wait_until("standard error is written again", TIMEOUT, || server.stderr().contains("Reloaded: ping_max = 7"));
     assert!(server.stderr().len() > before.len());
     server.client().fence();
 }
@@ -500,11 +498,11 @@ fn the_ports_file_moves() {
         assert_eq!(unsafe { libc::kill(pid, libc::SIGHUP) }, 0);
     };
     let is_in = |dir: &tempfile::TempDir| dir.path().join(&name).exists();
-    wait_until("the ports file is there", PATIENCE, || is_in(&first));
+    wait_until("the ports file is there", TIMEOUT, || is_in(&first));
     let before = std::fs::read(first.path().join(&name)).expect("the ports file");
     reload(&text(second.path()));
-    wait_until("it has moved", PATIENCE, || is_in(&second) && !is_in(&first));
+    wait_until("it has moved", TIMEOUT, || is_in(&second) && !is_in(&first));
     assert_eq!(std::fs::read(second.path().join(&name)).expect("the ports file"), before);
     reload("listen: \"127.0.0.1:-1\"\nleat { ring_depth: 64 }\n");
-    wait_until("it has gone", PATIENCE, || !is_in(&second));
+    wait_until("it has gone", TIMEOUT, || !is_in(&second));
 }

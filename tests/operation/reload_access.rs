@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::reload::{expect_refused, log_in, log_in_on, options};
 use crate::support::config::Config;
-use crate::support::{Client, PATIENCE, shard_suite, wait_until};
+use crate::support::{Client, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     users_go_and_stay,
@@ -438,7 +438,7 @@ fn limits_of_accounts_close_the_excess(shards: usize) {
     more.expect_then_close("-ERR 'maximum account active connections exceeded'\r\n");
     open[0].send("PUB foo 11\r\n");
     open[0].expect_then_close("-ERR 'Maximum Payload Violation'\r\n");
-    wait_until("there is room for a client", PATIENCE, || {
+    wait_until("there is room for a client", TIMEOUT, || {
         let mut client = server.connect();
         client.send(format!("CONNECT {}\r\nPING\r\n", options("a", "x")));
         client.read_up_to(6) == b"PONG\r\n"

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     streams_and_clients_outlast_the_switch,
@@ -34,7 +34,7 @@ fn streams_and_clients_outlast_the_switch(shards: usize) {
     api.create_consumer("S", "push", &json!({"deliver_policy": "new", "deliver_subject": "jobs"}));
     worker.subscribe("jobs", "1");
     worker.send("PUB $JS.API.CONSUMER.MSG.NEXT.S.pull jobs 1\r\n1\r\n");
-    wait_until("the pull waits", PATIENCE, || api.expect("CONSUMER.INFO.S.pull", &Value::Null)["num_waiting"] == 1);
+    wait_until("the pull waits", TIMEOUT, || api.expect("CONSUMER.INFO.S.pull", &Value::Null)["num_waiting"] == 1);
 
     switch(&config, &server, OFF);
     if server.is_leat() {
@@ -74,8 +74,8 @@ fn it_reports_as_if_started_so_and_keeps_no_files(shards: usize) {
         drop(api);
 
         switch(&config, &server, OFF);
-        wait_until("it reports as before", PATIENCE, || report() == without);
-        wait_until("no file of the store is open", PATIENCE, || {
+        wait_until("it reports as before", TIMEOUT, || report() == without);
+        wait_until("no file of the store is open", TIMEOUT, || {
             let open = fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("the server runs");
             let mut open = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
             !open.any(|path| path.starts_with(server.dir().join("store")))
@@ -111,7 +111,7 @@ fn racing_publishes_are_acknowledged_or_not_stored(shards: usize) {
             switch(&config, &server, ON);
         }
         let before = stored();
-        wait_until("more is stored", PATIENCE, || stored() > before);
+        wait_until("more is stored", TIMEOUT, || stored() > before);
         switch(&config, &server, OFF);
     }
     is_over.store(true, Ordering::Relaxed);

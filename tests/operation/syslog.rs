@@ -9,14 +9,14 @@ use serde_json::Value;
 use socket2::{SockAddr, Socket, Type};
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, skip_on_peer, wait_until};
 
 /// A daemon at a path or a free port, and its URL.
 fn daemon(kind: Type, path: Option<&Path>) -> (Socket, String) {
     let address =
         path.map_or_else(|| Ok(SocketAddr::from(([127, 0, 0, 1], 0)).into()), SockAddr::unix).expect("a short path");
     let socket = Socket::new(address.domain(), kind, None).expect("a socket");
-    socket.bind(&address).and_then(|()| socket.set_read_timeout(Some(PATIENCE))).expect("the address is free");
+    socket.bind(&address).and_then(|()| socket.set_read_timeout(Some(TIMEOUT))).expect("the address is free");
     if kind == Type::STREAM {
         socket.listen(8).expect("it is bound");
     }
@@ -42,7 +42,7 @@ fn records_have_priority_time_and_tag() {
         let (socket, url) = daemon(kind, path.as_deref());
         let server = Server::builder().args(&["-r", &url, "-D"]).token("secret").start();
         let socket = if kind == Type::STREAM { socket.accept().expect("the server connects").0 } else { socket };
-        socket.set_read_timeout(Some(PATIENCE)).expect("it is open");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("it is open");
         let records = &mut BufReader::new(socket);
         let ready = record(records, "Server is ready");
         let end =
@@ -93,7 +93,7 @@ fn a_daemon_may_be_late_and_get_stuck() {
     let (socket, _) = daemon(Type::DGRAM, Some(&path));
     socket.set_nonblocking(true).expect("it is open");
     let mut client = server.client();
-    wait_until("a record comes", PATIENCE, || {
+    wait_until("a record comes", TIMEOUT, || {
         client.expect_nothing();
         BufReader::new(&socket).fill_buf().is_ok()
     });

@@ -11,7 +11,7 @@ use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::small_disk::SmallDisk;
-use crate::support::{PATIENCE, Server, ServerBuilder, run, run_with, skip_on_peer};
+use crate::support::{Server, ServerBuilder, TIMEOUT, run, run_with, skip_on_peer};
 
 const STREAM_NOT_FOUND: u64 = 10059;
 
@@ -159,9 +159,9 @@ fn a_new_stream_is_found_from_every_core_at_once() {
         let (create, info) = (format!("$JS.API.STREAM.CREATE.{stream}"), format!("$JS.API.STREAM.INFO.{stream}"));
         early.send(format!("PUB {info} early 0\r\n\r\n").repeat(10));
         let config = json!({"name": stream}).to_string();
-        assert_eq!(error_of(&callers[nth % 3].attempt(&create, &[], &config, PATIENCE).unwrap()), 0);
+        assert_eq!(error_of(&callers[nth % 3].attempt(&create, &[], &config, TIMEOUT).unwrap()), 0);
         for caller in &mut callers {
-            assert_eq!(caller.attempt(&info, &[], "", PATIENCE).unwrap()["config"]["name"], stream);
+            assert_eq!(caller.attempt(&info, &[], "", TIMEOUT).unwrap()["config"]["name"], stream);
         }
         for answer in early.next_msgs(10) {
             assert!([0, STREAM_NOT_FOUND].contains(&error_of(&answer.text().parse().unwrap())), "{answer:?}");

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use serde_json::Value;
 
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, run_with, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, run_with, skip_on_peer, wait_until};
 
 const MESSAGES: u64 = 500;
 
@@ -20,7 +20,7 @@ fn payload(seq: u64) -> Vec<u8> {
 fn with_client(server: &Server, body: impl AsyncFnOnce(Context)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let body = async { body(jetstream::new(async_nats::connect(server.url()).await.unwrap())).await };
-    runtime.block_on(async { tokio::time::timeout(PATIENCE, body).await.expect("the test should end in time") });
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, body).await.expect("the test should end in time") });
 }
 
 /// Compression is there from the beginning, or comes by an update. The server is killed before the first message.
@@ -53,7 +53,7 @@ fn shrinks(key: Option<&str>, by_update: bool, formats: [u64; 2]) {
         }
     });
     let saved = || server.get_json("/varz")["leat"]["store"]["compression_saved_bytes"].as_u64();
-    wait_until("half of the stream is compressed", PATIENCE, || saved() > Some(2 << 20));
+    wait_until("half of the stream is compressed", TIMEOUT, || saved() > Some(2 << 20));
     assert_eq!(format(), formats[1]);
     let varz = server.get_json("/varz");
     let shards = varz["leat"]["shards"].as_array().unwrap();

@@ -13,7 +13,7 @@ use leat::storage::store::{ConsumerKey, Got, Notice, Options, Outlet, Report};
 use leat::storage::stream::{self, Inbound, RefusalReason, State};
 
 /// Nothing may take longer.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Listens to a store.
 #[derive(Default)]
@@ -107,7 +107,7 @@ pub(crate) fn ask<T>(engine: &mut Engine, face: &mut Face, mut question: impl Fn
         if let Some(answer) = question(engine) {
             return answer;
         }
-        assert!(since.elapsed() < PATIENCE, "no answer, {:?}", face.notices.last());
+        assert!(since.elapsed() < TIMEOUT, "no answer, {:?}", face.notices.last());
         let next = engine.turn(face).unwrap();
         engine.wait(next, Some(Duration::from_millis(100))).unwrap();
         // What has come is known after a turn.

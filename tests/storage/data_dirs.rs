@@ -14,7 +14,7 @@ use crate::harness::require_right_to_mount;
 use crate::support::config::Config;
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::small_disk::{SmallDisk, long_subjects};
-use crate::support::{PATIENCE, ServerBuilder, run, skip_on_peer, wait_until};
+use crate::support::{ServerBuilder, TIMEOUT, run, skip_on_peer, wait_until};
 
 /// A folder with the data directories `a` and `b`.
 struct Machine(TempDir);
@@ -155,8 +155,8 @@ fn limits_count_all_disks_and_a_full_one_stops_only_its_streams() {
     };
     let (on_small, on_large): (Vec<_>, Vec<_>) = streams.iter().partition(is_on_small);
     let _ = fs::write(Path::new(small.path()).join("other"), vec![0; 48 << 20]);
-    wait_until("the disk is full", PATIENCE, || error_of(&api.ask(on_small[0], &payload)) == 10023);
-    wait_until("the log is named", PATIENCE, || server.get("/healthz").body.contains("log 1: "));
+    wait_until("the disk is full", TIMEOUT, || error_of(&api.ask(on_small[0], &payload)) == 10023);
+    wait_until("the log is named", TIMEOUT, || server.get("/healthz").body.contains("log 1: "));
     assert_eq!(server.get("/healthz?js-server-only=true").status, 200, "somebody has to get in to purge");
     assert_eq!(error_of(&api.ask(on_large[0], &payload)), 0);
     let large = api.request("STREAM.CREATE.N", &json!({"name": "N", "subjects": long_subjects("N")}));

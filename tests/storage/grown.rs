@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::added_cores::{names, on, streams_by_log};
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, skip_on_peer, wait_until};
 
 /// With two streams in a log, that is more than its cache or one segment holds.
 const MESSAGES: u64 = 15;
@@ -40,7 +40,7 @@ fn placed_streams_survive_kills_cleaning_and_other_cores() {
         api.expect(&format!("STREAM.MSG.DELETE.{stream}"), &json!({"seq": 1}));
     }
     for log in &logs {
-        wait_until("the log is cleaned", 3 * PATIENCE, || !has_erased(log));
+        wait_until("the log is cleaned", 3 * TIMEOUT, || !has_erased(log));
     }
     server.kill();
 

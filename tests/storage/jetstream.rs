@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::storage::jetstream_features::{self, Batches, Copies, Counters, Restores};
 use crate::support::disk::{self, Control};
-use crate::support::{PATIENCE, Server};
+use crate::support::{Server, TIMEOUT};
 
 /// A connection that may end at any moment.
 pub(crate) struct Connection {
@@ -34,7 +34,7 @@ pub(crate) struct Message {
 impl Connection {
     fn open(addr: SocketAddr) -> Self {
         let stream = TcpStream::connect(addr).unwrap();
-        stream.set_read_timeout(Some(3 * PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(3 * TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
         let own = format!("in{}.", stream.local_addr().unwrap().port());
         let hello = format!("CONNECT {{\"verbose\":false,\"headers\":true}}\r\nSUB {own}* 1\r\n");
@@ -335,7 +335,7 @@ impl Workload for Queue {
             if info["num_pending"] == 0 && info["num_ack_pending"] == 0 {
                 break;
             }
-            assert!(since.elapsed() < 4 * PATIENCE, "the queue does not become empty: {info}");
+            assert!(since.elapsed() < 4 * TIMEOUT, "the queue does not become empty: {info}");
         }
         let lost = self.stored.difference(&self.acknowledged).next();
         assert_eq!(lost, None, "a job was lost");
@@ -371,7 +371,7 @@ fn create(server: &Server) {
 fn await_progress(progress: &AtomicU64, more: u64) {
     let (until, since) = (progress.load(Ordering::Relaxed) + more, Instant::now());
     while progress.load(Ordering::Relaxed) < until {
-        assert!(since.elapsed() < 4 * PATIENCE, "nothing is acknowledged any more");
+        assert!(since.elapsed() < 4 * TIMEOUT, "nothing is acknowledged any more");
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::storage::jetstream::{Connection, Workload};
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 
 /// Streams that these workloads need.
 pub(crate) fn create(connection: &mut Connection) {
@@ -147,7 +147,7 @@ impl Copies {
             if is_done(&state) {
                 return;
             }
-            assert!(since.elapsed() < 4 * PATIENCE, "{stream} does not become whole: {state}");
+            assert!(since.elapsed() < 4 * TIMEOUT, "{stream} does not become whole: {state}");
         }
     }
 }

@@ -13,7 +13,7 @@ use super::content::{Face, get, message, open_with, publish, streams};
 use super::journal::{Journal, KEPT};
 
 /// Nothing may take longer, not even on a disk that heals slowly.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What becomes final with a flush.
 enum Told {
@@ -74,7 +74,7 @@ impl Life {
             let waiting = self.waiting.len();
             let log = self.engine.store().log();
             assert!(
-                since.elapsed() < PATIENCE,
+                since.elapsed() < TIMEOUT,
                 "{what}: not yet, {waiting} wait; {:?}; {} bytes, {:?}",
                 self.face.notices,
                 log.total_bytes(),

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::storage::store_tool::content;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, PATIENCE, Server, run, skip_on_peer, wait_until};
+use crate::support::{Finished, Server, TIMEOUT, run, skip_on_peer, wait_until};
 
 const ACCOUNTS: &str = "accounts {
   SHOP { jetstream: enabled, users: [ { user: SHOP, password: p } ] }
@@ -99,7 +99,7 @@ fn streams_come_in_as_they_were() {
         if account == "LAB" {
             // What has been copied is not copied again.
             api.store("latest.new", 1);
-            wait_until("a message is copied", PATIENCE, || copied_last(&mut api) == "latest.new");
+            wait_until("a message is copied", TIMEOUT, || copied_last(&mut api) == "latest.new");
             let copies = api.expect("STREAM.INFO.COPIES", &Value::Null)["state"].take();
             assert_eq!((&copies["messages"], &copies["last_seq"]), (&json!(5), &json!(5)));
         }

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use crate::storage::writer::{STORE, Writer, log_path, new_directory, segment_path, write_identity};
 use crate::support::config;
 use crate::support::js_api::JsApi;
-use crate::support::{Finished, PATIENCE, skip_on_peer};
+use crate::support::{Finished, TIMEOUT, skip_on_peer};
 
 /// Runs `leat store` on a directory.
 fn tool(command: &str, directory: &Path, more: &[&str]) -> Finished {
@@ -690,7 +690,7 @@ fn streams_of_jetstream_have_their_names() {
         assert_eq!(api.ask("orders.new", user)["seq"], 1);
     }
     server.signal(libc::SIGTERM);
-    assert!(server.wait_exit(PATIENCE).is_some());
+    assert!(server.wait_exit(TIMEOUT).is_some());
     let directory = server.dir().join("js");
 
     let text = tool("inspect", &directory, &[]).stdout;

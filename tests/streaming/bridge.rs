@@ -7,7 +7,7 @@ use crate::streaming::node::run;
 use crate::streaming::stan::{Stan, channels, sequences, streaming_on_files, texts};
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, ServerBuilder, shard_suite, skip_on_peer, wait_for};
+use crate::support::{Server, ServerBuilder, TIMEOUT, shard_suite, skip_on_peer, wait_for};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     both_sides_keep_their_positions,
@@ -29,7 +29,7 @@ fn stream_of(channel: &str) -> String {
 fn state(api: &mut JsApi, channel: &str) -> Value {
     let name = stream_of(channel);
     // A new channel is a stream as soon as the directory knows it.
-    wait_for("the channel is a stream", PATIENCE, || {
+    wait_for("the channel is a stream", TIMEOUT, || {
         let info = api.request(&format!("STREAM.INFO.{name}"), &Value::Null);
         info["error"].is_null().then(|| info["state"].clone())
     })
@@ -157,7 +157,7 @@ fn the_client_libraries_of_both_share_channels(shards: usize) {
 
 fn end(mut server: Server) {
     server.signal(libc::SIGTERM);
-    assert!(server.wait_exit(PATIENCE).is_some_and(|status| status.success()));
+    assert!(server.wait_exit(TIMEOUT).is_some_and(|status| status.success()));
 }
 
 /// Where a stream has the subject already, the channel keeps its messages to itself, and the other way round.

@@ -7,7 +7,7 @@ use crate::streaming::stan::{
 };
 use crate::streaming::wire::PubAck;
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     the_documents_have_their_fields,
@@ -38,7 +38,7 @@ fn with_subscriptions(server: &Server) -> (Stan, Subscription, Subscription) {
 /// Clients' test suites wait until `/subsz` counts the seven subjects of requests.
 fn subsz_shows_the_subscriptions_of_the_service(shards: usize) {
     let server = streaming(shards).start();
-    wait_until("only the service subscribes", PATIENCE, || server.get_json("/subsz")["num_subscriptions"] == 7);
+    wait_until("only the service subscribes", TIMEOUT, || server.get_json("/subsz")["num_subscriptions"] == 7);
     let (_stan, active, closed) = with_subscriptions(&server);
     let takers = |subject: &str| server.get_json(&format!("/subsz?subs=1&test={subject}"))["total"].take();
     let discover = format!("_STAN.discover.{CLUSTER}");
@@ -251,7 +251,7 @@ fn a_store_in_memory_is_healthy() {
         let health = server.get("/healthz");
         assert_eq!(health.status, 200, "{}", health.body);
         server.signal(libc::SIGTERM);
-        assert!(server.wait_exit(PATIENCE).is_some_and(|status| status.success()));
+        assert!(server.wait_exit(TIMEOUT).is_some_and(|status| status.success()));
         // The harness asks whether the service is there with a request that makes no sense.
         let log = server.stderr();
         let errors = log.lines().filter(|line| line.contains("[ERR]") && !line.contains("Invalid conn request"));

@@ -8,7 +8,7 @@ use crate::streaming::stan::{
     Stan, await_pending, channel_state, channels, sequences, streaming, streaming_on_files, subscription_state, texts,
 };
 use crate::support::disk::{self, Control};
-use crate::support::{PATIENCE, Server, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     registered_clients_go_on_after_a_kill,
@@ -134,7 +134,7 @@ fn members_of_groups_keep_what_they_hold(shards: usize) {
         }
         if !kills {
             server.signal(libc::SIGTERM);
-            assert!(server.wait_exit(PATIENCE).is_some(), "stops");
+            assert!(server.wait_exit(TIMEOUT).is_some(), "stops");
         }
         server.restart_same_port();
         stan.reconnect(&server);
@@ -300,7 +300,7 @@ fn a_successor_waits_for_the_store() {
     let successor = std::thread::scope(|scope| {
         let successor = scope.spawn(|| settings().args(&["-l", &log]).start());
         let waiting = format!("[INF] STREAM: {in_use}, waiting for it to end\n");
-        wait_until("the successor waits", PATIENCE, || {
+        wait_until("the successor waits", TIMEOUT, || {
             fs::read_to_string(&log).is_ok_and(|text| text.contains(&waiting)) || successor.is_finished()
         });
         drop(stuck);
@@ -335,7 +335,7 @@ fn a_recovery_can_be_ended() {
             let read = || fs::read_to_string(&log).unwrap_or_default();
             let finished = std::thread::scope(|scope| {
                 let server = scope.spawn(|| settings().args(&["-l", &log]).start_in_vain());
-                wait_until("recovery begins", PATIENCE, || read().contains("Recovering the state...\n"));
+                wait_until("recovery begins", TIMEOUT, || read().contains("Recovering the state...\n"));
                 let pid = read().trim_start_matches('[').split(']').next().and_then(|pid| pid.parse().ok());
                 // SAFETY: kill has no memory effects; nobody has waited for the process yet.
                 assert_eq!(unsafe { libc::kill(pid.expect("lines begin with it"), signal) }, 0);

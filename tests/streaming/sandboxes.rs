@@ -14,7 +14,7 @@ use crate::harness::{require_right_to_mount, skip};
 use crate::streaming::stan::{Stan, streaming, streaming_on_files};
 use crate::support::sandbox::{ControlGroup, Sandbox};
 use crate::support::seccomp::{self, Answer, IO_URING};
-use crate::support::{PATIENCE, Server, ServerBuilder, require, skip_on_peer};
+use crate::support::{Server, ServerBuilder, TIMEOUT, require, skip_on_peer};
 
 /// What `SystemCallFilter=@system-service ~@privileged ~@resources` leaves out; nats-server's own unit has this line.
 const REFUSED_BY_UNITS: &[libc::c_long] = &[
@@ -209,7 +209,7 @@ fn serves(server: ServerBuilder) -> Option<String> {
         server.await_stderr("Failed to reload server configuration");
     }
     server.signal(libc::SIGTERM);
-    let status = server.wait_exit(PATIENCE).expect("a drained server ends");
+    let status = server.wait_exit(TIMEOUT).expect("a drained server ends");
     assert!(status.success(), "{status}");
     server.is_leat().then(|| server.stderr())
 }

@@ -17,7 +17,7 @@ use crate::streaming::wire::{
     Ack, CloseRequest, ConnectRequest, ConnectResponse, ErrorResponse, MsgProto, Ping, PubAck, PubMsg, Start,
     SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest,
 };
-use crate::support::{Client, Msg, PATIENCE, Server, ServerBuilder, wait_for, wait_until};
+use crate::support::{Client, Msg, Server, ServerBuilder, TIMEOUT, wait_for, wait_until};
 
 /// The cluster id of the servers under test.
 pub(crate) const CLUSTER: &str = "test-cluster";
@@ -75,7 +75,7 @@ pub(crate) fn subscription_state(server: &Server, subscription: &Subscription) -
 
 /// Waits until monitoring shows this many unacknowledged messages for a subscription.
 pub(crate) fn await_pending(server: &Server, subscription: &Subscription, count: u64) {
-    wait_until(&format!("{count} messages are pending on {}", subscription.channel), PATIENCE, || {
+    wait_until(&format!("{count} messages are pending on {}", subscription.channel), TIMEOUT, || {
         subscription_state(server, subscription).is_some_and(|state| state["pending_count"] == count)
     });
 }
@@ -260,7 +260,7 @@ impl Stan {
 
     /// The payload of an answer that must come. No responders is a failure.
     pub(crate) fn answer(&mut self, reply: &str) -> Vec<u8> {
-        let msg = self.await_on(reply, PATIENCE).expect("the service should answer");
+        let msg = self.await_on(reply, TIMEOUT).expect("the service should answer");
         assert!(msg.headers.is_none(), "nobody is there to answer");
         msg.payload
     }
@@ -297,7 +297,7 @@ impl Stan {
     /// Registers while `other`, a client of the same thread, goes on answering its heartbeats.
     pub(crate) fn register_beside(&mut self, other: &mut Stan) -> ConnectResponse {
         let reply = self.ask(&self.discover(), &self.connect_request().encode_to_vec());
-        let answer = wait_for("the registration is answered", PATIENCE, || {
+        let answer = wait_for("the registration is answered", TIMEOUT, || {
             other.serve();
             self.await_on(&reply, GLANCE)
         });
@@ -398,7 +398,7 @@ impl Stan {
     /// The next acknowledgement of a publish.
     pub(crate) fn next_ack(&mut self) -> PubAck {
         let subject = self.acks_subject();
-        let msg = self.await_on(&subject, PATIENCE).expect("the publish should be acknowledged");
+        let msg = self.await_on(&subject, TIMEOUT).expect("the publish should be acknowledged");
         assert!(msg.headers.is_none(), "nobody takes the publish");
         decoded(&msg.payload)
     }
@@ -482,7 +482,7 @@ impl Stan {
 
     /// The next message of a subscription.
     pub(crate) fn next(&mut self, subscription: &Subscription) -> MsgProto {
-        let message = self.next_within(subscription, PATIENCE);
+        let message = self.next_within(subscription, TIMEOUT);
         message.unwrap_or_else(|| panic!("no message comes on {}", subscription.channel))
     }
 

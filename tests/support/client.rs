@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// How long a test waits for something that should happen at once. Generous, since machines that run tests are busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Read at most this much at once.
 const CHUNK: usize = 64 * 1024;
@@ -92,7 +92,7 @@ impl Client {
     /// Takes a connected socket over and reads the INFO.
     pub(crate) fn greeted(stream: TcpStream) -> Client {
         stream.set_nodelay(true).expect("TCP_NODELAY should be settable");
-        stream.set_write_timeout(Some(PATIENCE)).expect("a write timeout should be settable");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a write timeout should be settable");
         let mut client = Client { stream, received: Vec::new(), taken: 0, info: Value::Null, answers_pings: true };
         client.info = client.next_info();
         client
@@ -212,7 +212,7 @@ impl Client {
     pub(crate) fn read_up_to(&mut self, len: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         while bytes.len() < len {
-            match self.frame(PATIENCE) {
+            match self.frame(TIMEOUT) {
                 Ok(frame) => bytes.extend_from_slice(&frame),
                 Err(_) => {
                     self.take_rest(&mut bytes);
@@ -225,7 +225,7 @@ impl Client {
 
     /// Reads everything until the server closes the connection.
     pub(crate) fn read_to_end(&mut self) -> Vec<u8> {
-        self.read_to_end_within(PATIENCE)
+        self.read_to_end_within(TIMEOUT)
             .unwrap_or_else(|before| panic!("the connection stayed open after: {}", show(&before)))
     }
 
@@ -254,7 +254,7 @@ impl Client {
     pub(crate) fn until_pong(&mut self) -> Vec<u8> {
         let mut before = Vec::new();
         loop {
-            match self.frame(PATIENCE) {
+            match self.frame(TIMEOUT) {
                 Ok(frame) if frame == b"PONG\r\n" => return before,
                 Ok(frame) => before.extend_from_slice(&frame),
                 Err(stop) => panic!("{stop:?} instead of a PONG after: {}", show(&before)),
@@ -287,7 +287,7 @@ impl Client {
     pub(crate) fn messages_to_pong(&mut self) -> Vec<Msg> {
         let mut messages = Vec::new();
         loop {
-            match self.frame(PATIENCE) {
+            match self.frame(TIMEOUT) {
                 Ok(frame) if frame == b"PONG\r\n" => return messages,
                 Ok(frame) => messages.push(must_be_msg(&frame)),
                 Err(stop) => panic!("{stop:?} instead of a PONG after {} messages", messages.len()),
@@ -297,7 +297,7 @@ impl Client {
 
     /// The next message; any other frame fails.
     pub(crate) fn next_msg(&mut self) -> Msg {
-        match self.frame(PATIENCE) {
+        match self.frame(TIMEOUT) {
             Ok(frame) => must_be_msg(&frame),
             Err(stop) => panic!("{stop:?} instead of a message"),
         }
@@ -316,7 +316,7 @@ impl Client {
     pub(crate) fn messages_to_end(&mut self) -> Vec<Msg> {
         let mut messages = Vec::new();
         loop {
-            match self.frame(PATIENCE) {
+            match self.frame(TIMEOUT) {
                 Ok(frame) => messages.push(must_be_msg(&frame)),
                 Err(Stop::Closed) => return messages,
                 Err(Stop::Deadline) => panic!("the connection stayed open after {} messages", messages.len()),
@@ -331,7 +331,7 @@ impl Client {
 
     /// The next INFO; any other frame fails.
     pub(crate) fn next_info(&mut self) -> Value {
-        let frame = self.frame(PATIENCE).unwrap_or_else(|stop| panic!("{stop:?} instead of an INFO"));
+        let frame = self.frame(TIMEOUT).unwrap_or_else(|stop| panic!("{stop:?} instead of an INFO"));
         parse_info(&frame).unwrap_or_else(|| panic!("not an INFO: {}", show(&frame)))
     }
 

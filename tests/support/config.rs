@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-use super::{Finished, PATIENCE, Server, ServerBuilder, run, wait_for};
+use super::{Finished, Server, ServerBuilder, TIMEOUT, run, wait_for};
 
 /// A directory with one configuration file.
 pub(crate) struct Config {
@@ -71,7 +71,7 @@ pub(crate) fn reload(server: &Server) -> String {
     let logged: Vec<_> = server.processes().map(|process| (process, process.stderr().len())).collect();
     server.signal(libc::SIGHUP);
     let said = logged.into_iter().map(|(process, before)| {
-        wait_for("the reload is over", PATIENCE, || {
+        wait_for("the reload is over", TIMEOUT, || {
             let said = process.stderr().split_off(before);
             let is_over = said.ends_with('\n') && ENDS.iter().any(|end| said.contains(end));
             is_over.then_some(said)

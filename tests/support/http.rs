@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
 
-use super::client::PATIENCE;
+use super::client::TIMEOUT;
 
 /// The answer to one GET.
 pub(crate) struct HttpReply {
@@ -33,7 +33,7 @@ impl HttpReply {
 /// Fetches `path` (with its query) from the HTTP server at `addr` on a connection of its own.
 pub(crate) fn http_get(addr: SocketAddr, path: &str) -> HttpReply {
     let mut stream = TcpStream::connect(addr).expect("the monitoring port should accept connections");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a read timeout should be settable");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a read timeout should be settable");
     http_get_over(&mut stream, path)
 }
 

@@ -41,7 +41,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-pub(crate) use client::{Client, Msg, PATIENCE, show};
+pub(crate) use client::{Client, Msg, TIMEOUT, show};
 pub(crate) use http::{HttpReply, http_get, http_get_over};
 pub(crate) use server::{Finished, Server, ServerBuilder, leat_command, run, run_with};
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::support::{PATIENCE, Server};
+use crate::support::{Server, TIMEOUT};
 
 /// The time one case may take, the stops and starts of its server included.
 const CASE_LIMIT: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ fn obey(request: &str, server: &mut Server) {
     match request {
         "stop" => {
             server.signal(libc::SIGTERM);
-            assert!(server.wait_exit(PATIENCE).is_some(), "the server should stop at SIGTERM");
+            assert!(server.wait_exit(TIMEOUT).is_some(), "the server should stop at SIGTERM");
         }
         "kill" => server.kill(),
         "start" => server.restart_same_port(),

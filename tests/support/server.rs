@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::client::{Client, PATIENCE};
+use super::client::{Client, TIMEOUT};
 use super::http::{HttpReply, http_get};
 use super::replicated::{self, Proxy};
 use super::sandbox::Sandbox;
@@ -68,7 +68,7 @@ pub(crate) fn run_with(args: &[&str], variables: &[(&str, &str)]) -> Finished {
         .stderr(File::create(&err).expect("the error file should be creatable"))
         .spawn()
         .expect("the server binary should start");
-    let status = wait_exit(&mut child, PATIENCE);
+    let status = wait_exit(&mut child, TIMEOUT);
     if status.is_none() {
         kill(&mut child);
     }
@@ -246,7 +246,7 @@ impl ServerBuilder {
     pub(crate) fn start_in_vain(self) -> Finished {
         let dir = TempDir::new().expect("a temporary directory should be creatable");
         let mut child = self.spawn(dir.path(), "-1", "-1");
-        let status = wait_exit(&mut child, PATIENCE);
+        let status = wait_exit(&mut child, TIMEOUT);
         kill(&mut child);
         let stderr = read_text(&dir.path().join("stderr"));
         let code = status.unwrap_or_else(|| panic!("the server started:\n{stderr}")).code();
@@ -437,7 +437,7 @@ impl Server {
 
     /// Waits until standard error contains `text`.
     pub(crate) fn await_stderr(&self, text: &str) {
-        wait_until(&format!("the log contains {text:?}"), PATIENCE, || self.stderr().contains(text));
+        wait_until(&format!("the log contains {text:?}"), TIMEOUT, || self.stderr().contains(text));
     }
 
     /// This server and its companions.
@@ -459,7 +459,7 @@ impl Server {
     /// The other threads go on working until the one that takes SIGSTOP gets a processor.
     fn await_stopped(&self) {
         let threads = format!("/proc/{}/task", self.pid());
-        wait_until("all threads of the server have stopped", PATIENCE, || {
+        wait_until("all threads of the server have stopped", TIMEOUT, || {
             let threads = std::fs::read_dir(&threads).expect("the server exists").flatten();
             let mut states = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
             // Workers of io_uring are threads too, and do not run by themselves.
@@ -563,7 +563,7 @@ impl Server {
         if !self.is_leat() {
             return 0;
         }
-        let connection = wait_for(&format!("connection {cid} is listed"), PATIENCE, || {
+        let connection = wait_for(&format!("connection {cid} is listed"), TIMEOUT, || {
             self.get_json(&format!("/connz?cid={cid}"))["connections"].get(0).cloned()
         });
         let shard = connection["shard"].as_u64().expect("Leat shows the shard of a connection");
@@ -606,7 +606,7 @@ impl Server {
     fn await_ready(&mut self) {
         let ports_file = self.dir.path().join(self.ports_file());
         let mut ended = None;
-        let ports = wait_for("the server is ready", PATIENCE, || {
+        let ports = wait_for("the server is ready", TIMEOUT, || {
             ended = self.child.try_wait().expect("a child can be waited for");
             if ended.is_some() {
                 return Some(Value::Null);
@@ -627,7 +627,7 @@ impl Server {
     fn await_streaming(&mut self, cluster_id: &str) {
         let mut client = self.requester();
         client.subscribe("_INBOX.ready", "1");
-        wait_until("the streaming service answers", PATIENCE, || {
+        wait_until("the streaming service answers", TIMEOUT, || {
             client.send(format!("PUB _STAN.discover.{cluster_id} _INBOX.ready 0\r\n\r\n"));
             client.next_msg().headers.is_none()
         });

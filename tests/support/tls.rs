@@ -15,7 +15,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, Stream
 use sha2::{Digest as _, Sha256};
 use tempfile::TempDir;
 
-use crate::support::{PATIENCE, Server, ServerBuilder};
+use crate::support::{Server, ServerBuilder, TIMEOUT};
 
 /// An authority, and files with certificates that it has signed: `server`, `client`, and one of a `stranger` to it.
 pub(crate) struct Authority {
@@ -178,8 +178,8 @@ pub(crate) struct TlsStream {
 impl TlsStream {
     /// Makes the handshake on a connected socket.
     pub(crate) fn over(socket: TcpStream, config: &Arc<ClientConfig>) -> io::Result<TlsStream> {
-        socket.set_read_timeout(Some(PATIENCE))?;
-        socket.set_write_timeout(Some(PATIENCE))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         socket.set_nodelay(true)?;
         let name = ServerName::try_from("localhost").expect("a name of a host");
         let session = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
@@ -267,7 +267,7 @@ impl TlsStream {
 
 /// A line of a connection without TLS, without its end.
 pub(crate) fn clear_line(socket: &mut TcpStream) -> io::Result<String> {
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     let (mut line, mut byte) = (Vec::new(), [0]);
     while byte[0] != b'\n' {
         socket.read_exact(&mut byte)?;

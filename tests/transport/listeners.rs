@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::support::config::Config;
 use crate::support::tls::{Authority, TlsStream, clear_line};
 use crate::support::{
-    Client, HttpReply, PATIENCE, Server, http_get, http_get_over, is_peer_tested, require, shard_suite, skip_on_peer,
+    Client, HttpReply, Server, TIMEOUT, http_get, http_get_over, is_peer_tested, require, shard_suite, skip_on_peer,
     wait_until,
 };
 
@@ -199,7 +199,7 @@ fn several_addresses_are_one_server(shards: usize) {
     assert!(said.contains("config reload not supported for also_listen"), "{said}");
     // Who stops listening stops on all of them.
     server.signal(libc::SIGUSR2);
-    wait_until("no address accepts", PATIENCE, || addrs.iter().all(|addr| TcpStream::connect(addr).is_err()));
+    wait_until("no address accepts", TIMEOUT, || addrs.iter().all(|addr| TcpStream::connect(addr).is_err()));
 }
 
 /// What cannot be listened on refuses the start, and so do too many addresses.
@@ -358,7 +358,7 @@ fn broken_proxy_headers_close_the_connection(shards: usize) {
 }
 
 fn expect_reason(server: &Server, cid: u64) {
-    wait_until("the connection is closed", PATIENCE, || {
+    wait_until("the connection is closed", TIMEOUT, || {
         server.get_json(&format!("/connz?state=closed&cid={cid}"))["connections"][0]["reason"] == "Protocol Violation"
     });
 }

@@ -15,7 +15,7 @@ use crate::support::config::Config;
 use crate::support::ocsp::{Answer, Responder, must_staple};
 use crate::support::redirector::redirector;
 use crate::support::tls::TlsStream;
-use crate::support::{PATIENCE, Server, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, skip_on_peer, wait_until};
 use crate::transport::ws::Ws;
 
 const BRIEF: Answer = Answer::Timed { age: 0, lifetime: 3 };
@@ -142,9 +142,9 @@ fn a_revocation_stops_the_server_unless_the_certificate_has_been_replaced() {
     responder.issue("next", |_| ());
     reload(&config, &server, &stapling(&responder, "next", "ocsp { mode: always }"));
     responder.revoke("server");
-    wait_until("it is renewed twice", PATIENCE, || server.stderr().matches("next.pem': good").count() >= 3);
+    wait_until("it is renewed twice", TIMEOUT, || server.stderr().matches("next.pem': good").count() >= 3);
     responder.revoke("next");
-    assert_eq!(server.wait_exit(PATIENCE).and_then(|status| status.code()), Some(1));
+    assert_eq!(server.wait_exit(TIMEOUT).and_then(|status| status.code()), Some(1));
     server.await_stderr("next.pem': revoked");
 }
 
@@ -156,7 +156,7 @@ fn a_revocation_is_stapled_in_the_default_mode() {
     let config = Config::new(&stapling(&responder, "must", ""));
     let server = config.server().start();
     responder.revoke("must");
-    wait_until("the staple is renewed", PATIENCE, || staple(&responder, &server) == "revoked");
+    wait_until("the staple is renewed", TIMEOUT, || staple(&responder, &server) == "revoked");
 }
 
 /// The last response without its status, and signed again.
@@ -216,10 +216,10 @@ fn no_handshake_goes_without_a_current_staple() {
     let server = config.server().start();
     responder.answer(Answer::Held);
     let client = responder.authority.client_config(None);
-    wait_until("the staple has expired", PATIENCE, || TlsStream::first(server.addr(), &client).is_err());
+    wait_until("the staple has expired", TIMEOUT, || TlsStream::first(server.addr(), &client).is_err());
     responder.answer(Answer::SignedBy("ca"));
     responder.release();
-    wait_until("there is a new one", PATIENCE, || staple(&responder, &server) == "good");
+    wait_until("there is a new one", TIMEOUT, || staple(&responder, &server) == "good");
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn clients_wait_for_their_own_response_only() {
     let client = responder.authority.client_config(Some("client"));
     let connect = |_| TlsStream::after_info(server.addr(), &client).expect("the handshake is made").1;
     let waiting: Vec<_> = (0..CROWD).map(connect).map(|stream| thread::spawn(|| stream.login().is_ok())).collect();
-    wait_until("the responder is asked", PATIENCE, || responder.requests() == 1);
+    wait_until("the responder is asked", TIMEOUT, || responder.requests() == 1);
     responder.answer(Answer::SignedBy("ca"));
     assert!(gets_in(&responder, &server, "other"));
     assert!(waiting.iter().all(|client| !client.is_finished()), "nobody is served before the response");

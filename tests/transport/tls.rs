@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::support::tls::{Authority, TlsStream, certificates, clear_line};
-use crate::support::{PATIENCE, Server, ServerBuilder, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     required_tls_begins_after_info,
@@ -50,7 +50,7 @@ fn cid(info: &Value) -> u64 {
 /// The log says what became of a handshake, and `/connz` that the connection was closed for it.
 fn expect_failure(server: &Server, cid: u64, text: &str) {
     server.await_stderr(&format!("cid:{cid} - TLS handshake error: {text}"));
-    wait_until("the connection is closed", PATIENCE, || connection(server, cid)["reason"] == "TLS Handshake Failure");
+    wait_until("the connection is closed", TIMEOUT, || connection(server, cid)["reason"] == "TLS Handshake Failure");
 }
 
 /// INFO comes without TLS and says so, and then everything is inside TLS; whoever does not begin a handshake is closed,
@@ -126,7 +126,7 @@ fn optional_tls_is_chosen_by_the_first_byte(shards: usize) {
     assert_eq!((&plain.info()["tls_available"], &plain.info()["tls_required"]), (&true.into(), &Value::Null));
     plain.subscribe("a", "1");
     let mut late = server.connect();
-    wait_until("the time for a handshake is over", PATIENCE, || {
+    wait_until("the time for a handshake is over", TIMEOUT, || {
         connection(&server, late.cid())["uptime"].as_str().is_some_and(|uptime| uptime != "0s")
     });
     let config = authority.client_config(None);
@@ -152,7 +152,7 @@ fn tls_first_sends_nothing_in_clear(shards: usize) {
     let _client = stream.login().expect("login should succeed");
     assert_eq!(connection(&server, cid(&info))["tls_first"], true);
     let mut silent = TcpStream::connect(server.addr()).expect("the port accepts");
-    wait_until("both are counted", PATIENCE, || server.get_json("/varz")["connections"] == 2);
+    wait_until("both are counted", TIMEOUT, || server.get_json("/varz")["connections"] == 2);
     // One too many is told so without TLS, and a connection without its handshake counts.
     let mut third = TcpStream::connect(server.addr()).expect("the port accepts");
     assert_eq!(clear_line(&mut third).expect("a word"), "-ERR 'maximum connections exceeded'");
@@ -353,7 +353,7 @@ fn a_slow_consumer_inside_tls_is_cut_off(shards: usize) {
     let (_, stream) = TlsStream::after_info(server.addr(), &config).expect("the handshake should succeed");
     let mut publisher = stream.login().expect("login should succeed");
     let message = [format!("PUB x {}\r\n", 512 << 10).into_bytes(), vec![b'x'; 512 << 10], b"\r\n".to_vec()].concat();
-    wait_until("the slow consumer is cut off", PATIENCE, || {
+    wait_until("the slow consumer is cut off", TIMEOUT, || {
         publisher.send(&message).expect("the publisher is not");
         connection(&server, cid(&parsed(&info)))["reason"] == "Slow Consumer (Pending Bytes)"
     });
@@ -382,7 +382,7 @@ fn halves_of_connections(shards: usize) {
     let client = stream.login().expect("login should succeed");
     client.socket().write_all(&[0x17, 3, 3, 0, 100, 1, 2, 3]).expect("the server takes bytes");
     client.socket().shutdown(Shutdown::Write).expect("an open connection should be shut down");
-    wait_until("the connection is closed", PATIENCE, || connection(&server, cid(&parsed(&info)))["stop"].is_string());
+    wait_until("the connection is closed", TIMEOUT, || connection(&server, cid(&parsed(&info)))["stop"].is_string());
 }
 
 const THROTTLED: &str = "-ERR 'Connection throttling is active. Please try again later.'";
@@ -436,7 +436,7 @@ fn handshakes_are_limited(shards: usize) {
         assert_eq!(reasons.filter(|reason| *reason == "Maximum Connections Exceeded").count(), 2, "{closed}");
         // The next second has room again, and the log has told of those who had none.
         server.await_stderr("[WRN] Rejected 2 connections due to TLS rate limiting");
-        wait_until("a handshake may begin", PATIENCE, || connect(&server).is_ok());
+        wait_until("a handshake may begin", TIMEOUT, || connect(&server).is_ok());
     }
 }
 
@@ -627,6 +627,6 @@ fn a_stop_does_not_wait_for_handshakes() {
     let mut socket = TcpStream::connect(server.addr()).expect("the port accepts");
     clear_line(&mut socket).expect("INFO should come without TLS");
     server.signal(libc::SIGTERM);
-    assert!(server.wait_exit(PATIENCE).is_some_and(|status| status.success()), "the server should stop at SIGTERM");
+    assert!(server.wait_exit(TIMEOUT).is_some_and(|status| status.success()), "the server should stop at SIGTERM");
     expect_end(&mut socket);
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use crate::support::tls::{Authority, TlsStream};
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 use crate::transport::ws::{BINARY, CLOSE, CONNECT, PING, PONG, UPGRADE, Ws, builder, deflated_frame, frame, plain};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
@@ -153,7 +153,7 @@ fn the_end_says_why(shards: usize) {
     let mut last = joe();
     server.signal(libc::SIGTERM);
     last.expect_close(1001, "Server Shutdown");
-    assert!(server.wait_exit(PATIENCE).is_some(), "the server should stop at SIGTERM");
+    assert!(server.wait_exit(TIMEOUT).is_some(), "the server should stop at SIGTERM");
 }
 
 /// Large messages go both ways unchanged, however slowly they are read, with pings between them.
@@ -212,7 +212,7 @@ fn inside_tls(shards: usize) {
     server.await_stderr("Reloaded");
     if server.is_leat() {
         // The reference keeps the old one here.
-        wait_until("the new certificate is shown", PATIENCE, || connect().0 != before);
+        wait_until("the new certificate is shown", TIMEOUT, || connect().0 != before);
     }
     let mut clear = TcpStream::connect(server.websocket_addr()).expect("the port accepts");
     clear.write_all(format!("{UPGRADE}\r\n").as_bytes()).expect("the server reads");
@@ -224,7 +224,7 @@ fn inside_tls(shards: usize) {
 /// Sends a request and reads the answer to its end.
 fn answer(server: &Server, request: &str) -> String {
     let mut stream = TcpStream::connect(server.websocket_addr()).expect("the port accepts");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a read timeout should be settable");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a read timeout should be settable");
     // A server that has seen enough may close before it has read everything.
     let _ = stream.write_all(request.as_bytes());
     let mut text = Vec::new();
@@ -264,7 +264,7 @@ fn requests_that_are_refused() {
         assert!(answer(&server, &endless).starts_with("HTTP/1.1 431 "));
         let start = Instant::now();
         assert_eq!(answer(&server, "GET / HTTP/1.1\r\nHost: x\r\n"), "", "silence ends the connection");
-        assert!(start.elapsed() < PATIENCE);
+        assert!(start.elapsed() < TIMEOUT);
     }
     Ws::client(&server);
 }

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
 use crate::support::tls::Authority;
-use crate::support::{PATIENCE, Server, ServerBuilder};
+use crate::support::{Server, ServerBuilder, TIMEOUT};
 
 pub(crate) const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
                        Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n";
@@ -95,7 +95,7 @@ impl Ws<TcpStream> {
     pub(crate) fn connect(server: &Server, more: &str) -> (String, Ws<TcpStream>) {
         let stream = TcpStream::connect(server.websocket_addr()).expect("the port accepts");
         stream.set_nodelay(true).expect("TCP_NODELAY should be settable");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a read timeout should be settable");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a read timeout should be settable");
         Ws::over(stream, more)
     }
 

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// How long a server may be unavailable. An election of nats-server takes up to 20 seconds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the first attempt waits for an answer. Each further one waits twice as long, for a slow link.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(20);
@@ -72,7 +72,7 @@ pub(super) async fn retry<T>(mut attempt: impl AsyncFnMut(Duration) -> Result<T>
     loop {
         let attempted = Instant::now();
         match attempt(timeout).await {
-            Err(Error { cause: Cause::NoResponders | Cause::Unavailable, .. }) if begun.elapsed() < PATIENCE => {}
+            Err(Error { cause: Cause::NoResponders | Cause::Unavailable, .. }) if begun.elapsed() < RETRY_TIMEOUT => {}
             outcome => return outcome,
         }
         if attempted.elapsed() >= timeout {

@@ -22,7 +22,7 @@ use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 
 const PREFIX: &str = "LEAT_MIGRATE_";
 const POLL: Duration = Duration::from_millis(10);
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ConsumerInfo {
     pub(super) fn is_holder(&self) -> bool {
@@ -47,7 +47,7 @@ pub(super) fn add(archive: &mut Archive, plan: &StreamPlan, keep: Duration) {
 
 /// Deletes the holders for a stream that is switched, once it has reached the streams that it copies.
 pub(super) async fn release(target: &Client, copy: &StreamConfig) -> Result<()> {
-    let (holder, deadline) = (name_for(&copy.name), Instant::now() + PATIENCE);
+    let (holder, deadline) = (name_for(&copy.name), Instant::now() + RETRY_TIMEOUT);
     for origin in local_origins(copy) {
         if !target.has_consumer(origin, &holder).await? {
             continue;

@@ -31,7 +31,7 @@ const TAIL: u64 = 256;
 const SILENCE: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(50);
 /// nats-server takes ten seconds to notice that the consumer of a source is gone.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The positions of the sources of a stream whose consumers are paused. Those that Leat finds by itself are left out.
 pub(super) async fn positions(origin: &Client, name: &str) -> Result<Positions> {
@@ -68,7 +68,7 @@ pub(super) async fn positions(origin: &Client, name: &str) -> Result<Positions> 
         });
         match open.first() {
             None => {}
-            Some(_) if watched < PATIENCE => sleep(POLL).await,
+            Some(_) if watched < RETRY_TIMEOUT => sleep(POLL).await,
             Some((source, _)) if config.retention != RetentionPolicy::Limits => {
                 let remedy =
                     if may_wait { "let its workers make room" } else { "let it catch up, or remove that source" };

@@ -3,7 +3,7 @@
 //! An event is formatted on the thread it happens on and queued for the logger thread, the only one that writes. The
 //! queue holds at most [`queue::QUEUE_LINES`] lines and about [`queue::QUEUE_BYTES`] bytes. **When it is full the line
 //! is dropped**; nobody waits, and a later line states how many are missing. Only the control thread's
-//! [`Logging::flush`], [`Logging::reopen`] and [`Logging::change`] wait, and not longer than [`CONTROL_PATIENCE`].
+//! [`Logging::flush`], [`Logging::reopen`] and [`Logging::change`] wait, and not longer than [`CONTROL_TIMEOUT`].
 //!
 //! Levels: INF, WRN, ERR and FTL are always written, DBG and TRC on demand. A fatal event is an error with target
 //! [`FATAL`]: `tracing::error!(target: logging::FATAL, "…")`. Code on a hot path asks [`trace_enabled`]
@@ -38,7 +38,7 @@ use thread::LogThread;
 pub(crate) const FATAL: &str = "fatal";
 
 /// How long the control thread waits for the logger thread before it goes on without it.
-pub(crate) const CONTROL_PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
 static TRACE: AtomicBool = AtomicBool::new(false);
 static TRACES_HEADERS_ONLY: AtomicBool = AtomicBool::new(false);

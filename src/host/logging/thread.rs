@@ -10,7 +10,7 @@ use crossbeam_channel::{Receiver, bounded};
 use super::format::{Level, Style};
 use super::output::{Output, Rotation};
 use super::queue::{Item, QUEUE_LINES, Queue};
-use super::{CONTROL_PATIENCE, LogError};
+use super::{CONTROL_TIMEOUT, LogError};
 
 /// The control thread's handle on the logger thread, which ends with the process.
 #[derive(Debug)]
@@ -42,13 +42,13 @@ impl LogThread {
     }
 
     fn ask(&self, item: Item) {
-        if self.queue.sender().send_timeout(item, CONTROL_PATIENCE).is_err() {
+        if self.queue.sender().send_timeout(item, CONTROL_TIMEOUT).is_err() {
             self.queue.count_dropped(1);
         }
     }
 
     pub(super) fn flush(&self) -> bool {
-        let deadline = Instant::now() + CONTROL_PATIENCE;
+        let deadline = Instant::now() + CONTROL_TIMEOUT;
         let (done, written) = bounded(1);
         self.queue.sender().send_deadline(Item::Flush(done), deadline).is_ok()
             && written.recv_deadline(deadline).is_ok()
@@ -98,7 +98,7 @@ impl Writer {
             Item::Flush(done) => {
                 self.write_batch();
                 self.report_dropped();
-                // The control thread may have lost patience and gone.
+                // The control thread may have timed out and gone.
                 let _ = done.try_send(());
             }
         }

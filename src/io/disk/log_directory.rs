@@ -16,7 +16,7 @@ use super::in_place::{Overwrites, stay_in_place};
 use super::layout::{NOTE, PROBE, file_of, index_named, index_of, log_named, slot_named};
 use super::regular_file;
 use super::regular_file::{NoFile, flush_directory};
-use crate::host::patience;
+use crate::host::predecessor;
 use crate::storage::log::aligned::AlignedBuf;
 use crate::storage::log::recovery::Files;
 use crate::storage::log::request::DiskFault;
@@ -303,7 +303,7 @@ impl DiskFault {
     }
 }
 
-/// What recovery reads from. When the process is to end ([`patience::lose`]), nothing can be read any more: recovery
+/// What recovery reads from. When the process is to end ([`predecessor::cancel`]), nothing can be read any more: recovery
 /// comes to its end without having written anything, and what it has found is worth nothing.
 #[derive(Debug)]
 pub struct LogReader<'a> {
@@ -320,7 +320,7 @@ impl<'a> LogReader<'a> {
     }
 
     fn file(&mut self, slot: Slot) -> io::Result<&File> {
-        if patience::is_lost() {
+        if predecessor::is_cancelled() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let file = match self.open.take() {

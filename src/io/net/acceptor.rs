@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn all_addresses_are_served() {
         let addresses = ["127.0.0.1:0", "[::1]:0"].map(|text| text.parse().unwrap());
-        let listeners = listen::bind_patiently(&addresses, 1, Duration::from_secs(1)).unwrap().remove(0);
+        let listeners = listen::bind_with_retries(&addresses, 1, Duration::from_secs(1)).unwrap().remove(0);
         let addresses = listen::addresses(&listeners).unwrap();
         let mut acceptor = Acceptor::new(listeners).unwrap();
         let clients: Vec<_> = (0..4).map(|n| TcpStream::connect(addresses[n / 2]).unwrap()).collect();

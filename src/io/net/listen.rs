@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::time::Duration;
 
-use crate::host::patience::tried_while;
+use crate::host::predecessor::tried_while;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// Connections that the kernel queues per listener until they are accepted.
@@ -32,16 +32,16 @@ fn first_of_each_family(addresses: impl Iterator<Item = SocketAddr> + Clone) -> 
 }
 
 /// For each of `count` shards a listening socket on each of the addresses, all with the same port. Tried again for
-/// `patience` while an address is in use: whoever has it may be about to leave.
+/// `timeout` while an address is in use: whoever has it may be about to leave.
 ///
 /// # Errors
 /// When an address cannot be had. The machine may lack the second one's family.
-pub(crate) fn bind_patiently(
+pub(crate) fn bind_with_retries(
     addresses: &[SocketAddr],
     count: usize,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<Vec<Vec<TcpListener>>> {
-    tried_while(patience, |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse, || bind_all(addresses, count))
+    tried_while(timeout, |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse, || bind_all(addresses, count))
 }
 
 fn bind_all(addresses: &[SocketAddr], count: usize) -> io::Result<Vec<Vec<TcpListener>>> {
@@ -119,7 +119,7 @@ mod tests {
         let found = ["[::1]:0", "127.0.0.1:0", "[::2]:0", "127.0.0.2:0"].map(|text| text.parse().unwrap());
         let chosen = first_of_each_family(found.into_iter());
         assert_eq!(chosen, [found[1], found[0]]);
-        let shards = bind_patiently(&chosen, 2, Duration::from_secs(1)).unwrap();
+        let shards = bind_with_retries(&chosen, 2, Duration::from_secs(1)).unwrap();
         let [first, second] = addresses(&shards[0]).unwrap()[..] else { panic!("two addresses: {shards:?}") };
         assert_eq!((first.ip(), second.ip(), first.port()), (found[1].ip(), found[0].ip(), second.port()));
         assert_eq!(addresses(&shards[1]).unwrap(), [first, second]);
@@ -132,8 +132,8 @@ mod tests {
     #[test]
     fn a_family_that_is_not_there() {
         let [here, nowhere] = ["127.0.0.1:0", "[2001:db8::1]:0"].map(|text| text.parse().unwrap());
-        assert_eq!(bind_patiently(&[here, nowhere], 1, Duration::from_secs(1)).unwrap()[0].len(), 1);
-        let refused = bind_patiently(&[nowhere], 1, Duration::from_secs(1)).unwrap_err();
+        assert_eq!(bind_with_retries(&[here, nowhere], 1, Duration::from_secs(1)).unwrap()[0].len(), 1);
+        let refused = bind_with_retries(&[nowhere], 1, Duration::from_secs(1)).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrNotAvailable);
     }
 }

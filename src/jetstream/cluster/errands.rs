@@ -149,13 +149,13 @@ impl Errands {
 
     /// `unconfirmed` are the servers that may still have the stream, if it is deleted.
     pub(super) fn begin(&mut self, desk: &mut Desk<'_>, peers: &Peers, errand: Errand, unconfirmed: Vec<ServerId>) {
-        let patience = match errand.purpose {
+        let timeout = match errand.purpose {
             Purpose::Delete(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
             _ => CHANGE_NS,
         };
         self.last_ticket += 1;
-        let (ticket, deadline, record) = (self.last_ticket, desk.now.tick() + patience, errand.record.clone());
+        let (ticket, deadline, record) = (self.last_ticket, desk.now.tick() + timeout, errand.record.clone());
         self.by_stream.insert((errand.number, ticket));
         self.deadlines.insert((deadline, ticket));
         let awaited: Vec<_> = unconfirmed.into_iter().filter(|server| peers.is_online(*server)).collect();

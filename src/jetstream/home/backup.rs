@@ -41,7 +41,7 @@ const SLICE: usize = 1024;
 const LISTENER_NS: i64 = 2_000_000_000;
 const LOOK_NS: i64 = 5_000_000;
 /// How long a client may take to acknowledge something.
-const PATIENCE_NS: i64 = 5_000_000_000;
+const TIMEOUT_NS: i64 = 5_000_000_000;
 
 /// The streams of one log that are on their way to clients, each under a random number.
 #[derive(Debug, Default)]
@@ -241,7 +241,7 @@ impl Home {
 
 impl Backups {
     fn begin(&mut self, timers: &mut Timers, number: u32, backup: Backup) {
-        timers.insert((backup.heard_at + PATIENCE_NS, Timer::Backup(number)));
+        timers.insert((backup.heard_at + TIMEOUT_NS, Timer::Backup(number)));
         timers.insert((backup.heard_at, Timer::Listener(number)));
         self.by_number.insert(number, Box::new(backup));
         self.unheard.push(number);
@@ -347,9 +347,9 @@ impl Backups {
     /// Gives up if the client has not been heard of for too long.
     pub(super) fn check(&mut self, context: &mut Context<'_>, timers: &mut Timers, number: u32) {
         let Some(backup) = self.by_number.get(&number) else { return };
-        let due = backup.heard_at + PATIENCE_NS;
+        let due = backup.heard_at + TIMEOUT_NS;
         if due > context.now.tick() || backup.sent == backup.acknowledged {
-            let next = due.max(context.now.tick() + PATIENCE_NS / 5);
+            let next = due.max(context.now.tick() + TIMEOUT_NS / 5);
             timers.insert((next, Timer::Backup(number)));
         } else {
             self.end(context, number, "408 No Flow Response");

@@ -173,8 +173,8 @@ fn untaken_answers_are_bounded() {
         stream.write_all(b"GET /connz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
         stream
     };
-    let began = |stream: &TcpStream, patience| {
-        stream.set_read_timeout(Some(patience)).unwrap();
+    let began = |stream: &TcpStream, timeout| {
+        stream.set_read_timeout(Some(timeout)).unwrap();
         stream.peek(&mut [0]).is_ok()
     };
     let first = ask();

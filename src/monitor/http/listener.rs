@@ -24,7 +24,7 @@ use crate::wire::tls::Current;
 /// Open HTTP connections.
 pub(crate) const CONNECTIONS_MAX: usize = 1024;
 
-/// Silence between two requests, and a stalled reader's patience.
+/// Silence between two requests, and a stalled reader's timeout.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 
 /// From the first byte of a request to the first byte of its answer.

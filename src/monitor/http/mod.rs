@@ -54,7 +54,7 @@ const ANSWERS_KIB_MAX: u32 = if cfg!(test) { 16 << 10 } else { 64 << 10 };
 const ANSWER_KIB_MAX: u32 = ANSWERS_KIB_MAX / 8 * 7;
 
 /// How long requests in progress may take once the server is to stop.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A path, and the page that a query means there. The error is the text of the 400 answer.
 type Endpoint = (&'static str, fn(&Query) -> Result<Page, String>);
@@ -151,7 +151,7 @@ fn run(runtime: Runtime, listener: BoundedListener, router: Router, mut stopped:
         let server = tokio::spawn(server.into_future());
         let _ = (&mut stopped).await;
         drop(finish);
-        let _ = timeout(STOP_PATIENCE, server).await;
+        let _ = timeout(STOP_TIMEOUT, server).await;
     });
     // A question that a shard never answers must not hold up the exit.
     runtime.shutdown_background();

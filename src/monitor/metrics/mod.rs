@@ -68,7 +68,7 @@ impl Params {
 /// Makes the answer. It waits for the shards.
 pub(super) fn scrape(sampler: &Sampler, params: Params) -> Result<Made, Unmade> {
     let vitals = sampler.vitals();
-    // Waiting for a silent core several times would outlast the patience of Prometheus.
+    // Waiting for a silent core several times would outlast the timeout of Prometheus.
     let is_complete = vitals.is_complete();
     let scrape = Scrape {
         params,

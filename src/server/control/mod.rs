@@ -34,8 +34,8 @@ use crate::base::clock::Moment;
 use crate::base::version;
 use crate::config::{Options, host_and_port};
 use crate::host::logging::{FATAL, Logging};
-use crate::host::patience::{self, UNTIL_DRAINED};
 use crate::host::ports::{self, Ports, PortsFile};
+use crate::host::predecessor::{self, UNTIL_DRAINED};
 use crate::host::{self, Prepared, Problem};
 use crate::io::disk::log_directory::space_for_store;
 use crate::io::net::listen;
@@ -83,7 +83,7 @@ pub(crate) fn run(
     let (sender, events) = bounded(EVENTS_QUEUED);
     let outcome = match start(options, prepared, warnings, plan_import, sender, events.clone()) {
         Ok(running) => running.wait(logging, read_again, plan_import),
-        Err(reason) if patience::is_lost() => {
+        Err(reason) if predecessor::is_cancelled() => {
             // The signal has been announced, and may still be on its way.
             if let Some(event) = events.iter().find(|event| event.is_last()) {
                 tracing::info!("Trapped {:?} signal", event.signal_name());
@@ -113,7 +113,7 @@ fn start(
     // The control thread may be waiting for a predecessor, and shall not when the server is to end.
     let announce = |event: ControlEvent| {
         if event.is_last() {
-            patience::lose()
+            predecessor::cancel()
         }
     };
     signals::watch(sender, announce).map_err(|error| format!("Error setting up signals: {error}"))?;
@@ -294,7 +294,7 @@ impl Monitoring {
         let (host, port) = (options.http_host(), port.bind_number());
         let bound = listen::resolve(host, port).and_then(|addresses| {
             let listeners =
-                listen::bind_patiently(&addresses, 1, UNTIL_DRAINED)?.pop().ok_or(io::ErrorKind::NotFound)?;
+                listen::bind_with_retries(&addresses, 1, UNTIL_DRAINED)?.pop().ok_or(io::ErrorKind::NotFound)?;
             let listens_on = listen::addresses(&listeners)?;
             Ok((listeners, listens_on))
         });
@@ -356,7 +356,7 @@ impl Running {
                 Ok(Some(event)) => event,
                 Ok(None) => break,
                 // The signal that has ended the takeover is on its way.
-                Err(_) if patience::is_lost() => continue,
+                Err(_) if predecessor::is_cancelled() => continue,
                 Err(error) => {
                     outcome = Err(error);
                     break;

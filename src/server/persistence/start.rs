@@ -12,7 +12,7 @@ use super::service::Persistence;
 use crate::base::clock::Clock;
 use crate::config::streaming::StoreType;
 use crate::config::{self, Secret};
-use crate::host::{self, Problem, patience};
+use crate::host::{self, Problem, predecessor};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::in_place::Overwrites;
 use crate::io::disk::layout::IMPORTED;
@@ -172,7 +172,7 @@ pub(crate) fn start(
             let of_store = with_allowed_sizes(of_store)?;
             let waiting = |why: &Unusable| tracing::info!("{label}: {why}, waiting for it to end");
             let keys = protocols.keys()?;
-            let mut directory = StoreDirectory::open_patiently(&path, shards, data_dirs, &keys, waiting)
+            let mut directory = StoreDirectory::open_with_retries(&path, shards, data_dirs, &keys, waiting)
                 .map_err(CannotStart::Directory)?;
             // The cores of an import say nothing of the server that will use the store.
             if protocols.jetstream.is_none_or(|options| !options.is_importing) {
@@ -352,7 +352,7 @@ fn in_files(
     let open = |log: LogId, place: &LogDirectory, free_space: Arc<FreeSpace>| {
         let mut reader = LogReader::new(place);
         let opened = Store::open(&mut reader, now, log, directory.id(), of_store);
-        if patience::is_lost() {
+        if predecessor::is_cancelled() {
             // Part of the log may not have been read.
             return Err(CannotStart::Ending);
         }

@@ -124,7 +124,7 @@ impl World {
         let info = self.copy.info(self.now);
         assert!(info.error.is_some() && info.active >= length - 1, "{info:?} in an outage");
         let round_trips = if self.oldest == Generation::Nats215 { 4 } else { 8 };
-        // A creation that takes longer than the wait for a probe is repeated, with more patience.
+        // A creation that takes longer than the wait for a probe is repeated, with a longer timeout.
         let repeats = if self.origin.creation_time > 5 * MILLISECOND { 3 } else { 1 };
         let work = repeats * round_trips * (2 * self.link.delay + self.origin.creation_time) + self.copy.flush_time;
         self.run(SECOND + work);

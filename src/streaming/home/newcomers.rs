@@ -10,7 +10,7 @@ use crate::shard::service::Interest;
 use crate::storage::consumer::Presence;
 
 /// After this time a subscription gets its messages whether or not anybody listens.
-const PATIENCE_NS: i64 = 2_000_000_000;
+const TIMEOUT_NS: i64 = 2_000_000_000;
 
 #[derive(Debug)]
 pub(super) struct Newcomer {
@@ -22,7 +22,7 @@ pub(super) struct Newcomer {
 impl Newcomer {
     pub(super) fn new(context: &mut HomeContext<'_>, number: u64, inbox: &str) -> Self {
         context.out.watch(AccountNo::DEFAULT, inbox.as_bytes());
-        Self { number, inbox: inbox.as_bytes().into(), until: context.now.tick() + PATIENCE_NS }
+        Self { number, inbox: inbox.as_bytes().into(), until: context.now.tick() + TIMEOUT_NS }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::log_in;
 use crate::support::config::Config;
-use crate::support::{Client, PATIENCE, shard_suite, skip_on_peer, wait_until};
+use crate::support::{Client, TIMEOUT, shard_suite, skip_on_peer, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => { a_login_takes_no_longer_than_it_may });
 
@@ -43,7 +43,7 @@ fn clients_that_have_left_delay_nobody() {
     let judged = server.stderr().matches("authentication error").count();
     assert!(judged < LEFT / 2, "{judged} of {LEFT} came first");
     // What they have sent before they left counts all the same.
-    wait_until("all are judged", 4 * PATIENCE, || server.stderr().matches("authentication error").count() == LEFT);
+    wait_until("all are judged", 4 * TIMEOUT, || server.stderr().matches("authentication error").count() == LEFT);
 }
 
 /// A storm of hashed logins does not keep the conversations of others waiting.

@@ -22,7 +22,7 @@ use super::scripts::ending;
 use super::{server, two_accounts};
 use crate::clients::async_client::{await_event, watched};
 use crate::clients::rust::in_runtime;
-use crate::support::{PATIENCE, Server, shard_suite};
+use crate::support::{Server, TIMEOUT, shard_suite};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     streams_are_managed,
@@ -59,7 +59,7 @@ async fn jetstream(server: &Server) -> Context {
 
 fn context(client: async_nats::Client) -> Context {
     let mut context = async_nats::jetstream::new(client);
-    context.set_timeout(PATIENCE);
+    context.set_timeout(TIMEOUT);
     context
 }
 
@@ -96,7 +96,7 @@ async fn consumer(stream: &Stream, name: &str, config: pull::Config) -> Consumer
 async fn taken(consumer: &Consumer<pull::Config>, count: usize) -> Vec<Message> {
     let mut messages = Vec::new();
     while messages.len() < count {
-        let request = consumer.fetch().max_messages(count - messages.len()).expires(PATIENCE);
+        let request = consumer.fetch().max_messages(count - messages.len()).expires(TIMEOUT);
         let batch = request.messages().await.expect("a request is sent");
         messages.extend(batch.try_collect::<Vec<_>>().await.expect("messages come"));
     }
@@ -110,7 +110,7 @@ async fn some<T, E: std::fmt::Debug>(
 ) -> Vec<T> {
     let mut found = Vec::new();
     while found.len() < count {
-        let item = tokio::time::timeout(PATIENCE, items.next()).await.expect("more should come in time");
+        let item = tokio::time::timeout(TIMEOUT, items.next()).await.expect("more should come in time");
         found.push(item.expect("the stream goes on").expect("no error comes"));
     }
     found
@@ -133,7 +133,7 @@ async fn messages_of(stream: &Stream) -> u64 {
 }
 
 async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while !condition().await {
         assert!(tokio::time::Instant::now() < deadline, "waited in vain until {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -459,7 +459,7 @@ fn work_resumes_after_a_restart(shards: usize) {
             "kill" => server.kill(),
             _ => {
                 server.signal(libc::SIGTERM);
-                assert!(server.wait_exit(PATIENCE).is_some(), "the server should stop at SIGTERM");
+                assert!(server.wait_exit(TIMEOUT).is_some(), "the server should stop at SIGTERM");
             }
         }
         await_event(&mut events, &Event::Disconnected).await;
@@ -473,7 +473,7 @@ fn work_resumes_after_a_restart(shards: usize) {
             let mut seen = BTreeSet::new();
             while !seen.is_superset(&BTreeSet::from([7, 8, 9, 10, 11])) {
                 // The client tells that heartbeats were missing, and goes on.
-                let next = tokio::time::timeout(PATIENCE, messages.next()).await.expect("more should come in time");
+                let next = tokio::time::timeout(TIMEOUT, messages.next()).await.expect("more should come in time");
                 let Some(Ok(message)) = next else { continue };
                 // What had come before the end of the server is known to neither of them any more.
                 if message.double_ack().await.is_ok() {
@@ -487,7 +487,7 @@ fn work_resumes_after_a_restart(shards: usize) {
 /// Values are made, changed where nobody else has, deleted and purged; old ones are kept as far as wanted.
 fn key_value_stores_keep_revisions(shards: usize) {
     played(shards, async |js, own| {
-        let config = kv::Config { bucket: own.to_owned(), history: 5, max_age: PATIENCE, ..Default::default() };
+        let config = kv::Config { bucket: own.to_owned(), history: 5, max_age: TIMEOUT, ..Default::default() };
         let bucket = js.create_key_value(config).await.expect("a bucket is made");
         assert_eq!(bucket.create("sky", "blue".into()).await.expect("a key can be made"), 1);
         let twice = bucket.create("sky", "grey".into()).await.expect_err("a key is made once");
@@ -512,7 +512,7 @@ fn key_value_stores_keep_revisions(shards: usize) {
         let keys = bucket.keys().await.expect("keys can be listed").try_collect::<Vec<_>>().await;
         assert_eq!(keys.expect("keys come"), ["sea"]);
         let status = bucket.status().await.expect("a bucket is described");
-        assert_eq!((status.bucket(), status.history(), status.max_age()), (own, 5, PATIENCE));
+        assert_eq!((status.bucket(), status.history(), status.max_age()), (own, 5, TIMEOUT));
         js.delete_key_value(own).await.expect("a bucket can be deleted");
         assert!(js.get_key_value(own).await.is_err(), "it is gone");
     });

@@ -15,7 +15,7 @@ use crate::cluster::resolvers::Realm;
 use crate::cluster::sites::{Site, cluster, in_each_role, talk, tls};
 use crate::support::cluster::Caller;
 use crate::support::tls::{Authority, TlsStream};
-use crate::support::{Client, PATIENCE, Server, jwt, side_by_side, wait_until};
+use crate::support::{Client, Server, TIMEOUT, jwt, side_by_side, wait_until};
 
 const REFUSED: &str = "-ERR 'Authorization Violation'\r\n";
 
@@ -91,7 +91,7 @@ fn requests_and_their_outcomes_are_those_of_the_reference() {
             // A configured user with its password is asked about too.
             knock(server, json!({"user": "other", "pass": "x"})).expect_then_close(REFUSED);
             let reason = "Auth callout service returned an error: no such user";
-            wait_until("the callout account is told why", PATIENCE, || watcher.next_msg().text().contains(reason));
+            wait_until("the callout account is told why", TIMEOUT, || watcher.next_msg().text().contains(reason));
             server.await_stderr(reason);
             for fresh in ["/exp", "/iat", "/jti", "/iss", "/nats/user_nkey", "/nats/server_id/id"] {
                 assert!(!request.pointer_mut(fresh).expect(fresh).take().is_null());

@@ -9,7 +9,7 @@ use nkeys::{KeyPair, XKey};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::support::{PATIENCE, Server, jwt};
+use crate::support::{Server, TIMEOUT, jwt};
 
 /// Answers until it is dropped.
 pub(crate) struct Service {
@@ -66,7 +66,7 @@ impl Service {
 
     /// The claims of the oldest request that this has not given yet.
     pub(crate) fn next_request(&self) -> Value {
-        self.requests.recv_timeout(PATIENCE).expect("the service gets a request")
+        self.requests.recv_timeout(TIMEOUT).expect("the service gets a request")
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// A source of `O` under a prefix that nobody answers. It never joins, so removed sources stay retired.
 fn unreachable() -> Value {
@@ -192,7 +192,7 @@ fn a_copy_in_memory_goes_on_when_its_account_is_served_again() {
     for seq in 1..=2 {
         assert_eq!(api.ask("O", "")["seq"], seq);
         let has_it = || api.expect("STREAM.INFO.C", &Value::Null)["sources"][0]["seq"] == seq;
-        wait_until("the message is copied", PATIENCE, has_it);
+        wait_until("the message is copied", TIMEOUT, has_it);
         assert_eq!(api.expect("STREAM.PURGE.C", &Value::Null)["purged"], 1);
         for jetstream in ["disabled", "enabled"] {
             assert!(config.reload(&server, &text(jetstream)).contains("Reloaded"));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cluster::network::{Flow, Network};
-use crate::support::{PATIENCE, free_port, wait_until};
+use crate::support::{TIMEOUT, free_port, wait_until};
 
 #[test]
 fn leafnodes_with_equal_stream_names_each_get_everything() {
@@ -53,7 +53,7 @@ fn a_replicated_work_queue_is_copied() {
     let mut leaf = Site::leaf(Leat(1), "copier", port, "", "");
     // A cluster answers nothing during an election.
     let config = json!({"name": "Q", "subjects": ["Q.>"], "retention": "workqueue", "num_replicas": 2}).to_string();
-    wait_until("the stream has a leader", 4 * PATIENCE, || {
+    wait_until("the stream has a leader", 4 * TIMEOUT, || {
         let (mut client, inbox) = (hub.server.client(), format!("inbox.{}", fastrand::u64(..)));
         client.send(format!("SUB {inbox} 1\r\nPUB $JS.API.STREAM.CREATE.Q {inbox} {}\r\n{config}\r\n", config.len()));
         client.next_msg_within(Duration::from_secs(2)).is_some_and(|answer| answer.text().contains("\"leader\""))

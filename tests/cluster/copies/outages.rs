@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::cluster::network::Flow;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// The hub collects, and ends while messages are under way and the link is down.
 fn the_copier_restarts(way: Way) {
@@ -66,7 +66,7 @@ fn a_last_message_that_is_lost_on_the_link_is_missed() {
             assert_eq!(pair.origin.api.ask(&format!("{name}.2"), &"x".repeat(BYTES as usize))["seq"], 2);
         }
         let all = BYTES * streams.names().count() as u64;
-        wait_until("the messages are lost", PATIENCE, || pair.network.lost_bytes() >= all);
+        wait_until("the messages are lost", TIMEOUT, || pair.network.lost_bytes() >= all);
         pair.disconnect();
         pair.reconnect();
         streams.await_copied(&mut pair, 2);

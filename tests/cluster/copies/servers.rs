@@ -11,10 +11,10 @@ use crate::cluster::nodes::{Kind, Node, reference_version};
 use crate::cluster::sites::sync;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, free_port, wait_until};
+use crate::support::{Server, TIMEOUT, free_port, wait_until};
 
 /// The reference notices after 20 seconds that its origin is silent, and waits 30 for an answer before it backs off.
-const COPY_PATIENCE: Duration = Duration::from_secs(90);
+const COPY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Which program copies from which.
 #[derive(Clone, Copy, Debug)]
@@ -81,14 +81,14 @@ impl Site {
     /// Ends the server with a signal and starts it again.
     pub(super) fn restart(&mut self, signal: i32) {
         self.server.signal(signal);
-        self.server.wait_exit(PATIENCE).expect("the server should end");
+        self.server.wait_exit(TIMEOUT).expect("the server should end");
         self.server.restart_same_port();
         self.api = JsApi::new(self.server.requester());
     }
 
     pub(super) fn await_links(&self, count: u64) {
         let has_them = || self.server.get_json("/leafz")["leafnodes"] == count;
-        wait_until(&format!("there are {count} leafnode connections"), PATIENCE, has_them);
+        wait_until(&format!("there are {count} leafnode connections"), TIMEOUT, has_them);
     }
 
     /// Waits until each knows what the other listens to.
@@ -150,7 +150,7 @@ impl Site {
     pub(super) fn await_that(&mut self, stream: &str, what: &str, mut holds: impl FnMut(&mut Self) -> bool) {
         let begin = std::time::Instant::now();
         while !holds(self) {
-            if begin.elapsed() > COPY_PATIENCE {
+            if begin.elapsed() > COPY_TIMEOUT {
                 let info = self.api.request(&format!("STREAM.INFO.{stream}"), &Value::Null);
                 panic!("gave up waiting until {stream} {what}: {info}\n{}", json!(self.consumers(stream)));
             }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::nodes::reference_version;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 fn transforms(pairs: &[(&str, &str)]) -> Value {
     json!({"subject_transforms": pairs.iter().map(|(src, dest)| json!({"src": src, "dest": dest})).collect::<Vec<_>>()})
@@ -166,7 +166,7 @@ fn a_copy_expires_by_its_header_only_in_a_stream_that_allows_it() {
             |site: &mut Site, name| site.contents(name).iter().any(|(_, it)| it.contains("Nats-TTL: 2s\r\n"));
         // On a slow machine the origin may drop a message before it has sent it.
         let mut number = 0;
-        wait_until("a message with the header is copied", PATIENCE, || {
+        wait_until("a message with the header is copied", TIMEOUT, || {
             number += 1;
             pair.origin.api.ask_with("O.brief", &["Nats-TTL: 2s"], "");
             pair.origin.publish(&numbered("O", [number]));

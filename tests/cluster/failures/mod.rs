@@ -7,7 +7,7 @@ mod pair;
 
 use crate::cluster::network::Flow;
 use crate::cluster::nodes::Kind;
-use crate::support::{PATIENCE, side_by_side};
+use crate::support::{TIMEOUT, side_by_side};
 use pair::{Link, Pair, with_queue};
 
 /// A silent link is given up within two seconds.
@@ -138,7 +138,7 @@ fn leaves_without_loss(signal: i32) {
         side.server.await_stderr("Trapped");
         pair.network.set([Flow::Free; 2]);
         pair.sides[1 - leaving].expect_numbers(COUNT);
-        assert!(pair.sides[leaving].server.wait_exit(PATIENCE).is_some_and(|status| status.success()));
+        assert!(pair.sides[leaving].server.wait_exit(TIMEOUT).is_some_and(|status| status.success()));
     });
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::cluster::network::Network;
 use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
-use crate::support::{Client, Msg, PATIENCE, Server, free_port, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, free_port, wait_until};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
@@ -125,7 +125,7 @@ impl Side {
         for subject in with_queue(subject) {
             // It tells them from earlier ones that are still on their way.
             let reply = format!("probe.{}", fastrand::u64(..));
-            wait_until(&format!("{subject} arrives"), 2 * PATIENCE, || {
+            wait_until(&format!("{subject} arrives"), 2 * TIMEOUT, || {
                 other.client.send(format!("PUB {subject} {reply} 0\r\n\r\n"));
                 self.gets(|message| message.reply.as_ref() == Some(&reply))
             });
@@ -137,7 +137,7 @@ impl Side {
         for subject in with_queue(subject) {
             let reply = format!("answer.{}", fastrand::u64(..));
             self.client.send(format!("SUB {reply} {reply}\r\nUNSUB {reply} 1\r\n"));
-            wait_until(&format!("nobody wants {subject}"), PATIENCE, || {
+            wait_until(&format!("nobody wants {subject}"), TIMEOUT, || {
                 self.client.send(format!("PUB {subject} {reply} 0\r\n\r\n"));
                 self.gets(|message| message.subject == reply)
             });

@@ -96,7 +96,7 @@ fn credentials_of_an_operator_expire_and_are_replaced() {
         let file = Config::new(&creds(json!({"exp": 1})));
         let leaf = Site::leaf(leaf, &hub.url(""), &format!("credentials: {:?}", file.path()), "");
         leaf.server.await_stderr(REFUSED);
-        wait_until("a token expires while it is in use", PATIENCE, || {
+        wait_until("a token expires while it is in use", TIMEOUT, || {
             file.rewrite(&creds(json!({"exp": jwt::now() + 2})));
             leaf.server.stderr().contains("User Authentication Expired")
         });
@@ -243,8 +243,8 @@ fn an_account_that_expires_during_the_handshake_ends_the_link() {
     std::thread::scope(|scope| {
         scope.spawn(|| io::copy(&mut &far, &mut &near));
         let forwarding = scope.spawn(|| io::copy(&mut &near, &mut &far));
-        let deadline = Instant::now() + PATIENCE;
-        wait_until("the leafnode hangs up", 2 * PATIENCE, || forwarding.is_finished() || Instant::now() > deadline);
+        let deadline = Instant::now() + TIMEOUT;
+        wait_until("the leafnode hangs up", 2 * TIMEOUT, || forwarding.is_finished() || Instant::now() > deadline);
         let has_hung_up = forwarding.is_finished();
         [&near, &far].into_iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
         assert!(has_hung_up, "{:?}", leaf.links());

@@ -39,7 +39,7 @@ fn work(site: &Site, domain: Option<&str>, name: &str) {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime
-        .block_on(async { tokio::time::timeout(PATIENCE, steps).await })
+        .block_on(async { tokio::time::timeout(TIMEOUT, steps).await })
         .expect("in time")
         .expect("each step succeeds");
 }
@@ -71,7 +71,7 @@ fn domains_are_apart_and_reach_each_other() {
             ask(&hub, "UP", &json!(number));
             ask(&leaf, "DOWN", &json!(number));
         }
-        wait_until("both have copied all", PATIENCE, || stored(&leaf, "MIRROR") == 5 && stored(&hub, "SUM") == 5);
+        wait_until("both have copied all", TIMEOUT, || stored(&leaf, "MIRROR") == 5 && stored(&hub, "SUM") == 5);
         let names = [&hub, &leaf].map(|site| ask(site, "$JS.API.STREAM.NAMES", &json!({}))["streams"].take());
         assert_eq!(names, [json!(["KV_B", "SUM", "UP"]), json!(["DOWN", "KV_B", "MIRROR"])]);
         assert_eq!([stored(&hub, "KV_B"), stored(&leaf, "KV_B")], [1, 1]);
@@ -102,10 +102,10 @@ fn a_mirror_catches_up_when_the_link_is_back() {
     let mirror = json!({"name": "UP", "external": {"api": "$JS.hub.API"}});
     ask(&leaf, "$JS.API.STREAM.CREATE.MIRROR", &json!({"name": "MIRROR", "mirror": mirror}));
     ask(&hub, "UP", &json!("before"));
-    wait_until("the mirror follows", PATIENCE, || stored(&leaf, "MIRROR") == 1);
+    wait_until("the mirror follows", TIMEOUT, || stored(&leaf, "MIRROR") == 1);
     leaf.reload("", &own);
     hub.await_links(0);
     ask(&hub, "UP", &json!("meanwhile"));
     leaf.reload(&remote(&hub.url(""), ""), &own);
-    wait_until("the mirror has caught up", PATIENCE, || stored(&leaf, "MIRROR") == 2);
+    wait_until("the mirror has caught up", TIMEOUT, || stored(&leaf, "MIRROR") == 2);
 }

@@ -23,7 +23,7 @@ fn a_leafnode_tries_each_url_and_those_that_it_learns() {
         first.await_links(1);
         leaf.server.await_stderr("Error trying to connect as leafnode to remote server");
         let second = Site::hub(hub, LOGIN, &second_block);
-        wait_until("the hub names both", PATIENCE, || first.dial().info()["leafnode_urls"][1].is_string());
+        wait_until("the hub names both", TIMEOUT, || first.dial().info()["leafnode_urls"][1].is_string());
         sync(&mut second.client(), &mut client);
         drop(first);
         second.await_links(1);
@@ -62,7 +62,7 @@ fn a_loop_is_found() {
         let one = Site::hub(one, &remote(&format!("nats://127.0.0.1:{port}"), ""), "");
         let other = Site::start(other, port, &remote(&one.url(""), ""), "");
         [&one, &other].iter().for_each(|site| site.server.await_stderr(LOOP));
-        wait_until("the loop is open", PATIENCE, || one.links().len() < 2);
+        wait_until("the loop is open", TIMEOUT, || one.links().len() < 2);
     });
 }
 
@@ -76,7 +76,7 @@ fn after_some_errors_the_next_attempt_waits() {
         .map(|hub| format!("{{url: \"nats://{}\", first_info_timeout: \"1m\"}}", hub.local_addr().unwrap()));
     let _leaf = Site::start(Leat(1), 0, &format!("remotes: [{}]", remotes.join(",")), "");
     let mut attempts = [0; 3];
-    wait_until("the last remote has been dialled often", PATIENCE, || {
+    wait_until("the last remote has been dialled often", TIMEOUT, || {
         for (at, hub) in hubs.iter().enumerate() {
             hub.set_nonblocking(true).unwrap();
             let Ok((mut stream, _)) = hub.accept() else { continue };
@@ -84,7 +84,7 @@ fn after_some_errors_the_next_attempt_waits() {
             // The first error comes when the handshake is over.
             let info = json!({"server_id": "H", "client_id": 1, "leafnode_urls": [hub.local_addr().unwrap()], "info_on_connect": at > 0});
             stream.write_all(format!("INFO {info}\r\n-ERR '{}'\r\n", errors[at]).as_bytes()).unwrap();
-            stream.set_read_timeout(Some(PATIENCE)).unwrap();
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
             std::io::copy(&mut stream, &mut std::io::sink()).expect("the leafnode closes the connection");
         }
         attempts[2] == 5
@@ -174,7 +174,7 @@ fn a_hub_that_advertises_nothing_is_joined() {
 #[test]
 fn a_leafnode_may_ignore_the_servers_that_it_is_told_of() {
     let [first, second] = cluster_of_two("hubs").map(|block| Site::hub(Leat(1), "", &block));
-    wait_until("the hub names both", PATIENCE, || first.dial().info()["leafnode_urls"][1].is_string());
+    wait_until("the hub names both", TIMEOUT, || first.dial().info()["leafnode_urls"][1].is_string());
     let leaf = Site::leaf(Leat(1), &first.url(""), "ignore_discovered_servers: true", "");
     leaf.await_links(1);
     drop(first);

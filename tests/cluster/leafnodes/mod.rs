@@ -16,7 +16,7 @@ use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::nodes::Node;
 use crate::cluster::sites::{self, in_each_role, sync};
 use crate::support::config::Config;
-use crate::support::{Client, Msg, PATIENCE, Server, free_port, side_by_side, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, free_port, side_by_side, wait_until};
 
 fn unique(prefix: &str) -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
@@ -79,7 +79,7 @@ impl Site {
     }
 
     fn await_links(&self, count: usize) {
-        wait_until(&format!("there are {count} leafnode connections"), PATIENCE, || self.links().len() == count);
+        wait_until(&format!("there are {count} leafnode connections"), TIMEOUT, || self.links().len() == count);
     }
 }
 

@@ -47,7 +47,7 @@ fn the_level_follows_the_pings() {
     thread::sleep(THRESHOLD);
     hub.server.signal(libc::SIGCONT);
     leaf.await_links(1);
-    wait_until("the level has fallen", PATIENCE, || leaf.links()[0]["compression"] == "s2_uncompressed");
+    wait_until("the level has fallen", TIMEOUT, || leaf.links()[0]["compression"] == "s2_uncompressed");
     talk(hub.client(), leaf.client());
 }
 
@@ -177,7 +177,7 @@ fn an_http_proxy() {
     );
     let leaf = Site::leaf(Leat(1), &format!("ws://{target}"), &keys, "");
     let answer = |status: &str| {
-        let (mut stream, _) = wait_for("the leafnode dials the proxy", PATIENCE, || proxy.accept().ok());
+        let (mut stream, _) = wait_for("the leafnode dials the proxy", TIMEOUT, || proxy.accept().ok());
         let lines = std::iter::repeat_with(|| clear_line(&mut stream).unwrap().trim_end().to_owned());
         let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
         assert_eq!(head[0], format!("CONNECT {target} HTTP/1.1"));

@@ -6,7 +6,7 @@ use super::{Sides, consume, consumer_info, create, create_consumer, fetch, fill,
 use crate::cluster::nodes::reference_version;
 use crate::harness::skip;
 use crate::support::cluster::Caller;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// A stream as a client sees it, but for what differs between any two servers.
 fn picture(caller: &mut Caller, stream: &str) -> Value {
@@ -74,7 +74,7 @@ fn messages_and_settings_are_kept_through_removals_after_the_copy() {
     let again = new.insist("LOG.a", &["Nats-Msg-Id: LOG.a7"], "again");
     assert_eq!((&again["seq"], &again["duplicate"]), (&json!(7), &json!(true)));
     assert_eq!([new.store("LOG.a", "next"), new.store("EMPTIED.a", "next")], [36, 4]);
-    assert_eq!(old.attempt("LOG.a", &[], "late", PATIENCE), None, "the origin takes no publishes");
+    assert_eq!(old.attempt("LOG.a", &[], "late", TIMEOUT), None, "the origin takes no publishes");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn consumers_go_on_where_they_were() {
         assert_eq!([consume(&mut old, stream, consumer), fetch(&mut old, stream, consumer).0], [1, 2]);
         assert_eq!(consume(&mut old, stream, consumer), 3);
     }
-    wait_until("acknowledged messages are gone", PATIENCE, || {
+    wait_until("acknowledged messages are gone", TIMEOUT, || {
         ["JOBS", "NEWS"].iter().all(|stream| info(&mut old, stream)["state"]["messages"] == 2)
     });
     let late = consumer_info(&mut old, "LOG", "late");
@@ -151,7 +151,7 @@ fn mirrors_and_sources_go_on_without_repeating() {
     create(&mut old, "MIRROR", &json!({"subjects": null, "mirror": {"name": "Z"}}));
     create(&mut old, "ALL", &json!({"sources": [{"name": "Z"}]}));
     let await_counts = |caller: &mut Caller, count: u64| {
-        wait_until("the copies have caught up", PATIENCE, || {
+        wait_until("the copies have caught up", TIMEOUT, || {
             ["MIRROR", "ALL"].iter().all(|stream| info(caller, stream)["state"]["messages"].as_u64() >= Some(count))
         });
     };
@@ -186,7 +186,7 @@ fn counters_times_to_live_and_schedules_go_on() {
     sides.switch();
 
     assert_eq!(new.insist("COUNT.a", &["Nats-Incr: +1"], "")["val"], "6");
-    wait_until("the schedule has fired once, and the short message is gone", PATIENCE, || {
+    wait_until("the schedule has fired once, and the short message is gone", TIMEOUT, || {
         messages(&mut new, "LATER").iter().map(|message| &message["subject"]).eq(["LATER.ttl", "LATER.due"])
     });
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{PATIENT, Run, Sides, consume, create, create_consumer, fetch, fill, info};
 use crate::cluster::nodes::reference_version;
 use crate::harness::skip;
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 
 #[test]
 fn a_plan_names_obstacles_and_changes_nothing() {
@@ -49,8 +49,8 @@ fn a_copy_that_differs_is_not_switched() {
     // Nothing but archives gets into a copy.
     let token = info(&mut new, "S")["config"]["metadata"]["leat.migrate.copy"].take();
     let feed = format!("$JS.SNAPSHOT.MIGRATE.S.{}", token.as_str().expect("a token"));
-    assert_eq!(new.attempt(&format!("{feed}.7"), &[], "x", PATIENCE), Some(json!("lost")));
-    let refusal = new.attempt(&format!("{feed}.0"), &[], "\u{1}\u{1}\0\0junk", PATIENCE);
+    assert_eq!(new.attempt(&format!("{feed}.7"), &[], "x", TIMEOUT), Some(json!("lost")));
+    let refusal = new.attempt(&format!("{feed}.0"), &[], "\u{1}\u{1}\0\0junk", TIMEOUT);
     assert_eq!(refusal, Some(json!({"refused": "the data is damaged"})));
 
     new.expect("STREAM.DELETE.S", &Value::Null);
@@ -66,7 +66,7 @@ fn a_stream_that_denies_removals_takes_no_archives() {
         [("A", "deny_delete", Some(json!("lost"))), ("B", "deny_delete", None), ("C", "deny_purge", None)]
     {
         create(&mut new, name, &json!({flag: answer.is_none(), "metadata": {"leat.migrate.copy": "t"}}));
-        assert_eq!(new.attempt(&format!("$JS.SNAPSHOT.MIGRATE.{name}.t.7"), &[], "x", PATIENCE), answer, "{name}");
+        assert_eq!(new.attempt(&format!("$JS.SNAPSHOT.MIGRATE.{name}.t.7"), &[], "x", TIMEOUT), answer, "{name}");
     }
 }
 
@@ -85,7 +85,7 @@ fn a_promotion_that_leat_refuses_gives_the_stream_back() {
     let mut run = sides.spawn(&["switch", "--ack-timeout=60s", PATIENT]);
     run.await_output("copied and compared");
     create(&mut new, "OTHER", &json!({"subjects": ["S.a"]}));
-    old.reply_to(&ack, &[], "+ACK", PATIENCE);
+    old.reply_to(&ack, &[], "+ACK", TIMEOUT);
     let output = run.ends_with(1);
     assert!(output.contains("subjects overlap") && output.contains("It stays with the origin"), "{output}");
     assert_eq!((old.store("S.a", "more"), consume(&mut old, "S", "c")), (4, 2));

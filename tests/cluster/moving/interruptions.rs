@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Volume, api, fill, seen};
 use crate::support::scripts::KillOnDrop;
-use crate::support::{PATIENCE, free_port, http_get, leat_command, wait_for};
+use crate::support::{TIMEOUT, free_port, http_get, leat_command, wait_for};
 
 const STREAMS: [&str; 4] = ["A", "B", "C", "D"];
 
@@ -108,7 +108,7 @@ fn probes_see_a_live_server_that_is_not_ready_and_sigterm_ends_it() {
     let (volume, expected) = large_volume();
     let [clients, monitor] = [(); 2].map(|()| SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())));
     let [client_port, monitor_port] = [clients, monitor].map(|address| address.port().to_string());
-    wait_for("the probes and the signal come during the import", PATIENCE, || {
+    wait_for("the probes and the signal come during the import", TIMEOUT, || {
         remove_store(&volume);
         let mut leat = start_until(&volume, &["-p", &client_port, "-m", &monitor_port], "Answering probes");
         let is_open = TcpStream::connect(clients).is_ok();

@@ -12,7 +12,7 @@ use super::fill;
 use crate::cluster::nodes::reference;
 use crate::support::js_api::JsApi;
 use crate::support::scripts::KillOnDrop;
-use crate::support::{Client, PATIENCE, free_port, http_get, wait_until};
+use crate::support::{Client, TIMEOUT, free_port, http_get, wait_until};
 
 const PAGE: &str = include_str!("../../../src/cli/manual/moving.md");
 
@@ -59,7 +59,7 @@ impl Host {
     fn serve<T>(&self, heading: &str, work: impl FnOnce(&mut JsApi) -> T) -> T {
         let mut shell = self.shell(&format!("exec {}", self.block(heading)));
         let mut server = KillOnDrop(shell.stderr(Stdio::null()).spawn().expect("a shell starts"));
-        wait_until(&format!("{heading}: the server is ready"), PATIENCE, || {
+        wait_until(&format!("{heading}: the server is ready"), TIMEOUT, || {
             TcpStream::connect(self.clients).is_ok() && http_get(self.monitor, "/healthz").status == 200
         });
         let outcome = work(&mut JsApi::new(Client::connect(self.clients).login(&json!({ "verbose": false }))));

@@ -17,7 +17,7 @@ use crate::cluster::nodes::reference;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::jwt::{World, limits};
-use crate::support::{PATIENCE, Server, ServerBuilder, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, wait_until};
 
 /// A directory, and the configuration with which either server runs on it.
 struct Volume {
@@ -60,7 +60,7 @@ impl Volume {
         let mut server = self.nats_server();
         let outcome = work(&server);
         server.signal(libc::SIGINT);
-        server.wait_exit(PATIENCE).expect("nats-server ends");
+        server.wait_exit(TIMEOUT).expect("nats-server ends");
         outcome
     }
 
@@ -106,7 +106,7 @@ fn api(server: &Server) -> JsApi {
 fn fill(api: &mut JsApi, name: &str, messages: u64) {
     assert_eq!(api.create_stream(name, &json!({}))["error"], Value::Null);
     api.0.send(format!("PUB {name} 6\r\nsecret\r\n").repeat(messages as usize));
-    wait_until("all is stored", PATIENCE, || api.messages(name) == messages);
+    wait_until("all is stored", TIMEOUT, || api.messages(name) == messages);
     api.create_consumer(name, "worker", &json!({}));
     api.0.send(format!("PUB $JS.API.CONSUMER.MSG.NEXT.{name}.worker _JS 1\r\n1\r\n"));
     let reply = api.0.next_msg().reply.expect("it can be acknowledged");
@@ -197,12 +197,12 @@ fn streams_with_one_deliver_subject_are_served_and_copy_when_one_is_left() {
     assert_barred(&mut api, "A");
     assert_barred(&mut api, "B");
     api.expect("STREAM.UPDATE.B", &json!({ "name": "B", "sources": [source("own", "own")] }));
-    wait_until("both have copied", PATIENCE, || api.messages("A") == 3 && api.messages("B") == 3);
+    wait_until("both have copied", TIMEOUT, || api.messages("A") == 3 && api.messages("B") == 3);
     // B has shared the subject, and is alone with it when it comes back.
     api.expect("STREAM.DELETE.A", &Value::Null);
     api.expect("STREAM.UPDATE.B", &json!({ "name": "B", "sources": [source("shared", "shared")] }));
     api.store("JOBS", 1);
-    wait_until("B copies", PATIENCE, || api.messages("B") > 3);
+    wait_until("B copies", TIMEOUT, || api.messages("B") > 3);
 }
 
 /// Earlier versions have left such directories: they started without a look at the old files.
@@ -310,7 +310,7 @@ fn blocks_count_as_large_as_they_are_decrypted_and_unpacked() {
         api.create_stream("S", &json!({ "compression": "s2", "max_bytes": 120_000 }));
         (0..3).for_each(|_| drop(api.ask("S", &"x".repeat(30_000))));
         let first = volume.join("jetstream/$G/streams/S/msgs/1.blk");
-        wait_until("it is compressed", PATIENCE, || fs::metadata(&first).is_ok_and(|block| block.len() < 1000));
+        wait_until("it is compressed", TIMEOUT, || fs::metadata(&first).is_ok_and(|block| block.len() < 1000));
     });
     volume.leat().start().await_stderr(&format!("1 stream of nats-server in {} (87.98 KiB)", volume.path()));
 }

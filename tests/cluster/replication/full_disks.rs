@@ -7,7 +7,7 @@ use crate::harness::require_right_to_mount;
 use crate::support::cluster::{Caller, Cluster, ELECTION, number_of, preferring};
 use crate::support::js_api::{JsApi, error_of};
 use crate::support::small_disk::{SmallDisk, long_subjects};
-use crate::support::{PATIENCE, skip_on_peer, wait_for, wait_until};
+use crate::support::{TIMEOUT, skip_on_peer, wait_for, wait_until};
 
 /// Three servers, of which the first `small` have small disks.
 fn start(small: usize) -> (Cluster, Vec<SmallDisk>) {
@@ -204,7 +204,7 @@ fn a_restore_whose_consumers_fit_only_one_by_one_is_refused() {
                 .client
                 .send([format!("PUB {subject} taken {}\r\n", chunk.len()).as_bytes(), chunk, b"\r\n"].concat());
         }
-        let why = caller.attempt(&subject, &[], "", PATIENCE)?["error"]["description"].take();
+        let why = caller.attempt(&subject, &[], "", TIMEOUT)?["error"]["description"].take();
         (why != "restore failed: it was cancelled").then_some(why)
     });
     assert_eq!(why, "restore failed: its consumers: insufficient resources");

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::support::cluster::{Settings, preferring};
-use crate::support::{PATIENCE, skip_on_peer, wait_until};
+use crate::support::{TIMEOUT, skip_on_peer, wait_until};
 
 /// Gives each server its name as a tag.
 fn tagged(number: usize, settings: &mut Settings) {
@@ -64,7 +64,7 @@ fn error_of_second(caller: &mut Caller, first: (&str, &Value), second: &str, bod
     caller.client.subscribe(&inbox, &inbox);
     let publish = |call, reply, body: &str| format!("PUB $JS.API.{call} {reply} {}\r\n{body}\r\n", body.len());
     caller.client.send(publish(first.0, "_INBOX.unread", &first_body) + &publish(second, &inbox, body));
-    let answer = std::iter::from_fn(|| caller.client.next_msg_within(PATIENCE)).find(|it| it.subject == inbox)?;
+    let answer = std::iter::from_fn(|| caller.client.next_msg_within(TIMEOUT)).find(|it| it.subject == inbox)?;
     Some(error_of(&answer.text().parse().ok()?))
 }
 

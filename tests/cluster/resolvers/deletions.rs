@@ -6,7 +6,7 @@ use serde_json::json;
 use super::Realm;
 use crate::cluster::sites::talk;
 use crate::support::cluster::{Caller, Cluster};
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// Returns when all servers have answered.
 fn tell_all(admin: &mut Caller, call: &str, jwt: &str) {
@@ -45,7 +45,7 @@ fn accounts_that_come_and_go_leave_nothing_behind() {
     assert!(inserts() >= 1000);
     let requests = || (0..3).map(|it| cluster[it].get_json("/jsz")["api"]["total"].as_u64().unwrap()).sum::<u64>();
     let before = requests();
-    wait_until("the shards have freed its indexes", PATIENCE, || {
+    wait_until("the shards have freed its indexes", TIMEOUT, || {
         live(&KeyPair::new_account(), &|_| ());
         inserts() < 1000
     });
@@ -67,9 +67,9 @@ fn caches_load_an_account_that_comes_back() {
     let all_have = |count: u64| (0..3).all(|number| cluster[number].get_json("/jsz")["accounts"] == count);
     for _ in 0..2 {
         admin.send("$SYS.REQ.CLAIMS.UPDATE", &[], &realm.storing(&account));
-        wait_until("a client gets in", PATIENCE, || realm.try_log_in(&cluster[0], &account).is_ok());
-        wait_until("all have loaded it", PATIENCE, || all_have(1));
+        wait_until("a client gets in", TIMEOUT, || realm.try_log_in(&cluster[0], &account).is_ok());
+        wait_until("all have loaded it", TIMEOUT, || all_have(1));
         admin.send("$SYS.REQ.CLAIMS.DELETE", &[], &realm.deletion(&account));
-        wait_until("all have deleted it", PATIENCE, || all_have(0));
+        wait_until("all have deleted it", TIMEOUT, || all_have(0));
     }
 }

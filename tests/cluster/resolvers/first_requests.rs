@@ -9,7 +9,7 @@ use super::Realm;
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
-use crate::support::{Client, PATIENCE, Server, free_port, jwt, wait_until};
+use crate::support::{Client, Server, TIMEOUT, free_port, jwt, wait_until};
 
 /// Accounts that all servers have from the start.
 struct Tenants {
@@ -81,7 +81,7 @@ fn first_request(client: Client) -> Value {
 
 fn first_request_to(api: &str, client: Client) -> Value {
     let config = json!({"name": "S", "placement": {"tags": ["t0"]}}).to_string();
-    let answer = Caller::new(client).attempt(&format!("{api}.STREAM.CREATE.S"), &[], &config, PATIENCE);
+    let answer = Caller::new(client).attempt(&format!("{api}.STREAM.CREATE.S"), &[], &config, TIMEOUT);
     answer.expect("it is answered")["error"]["err_code"].take()
 }
 
@@ -125,7 +125,7 @@ fn while_a_server_hangs_which_then_loads_all_that_it_has_missed() {
         assert!(answer.text().contains("total") && !answer.text().contains("error"), "{}", answer.text());
     }
     cluster.resume(hanging);
-    wait_until("it has them", PATIENCE, || cluster[hanging].get_json("/jsz")["accounts"] == COUNT);
+    wait_until("it has them", TIMEOUT, || cluster[hanging].get_json("/jsz")["accounts"] == COUNT);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn behind_a_leafnode() {
     for kind in [Reference, Leat(1)] {
         let remote = format!("{{ {} }}", tenants.remote(&tenants.take_unused(), port, dir.path()));
         let leaf = Site::start(kind, &format!("leafnodes {{ remotes: [{remote}] }}"));
-        wait_until("the hub has told its interest", PATIENCE, || {
+        wait_until("the hub has told its interest", TIMEOUT, || {
             leaf.server.get_json("/leafz?subs=1").to_string().contains("$JS.hub.API.STREAM.>")
         });
         assert_eq!(first_request_to("$JS.hub.API", leaf.server.requester()), Value::Null);
@@ -206,5 +206,5 @@ fn a_route_to_nats_server_has_all_accounts_loaded() {
 fn a_server_with_gateways_loads_all_accounts() {
     let more = "server_name: n, jetstream { store_dir: store }, gateway { name: G, listen: %gateway% }";
     let site = Site::start(Leat(1), &Tenants::new(3).text(more));
-    wait_until("they are loaded", PATIENCE, || site.server.get_json("/jsz")["accounts"] == 3);
+    wait_until("they are loaded", TIMEOUT, || site.server.get_json("/jsz")["accounts"] == 3);
 }

@@ -16,7 +16,7 @@ use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::{Caller, Cluster, ELECTION};
 use crate::support::redirector::redirector;
 use crate::support::tls::Authority;
-use crate::support::{PATIENCE, free_port, jwt, side_by_side, wait_until};
+use crate::support::{TIMEOUT, free_port, jwt, side_by_side, wait_until};
 
 /// A web server that has JWTs in any folder below its root, for the user `u` with the password `p`.
 struct AccountServer {
@@ -135,7 +135,7 @@ fn a_cache_takes_no_answer_about_an_account_that_was_just_deleted() {
     client.expect_then_close("-ERR 'Account Authentication Expired'\r\n");
     realm.expect_refused(&cache.server, &account);
     realm.push(&mut realm.admin(&cache.server), &jwt);
-    wait_until("it is back", PATIENCE, || realm.try_log_in(&cache.server, &account).is_ok());
+    wait_until("it is back", TIMEOUT, || realm.try_log_in(&cache.server, &account).is_ok());
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn the_first_request_of_a_new_account_reaches_the_leader() {
         let account = KeyPair::new_account();
         web.put(&account, &realm.storing(&account));
         let mut caller = Caller::new(realm.log_in(&cluster[number], &account));
-        let answer = caller.attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S", "num_replicas": 3}"#, PATIENCE);
+        let answer = caller.attempt("$JS.API.STREAM.CREATE.S", &[], r#"{"name": "S", "num_replicas": 3}"#, TIMEOUT);
         assert_eq!(answer.expect("it is answered")["error"], json!(null));
     }
 }
@@ -256,13 +256,13 @@ fn an_account_that_expires_is_fetched_until_it_is_renewed() {
     let site = Site::start(Leat(1), &web.text(&realm, ""));
     drop(realm.try_log_in(&site.server, &account));
     web.jwts.lock().unwrap().remove(&account.public_key());
-    wait_until("it is asked for in vain", PATIENCE, || {
+    wait_until("it is asked for in vain", TIMEOUT, || {
         // On a slow machine the first login may have given up before the answer.
         drop(realm.try_log_in(&site.server, &account));
         web.missed.lock().unwrap().contains(&account.public_key())
     });
     web.put(&account, &realm.account(&account, &json!({})));
-    wait_until("it is in force beyond that time", PATIENCE, || {
+    wait_until("it is in force beyond that time", TIMEOUT, || {
         jwt::now() > now + 2 && realm.try_log_in(&site.server, &account).is_ok()
     });
 }
@@ -276,7 +276,7 @@ fn a_reload_fetches_the_accounts_again() {
     web.put(&account, &realm.revoking(&account));
     site.reload(&web.text(&realm, ""));
     client.expect_then_close("-ERR 'User Authentication Revoked'\r\n");
-    wait_until("the system account is still looked for", PATIENCE, || {
+    wait_until("the system account is still looked for", TIMEOUT, || {
         web.put(&realm.world.account, &realm.system_jwt);
         site.server.get_json(&format!("/accountz?acc={}", realm.world.account.public_key()))["account_detail"]["jwt"]
             .is_string()
@@ -342,7 +342,7 @@ fn the_account_of_a_leafnode_with_a_password_is_looked_up() {
     );
     let hub = Site::start(Leat(1), &realm.text_with(&keys));
     let _leaf = Site::start(Leat(1), &format!("leafnodes {{ remotes: [{{ url: \"nats://l:l@127.0.0.1:{port}\" }}] }}"));
-    wait_until("the leafnode is in", PATIENCE, || hub.server.get_json("/leafz")["leafnodes"] == 1);
+    wait_until("the leafnode is in", TIMEOUT, || hub.server.get_json("/leafz")["leafnodes"] == 1);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::cluster::sites::{Site, cluster, in_each_role, talk};
 use crate::support::cluster::Caller;
 use crate::support::config::Config;
 use crate::support::jwt::{self, World};
-use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::support::{TIMEOUT, side_by_side, wait_until};
 
 const FULL: &str = "type: full, allow_delete: true, timeout: \"200ms\", interval: \"300ms\"";
 const DELETE: &str = "$SYS.REQ.CLAIMS.DELETE";
@@ -54,7 +54,7 @@ fn answers_and_files_are_those_of_the_reference() {
         let hash = Vec::from_iter(hashes[0].iter().zip(hashes[1]).map(|(one, other)| one ^ other));
         seen.extend([list, json!(pack(admin, b"")), json!(pack(admin, &hash))]);
         for key in [&account, &other] {
-            seen.push(json!(admin.reply_to(&of(key, "LOOKUP"), &[], "", PATIENCE).unwrap().text()));
+            seen.push(json!(admin.reply_to(&of(key, "LOOKUP"), &[], "", TIMEOUT).unwrap().text()));
         }
 
         seen.push(ask(admin, &of(&account, "UPDATE"), &revoking));
@@ -126,7 +126,7 @@ fn accounts_and_their_streams_outlast_kills_deletion_and_a_damaged_file() {
     // As an editor saves it.
     fs::write(&file, format!("\u{feff}{jwt}\r\n")).unwrap();
     site.reload(&text);
-    wait_until("the file is read", PATIENCE, || realm.try_log_in(&site.server, &account).is_ok());
+    wait_until("the file is read", TIMEOUT, || realm.try_log_in(&site.server, &account).is_ok());
     assert_eq!(store(&site, "four"), 4);
 }
 
@@ -138,7 +138,7 @@ fn a_server_that_comes_later_gets_all_and_takes_part_in_pushes() {
         let admin = &mut realm.admin(&first.server);
         accounts.iter().for_each(|account| realm.push(admin, &realm.account(account, &json!({}))));
         let second = Site::start(late, &realm.text(FULL, &cluster("", &[first.route])));
-        wait_until("it has all files", PATIENCE, || {
+        wait_until("it has all files", TIMEOUT, || {
             accounts.iter().all(|account| stored(&second.server, account, ".jwt").is_some())
         });
         let mut clients = [&first, &second].map(|site| realm.log_in(&site.server, &accounts[0]));
@@ -159,7 +159,7 @@ fn a_server_that_was_down_undoes_nothing() {
     let at_once = |claims: Value| realm.world.account_of(&revoked, &claims, &json!({"iat": 1}));
     realm.push(admin, &at_once(json!({})));
     realm.push(admin, &realm.account(&deleted, &json!({})));
-    wait_until("it has both", PATIENCE, || {
+    wait_until("it has both", TIMEOUT, || {
         [&revoked, &deleted].iter().all(|it| stored(&second.server, it, ".jwt").is_some())
     });
     second.server.kill();
@@ -168,7 +168,7 @@ fn a_server_that_was_down_undoes_nothing() {
     ask(admin, DELETE, &realm.deletion(&deleted));
 
     second.server.restart_same_port();
-    wait_until("it has the revocation", PATIENCE, || {
+    wait_until("it has the revocation", TIMEOUT, || {
         stored(&second.server, &revoked, ".jwt").as_ref() == Some(&revoking)
     });
     first.server.await_stderr("the account was deleted here");
@@ -188,7 +188,7 @@ fn a_cluster_that_was_down_catches_up_over_its_gateway() {
     let first = Site::start(Leat(1), &text("B", &[], &to_far));
     let mut near = [Site::start(Leat(1), &text("B", &[first.route], &to_far)), first];
     let spreads = |near: &[Site], account: &KeyPair, jwt: &String| {
-        wait_until("both have it", PATIENCE, || {
+        wait_until("both have it", TIMEOUT, || {
             near.iter().all(|it| stored(&it.server, account, ".jwt").as_ref() == Some(jwt))
         });
     };
@@ -222,7 +222,7 @@ fn servers_that_got_pushes_of_one_second_in_different_orders_come_to_agree() {
         site
     });
     sites[1].reload(&realm.text(FULL, &cluster("", &[sites[0].route])));
-    wait_until("they agree", PATIENCE, || {
+    wait_until("they agree", TIMEOUT, || {
         let [one, other] = sites.each_ref().map(|site| [&revoked, &renamed].map(|it| stored(&site.server, it, ".jwt")));
         one == other && one[0].as_ref() == Some(&revoking)
     });
@@ -268,7 +268,7 @@ fn a_jwt_from_the_future_spreads_unless_it_undoes_a_revocation() {
     sites[1].reload(&realm.text(FULL, &cluster("", &[sites[0].route])));
     let server = &sites[1].server;
     server.await_stderr("its iat is in the future, and it would undo a revocation");
-    wait_until("the other has come", PATIENCE, || stored(server, &changed, ".jwt").as_ref() == Some(&future[1]));
+    wait_until("the other has come", TIMEOUT, || stored(server, &changed, ".jwt").as_ref() == Some(&future[1]));
     assert_eq!(stored(server, &kept, ".jwt").as_ref(), Some(&present[0]));
 }
 
@@ -332,11 +332,11 @@ fn consumers_go_on_rightly_when_their_account_is_back() {
     clock.expect("STREAM.CREATE.S", &json!({"name": "S"}));
     create(&mut clock, "idle", brief);
     let has = |caller: &mut Caller, names: Value| caller.expect("CONSUMER.NAMES.S", &json!({}))["consumers"] == names;
-    wait_until("the threshold has passed", PATIENCE, || has(&mut clock, json!([])));
+    wait_until("the threshold has passed", TIMEOUT, || has(&mut clock, json!([])));
 
     realm.push(admin, &jwt);
     let mut caller = Caller::new(realm.log_in(&site.server, &account));
-    wait_until("the idle one is removed", PATIENCE, || has(&mut caller, json!(["pulled"])));
+    wait_until("the idle one is removed", TIMEOUT, || has(&mut caller, json!(["pulled"])));
     assert_eq!(caller.expect("CONSUMER.INFO.S.pulled", &json!({}))["num_waiting"], 0);
 }
 

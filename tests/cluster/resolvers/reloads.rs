@@ -6,7 +6,7 @@ use serde_json::json;
 use super::Realm;
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::Site;
-use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::support::{TIMEOUT, side_by_side, wait_until};
 
 #[test]
 fn a_push_replaces_a_preloaded_account_until_that_changes() {
@@ -50,6 +50,6 @@ fn a_reload_changes_the_settings_of_a_resolver_but_not_its_type() {
     assert!(!deletes());
     assert!(site.try_reload(&realm.text("type: cache", "")).contains("not supported for AccountResolver"));
     site.reload(&realm.text("type: full, allow_delete: true, interval: \"5s\"", ""));
-    wait_until("it deletes", PATIENCE, deletes);
+    wait_until("it deletes", TIMEOUT, deletes);
     realm.expect_refused(&site.server, &account);
 }

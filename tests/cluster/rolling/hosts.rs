@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use crate::cluster::nodes::reference;
 use crate::support::scripts::KillOnDrop;
-use crate::support::{PATIENCE, free_port, http_get, require, wait_for};
+use crate::support::{TIMEOUT, free_port, http_get, require, wait_for};
 
 const PAGE: &str = include_str!("../../../src/cli/manual/rolling.md");
 const NAMES: [&str; 3] = ["first", "second", "third"];
@@ -52,7 +52,7 @@ impl Host {
     /// Runs the commands under this heading, which have to succeed.
     pub(super) fn run(&mut self, heading: &str) {
         let mut shell = self.shell(&self.block(heading));
-        let status = wait_for(&format!("this is done: {heading}"), PATIENCE, || {
+        let status = wait_for(&format!("this is done: {heading}"), TIMEOUT, || {
             // A process is there until its parent has asked for it.
             let ended = self.server.as_mut().and_then(|server| server.0.try_wait().expect("it is a child"));
             assert!(ended.is_none_or(|status| status.success()), "the server has ended with {ended:?}");

@@ -18,7 +18,7 @@ use std::collections::HashSet;
 
 use serde_json::json;
 
-use crate::support::{Client, PATIENCE, wait_until};
+use crate::support::{Client, TIMEOUT, wait_until};
 use chatter::{Chatter, LIBRARIES};
 use hosts::Host;
 
@@ -69,7 +69,7 @@ impl Run {
         for host in hosts {
             self.probes += 1;
             let mut probe = Client::connect(host.clients).login(&json!({"verbose": false}));
-            wait_until(&format!("all clients are reached ({name})"), PATIENCE, || {
+            wait_until(&format!("all clients are reached ({name})"), TIMEOUT, || {
                 probe.publish("chatter.probe", self.probes.to_string());
                 probe.expect_nothing();
                 have_all("probe", self.probes)
@@ -77,7 +77,7 @@ impl Run {
         }
         let next = |publisher| LIBRARIES.iter().map(|client| chatter.last(client, publisher) + 1).fold(0, u64::max);
         let ends = LIBRARIES.map(next);
-        wait_until(&format!("all hear from each other ({name})"), PATIENCE, || {
+        wait_until(&format!("all hear from each other ({name})"), TIMEOUT, || {
             LIBRARIES.iter().zip(ends).all(|(publisher, end)| have_all(publisher, end))
         });
         self.periods.push(Period { name, movers, ends });

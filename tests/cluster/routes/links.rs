@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{Site, cluster, tls};
 use crate::support::tls::Authority;
-use crate::support::{Client, PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{Client, TIMEOUT, free_port, side_by_side, wait_until};
 
 fn named(name: &str, rest: &str) -> String {
     format!("server_name: {name}\njetstream {{ store_dir: store }}\n{rest}")
@@ -16,7 +16,7 @@ fn count(site: &Site, peer: &str, event: &str) -> usize {
 }
 
 fn await_links(site: &Site, peer: &str, opened: usize) {
-    wait_until(&format!("{opened} links to {peer} have opened"), PATIENCE, || count(site, peer, "opened") >= opened);
+    wait_until(&format!("{opened} links to {peer} have opened"), TIMEOUT, || count(site, peer, "opened") >= opened);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
-use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{TIMEOUT, free_port, side_by_side, wait_until};
 
 /// A pool of three, and the system account.
 const USUAL: usize = 4;
@@ -43,7 +43,7 @@ fn servers_that_dial_each_other_and_themselves_keep_one_route_for_each_slot() {
         assert_mesh(&sites);
         sites[0].server.restart_same_port();
         assert_mesh(&sites);
-        wait_until("all routes count as configured", PATIENCE, || {
+        wait_until("all routes count as configured", TIMEOUT, || {
             sites[0].routes().iter().all(|route| route["is_configured"] == true)
         });
     });
@@ -106,7 +106,7 @@ fn generated_names_give_way() {
         assert!(name(&first).is_string());
         assert_eq!(name(&first), name(&second));
         let third = Site::start(Leat(1), &cluster("", &[first.route, second.route]));
-        wait_until("the configured name holds", PATIENCE, || name(&first) == "C" && name(&second) == "C");
+        wait_until("the configured name holds", TIMEOUT, || name(&first) == "C" && name(&second) == "C");
         assert_mesh(&[first, second, third]);
     });
 }
@@ -155,10 +155,7 @@ fn clients_of_websocket_are_told_its_listeners() {
         let second = Site::start(other, &(cluster("", &[first.route]) + LISTENER));
         first.await_routes(USUAL);
         let mut socket = TcpStream::connect(first.server.websocket_addr()).expect("the listener is there");
-        socket
-            .set_read_timeout(Some(PATIENCE))
-            .and_then(|()| socket.write_all(UPGRADE.as_bytes()))
-            .expect("it is open");
+        socket.set_read_timeout(Some(TIMEOUT)).and_then(|()| socket.write_all(UPGRADE.as_bytes())).expect("it is open");
         let mut up_to_info = Vec::new();
         let mut reader = BufReader::new(socket);
         while !up_to_info.ends_with(b"\"]") {
@@ -193,7 +190,7 @@ fn a_server_that_was_learnt_of_is_sought_beyond_its_retries() {
     second.await_routes(USUAL);
     let refusals = || third.server.stderr().matches("authentication error").count();
     let before = refusals();
-    wait_until("it is dialled in vain twice", PATIENCE, || refusals() >= before + 2);
+    wait_until("it is dialled in vain twice", TIMEOUT, || refusals() >= before + 2);
     third.reload(&open);
     assert_mesh(&[first, second, third]);
 }

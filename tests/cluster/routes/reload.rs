@@ -3,7 +3,7 @@
 use crate::cluster::nodes::Kind;
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::{ACCOUNTS, Site, cluster, in_each_role, passing, talk};
-use crate::support::{Client, PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{Client, TIMEOUT, free_port, side_by_side, wait_until};
 
 fn subscriber(site: &Site, subjects: &[&str]) -> Client {
     let mut client = site.server.client();
@@ -53,7 +53,7 @@ fn permissions_change_on_the_same_connections() {
         let mut passed = || [passing(&mut importing, &mut inside, BOTH), passing(&mut exporting, &mut outside, BOTH)];
         assert_eq!(passed(), [["a"], ["b"]]);
         first.reload(&rules("b", "b"));
-        wait_until("the new permissions hold", PATIENCE, || passed() == [["b"], ["a"]]);
+        wait_until("the new permissions hold", TIMEOUT, || passed() == [["b"], ["a"]]);
         assert_eq!(ids(), before);
     });
 }
@@ -65,7 +65,7 @@ fn compression_and_pool_size_change() {
         let second = Site::start(dialling, &cluster("", &[first.route]));
         let (mut here, mut there) = (first.server.client(), second.server.client());
         let mut expect = |count: usize, mode: &str| {
-            wait_until(&format!("there are {count} routes with {mode}"), PATIENCE, || {
+            wait_until(&format!("there are {count} routes with {mode}"), TIMEOUT, || {
                 let fits = |site: &Site| site.routes().iter().map(|route| &route["compression"]).eq(vec![mode; count]);
                 fits(&first) && fits(&second)
             });

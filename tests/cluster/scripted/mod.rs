@@ -29,7 +29,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
-use crate::support::{PATIENCE, free_port, side_by_side, wait_for};
+use crate::support::{TIMEOUT, free_port, side_by_side, wait_for};
 use peer::Peer;
 
 const COMMON: &str = "server_name: S1\naccounts { A { users: [{ user: a, password: a }] }, SYS {} }\nno_auth_user: a\n";
@@ -114,7 +114,7 @@ impl<'a> Stage<'a> {
         let (verb, text) = rest.split_once(' ').unwrap_or((rest, ""));
         let text = self.filled(text);
         if matches!(verb, "dials" | "accepts") {
-            let socket = wait_for(line, PATIENCE, || match verb {
+            let socket = wait_for(line, TIMEOUT, || match verb {
                 "dials" => TcpStream::connect((Ipv4Addr::LOCALHOST, self.link)).ok(),
                 _ => self.listener.accept().ok().map(|(socket, _)| socket),
             });

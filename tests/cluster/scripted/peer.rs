@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::{Map, Value};
 
-use crate::support::{PATIENCE, show};
+use crate::support::{TIMEOUT, show};
 
 /// Stands for the end of the connection among its lines.
 pub(super) const END: &str = "(the end)";
@@ -35,7 +35,7 @@ impl Peer {
 
     /// Reads this line. Returns what stands in the place of [`WORD`].
     pub(super) fn expect(&mut self, expected: &str) -> Result<Option<String>, String> {
-        let (deadline, mut passed) = (Instant::now() + PATIENCE, String::new());
+        let (deadline, mut passed) = (Instant::now() + TIMEOUT, String::new());
         loop {
             let line = self.read_through(b'\n', deadline).map_err(|error| format!("{error}{passed}"))?;
             let line = String::from_utf8_lossy(&line);
@@ -54,7 +54,7 @@ impl Peer {
     }
 
     pub(super) fn skip_through(&mut self, wanted: &[u8]) -> Result<(), String> {
-        let (deadline, mut passed) = (Instant::now() + PATIENCE, Vec::new());
+        let (deadline, mut passed) = (Instant::now() + TIMEOUT, Vec::new());
         while !passed.ends_with(wanted) {
             let more = self.read_through(wanted[wanted.len() - 1], deadline).ok().filter(|more| !more.is_empty());
             passed.extend(more.ok_or_else(|| format!("got only {}", show(&passed)))?);
@@ -63,7 +63,7 @@ impl Peer {
     }
 
     pub(super) fn skip_to_end(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.read_through(b'\n', deadline)?.is_empty() {}
         Ok(())
     }

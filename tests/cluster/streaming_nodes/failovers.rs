@@ -10,7 +10,7 @@ use crate::streaming::wire::CloseRequest;
 use crate::support::cluster::Snapshot;
 use crate::support::config::Config;
 use crate::support::scripts::run_case_with;
-use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::support::{TIMEOUT, side_by_side, wait_until};
 
 #[test]
 fn clients_keep_their_durables_and_groups() {
@@ -135,7 +135,7 @@ fn a_node_that_leads_again_deletes_only_what_is_idle() {
     cluster.node(others(first)[0]).signal(libc::SIGCONT);
     let leader = cluster.leader_among(&[first, others(first)[0]]);
     let count = || cluster.node(leader).get_json("/streaming/serverz")["channels"].as_u64();
-    wait_until("the idle channels are deleted", PATIENCE, || count() <= Some(8));
+    wait_until("the idle channels are deleted", TIMEOUT, || count() <= Some(8));
     let mut reader = cluster.connect(leader, "reader");
     channels("keep").for_each(|channel| assert_numbers(&mut reader, &channel, 1));
 }
@@ -165,7 +165,7 @@ fn a_leader_that_was_frozen_does_not_disown_a_later_client() {
     observer.expect_nothing();
     assert_eq!(client.ping(), "");
     cluster.node(leader).signal(libc::SIGCONT);
-    wait_until("the former leader follows", PATIENCE, || is_registered(cluster.node(leader), "later"));
+    wait_until("the former leader follows", TIMEOUT, || is_registered(cluster.node(leader), "later"));
     assert_eq!(client.ping_as(b"nobody".to_vec()), "client has been replaced or is no longer registered");
     let refusals = std::iter::repeat_with(|| observer.next_msg()).take(2).filter(|answer| !answer.payload.is_empty());
     assert_eq!(refusals.count(), 1);
@@ -183,12 +183,12 @@ fn the_nodes_go_on_after_a_restart_of_the_server_between_them() {
     let outer = cluster.outer.as_mut().expect("the nodes are behind it");
     outer.kill();
     let leads = |place| cluster.node(place).get_json("/streaming/serverz")["role"] == "Leader";
-    wait_until("the leader resigns", PATIENCE, || !(0..3).any(leads));
+    wait_until("the leader resigns", TIMEOUT, || !(0..3).any(leads));
     cluster.outer.iter_mut().for_each(|outer| outer.restart_same_port());
     client.reconnect(cluster.entry(0));
     cluster.leader();
     client.publish_numbers("orders", [3]);
-    wait_until("the subscription goes on", PATIENCE, || client.next(&subscription).sequence == 3);
+    wait_until("the subscription goes on", TIMEOUT, || client.next(&subscription).sequence == 3);
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn an_idle_channel_is_deleted_also_on_a_node_that_was_away() {
     cluster.await_channel(away, "orders", |it| it["last_seq"] == 3);
     cluster.node_mut(away).kill();
     assert_eq!(client.unsubscribe(&subscription), "");
-    wait_until("the channel is deleted", PATIENCE, || channel_state(cluster.node(leader), "orders").is_none());
+    wait_until("the channel is deleted", TIMEOUT, || channel_state(cluster.node(leader), "orders").is_none());
     let request = client.wants("orders");
     let subscription = client.subscribe(&request);
     client.publish_numbers("orders", [1]);
@@ -241,7 +241,7 @@ fn a_leader_with_a_log_that_does_not_write_steps_down() {
     channels.iter().for_each(|channel| drop(client.publish_later(channel, "m1")));
     let mut client = cluster.connect(cluster.leader_among(&[0, 2]), "second");
     for channel in &channels {
-        wait_until("the channel takes messages", PATIENCE, || client.try_publish(channel, "m2").is_empty());
+        wait_until("the channel takes messages", TIMEOUT, || client.try_publish(channel, "m2").is_empty());
     }
 }
 

@@ -10,7 +10,7 @@ use crate::cluster::nodes::Kind;
 use crate::cluster::streaming::assert_refused;
 use crate::streaming::stan::{Stan, command, sequences};
 use crate::streaming::wire::{PubMsg, SubscriptionRequest};
-use crate::support::{PATIENCE, side_by_side};
+use crate::support::{TIMEOUT, side_by_side};
 
 const BOOTSTRAP: [&str; 1] = ["--cluster_bootstrap"];
 
@@ -161,7 +161,7 @@ fn the_channels_of_a_single_server_begin_a_cluster() {
         client.expect_nothing(&subscription);
     }
     single.signal(libc::SIGTERM);
-    single.wait_exit(PATIENCE).expect("it ends");
+    single.wait_exit(TIMEOUT).expect("it ends");
     assert_refused(cluster.server(1).args(&dir).arg("--clustered").args(&PEERS), "with --cluster_bootstrap");
     cluster.add(1, &[dir[0], dir[1], BOOTSTRAP[0]]);
     for place in [0, 2] {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::nodes::{Kind, Node};
 use crate::cluster::streaming::await_service;
 use crate::streaming::stan::{self, Stan, channel_state};
-use crate::support::{PATIENCE, Server, ServerBuilder, free_port, wait_for, wait_until};
+use crate::support::{Server, ServerBuilder, TIMEOUT, free_port, wait_for, wait_until};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const PEERS: [&str; 2] = ["--cluster_peers", "a,b,c"];
@@ -95,7 +95,7 @@ impl Cluster {
 
     /// Waits until one of these serves, and all of their clients reach it.
     fn leader_among(&self, places: &[usize]) -> usize {
-        let leader = wait_for("a node leads", PATIENCE, || {
+        let leader = wait_for("a node leads", TIMEOUT, || {
             places.iter().copied().find(|place| self.node(*place).get_json("/streaming/serverz")["role"] == "Leader")
         });
         places.iter().for_each(|place| await_service(self.entry(*place)));
@@ -105,12 +105,12 @@ impl Cluster {
     /// Waits until all nodes vote and have caught up.
     fn await_health(&self) {
         let is_healthy = |node: &Server| node.get("/healthz").status == 200;
-        wait_until("all nodes are healthy", PATIENCE, || self.nodes.iter().flatten().all(is_healthy));
+        wait_until("all nodes are healthy", TIMEOUT, || self.nodes.iter().flatten().all(is_healthy));
     }
 
     /// Waits until a node has a channel, and something holds of it.
     fn await_channel(&self, place: usize, channel: &str, holds: impl Fn(&Value) -> bool) {
-        wait_until(&format!("node {} has caught up with {channel}", NAMES[place]), PATIENCE, || {
+        wait_until(&format!("node {} has caught up with {channel}", NAMES[place]), TIMEOUT, || {
             channel_state(self.node(place), channel).is_some_and(|state| holds(&state))
         });
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{Cluster, NAMES, WAYS, Way, assert_numbers, others};
 use crate::streaming::stan::{Stan, await_pending, is_registered};
 use crate::streaming::wire::SubscriptionRequest;
-use crate::support::{PATIENCE, side_by_side, wait_until};
+use crate::support::{TIMEOUT, side_by_side, wait_until};
 
 #[test]
 fn all_nodes_show_what_the_leader_has() {
@@ -29,7 +29,7 @@ fn all_nodes_show_what_the_leader_has() {
     }
     assert_eq!(client.close(), "");
     for place in 0..3 {
-        wait_until("the client is gone", PATIENCE, || !is_registered(cluster.node(place), "c"));
+        wait_until("the client is gone", TIMEOUT, || !is_registered(cluster.node(place), "c"));
         cluster.await_channel(place, "orders", |it| it["subscriptions"][0]["is_offline"] == true);
     }
 }
@@ -79,7 +79,7 @@ fn more_channels_than_are_created_at_a_time_wait_for_their_turn() {
     let mut client = cluster.connect(leader, "c");
     // On a slow machine the last ones are refused, and are repeated.
     let mut left = Vec::from_iter((0..80).map(|number| format!("orders.{number}")));
-    wait_until("all are acknowledged", 4 * PATIENCE, || {
+    wait_until("all are acknowledged", 4 * TIMEOUT, || {
         let sent = BTreeMap::from_iter(left.drain(..).map(|channel| (client.publish_later(&channel, "x"), channel)));
         let acks = Vec::from_iter(sent.iter().map(|_| client.next_ack()));
         left.extend(acks.iter().filter(|ack| !ack.error.is_empty()).map(|ack| sent[&ack.guid].clone()));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{HUB_BLOCK, KINDS, Site, ask, cluster_block, event, gateway_block, leaf_block, listener};
 use crate::cluster::nodes::Kind;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// Ends of paths of which only the type is compared: times, ids, ports, load, and counts that include what the
 /// reference subscribes to and sends by itself.
@@ -200,7 +200,7 @@ fn links_to_other_servers() {
         let (far, hub) = (other("far", &gateway_block("FAR", None)), other("hub", HUB_BLOCK));
         let near = other("near", &(cluster_block(None) + &gateway_block("C", Some(&far))));
         // Only one server of the cluster gets the connection from the other one.
-        wait_until("the gateway is there", PATIENCE, || {
+        wait_until("the gateway is there", TIMEOUT, || {
             near.server.get_json("/gatewayz")["inbound_gateways"]["FAR"].is_array()
         });
         let leafnodes = leaf_block(&hub, &["a"]).replacen('{', "{listen: \"127.0.0.1:-1\", ", 1);
@@ -211,11 +211,11 @@ fn links_to_other_servers() {
             let (mut client, subject) = (there.user("b"), format!("behind.{page}"));
             client.subscribe(&subject, "1");
             let is_known = || site.server.get(&format!("/{page}?subs=1&accs=1")).body.contains(&subject);
-            wait_until("the subscription is known", PATIENCE, is_known);
+            wait_until("the subscription is known", TIMEOUT, is_known);
             client
         });
         site.await_active(3);
-        wait_until("all links are there, and no client", PATIENCE, || {
+        wait_until("all links are there, and no client", TIMEOUT, || {
             let varz = site.server.get_json("/varz");
             varz["routes"] == 4 && varz["leafnodes"] == 2 && varz["connections"] == 0
         });
@@ -233,7 +233,7 @@ fn permissions_of_routes() {
         let permissions = "{permissions {import: in, export {deny: out}}, ";
         let near = Site::start(Kind::Reference, "near", &cluster_block(None).replacen('{', permissions, 1));
         let site = Site::start(kind, "it", &cluster_block(Some(&near)));
-        wait_until("the route has those of the other server", PATIENCE, || {
+        wait_until("the route has those of the other server", TIMEOUT, || {
             let route = &site.server.get_json("/routez")["routes"][0];
             route["import"] == json!({"allow": ["in"]}) && route["export"] == json!({"deny": ["out"]})
         });
@@ -250,7 +250,7 @@ fn traffic_of_an_account_by_kind_of_link() {
         let (mut publisher, mut subscriber) = (site.user("b"), far.user("b"));
         subscriber.subscribe("counted", "1");
         let page = if link == "routes" { "/routez?subs=1" } else { "/gatewayz?subs=1&accs=1" };
-        wait_until("the subscription is known", PATIENCE, || site.server.get(page).body.contains("counted"));
+        wait_until("the subscription is known", TIMEOUT, || site.server.get(page).body.contains("counted"));
         (0..3).for_each(|_| publisher.publish("counted", "hello"));
         publisher.fence();
         subscriber.next_msgs(3);

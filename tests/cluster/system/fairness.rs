@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{Kind, Site, ask, mesh};
-use crate::support::{Client, Msg, PATIENCE, wait_until};
+use crate::support::{Client, Msg, TIMEOUT, wait_until};
 
 #[test]
 fn others_are_answered_ahead_of_a_flood() {
@@ -16,7 +16,7 @@ fn others_are_answered_ahead_of_a_flood() {
         for site in &sites {
             let (mut operator, mut other) = (site.user("sys"), site.user("b"));
             // With a single queue, nothing would be left in it when the later requests are answered.
-            wait_until("others are answered while the flood overflows", PATIENCE, || {
+            wait_until("others are answered while the flood overflows", TIMEOUT, || {
                 flooder.send(&flood);
                 flooder.fence();
                 assert_eq!(ask(&mut other, "$SYS.REQ.USER.INFO", "")["data"]["account"], "B");
@@ -35,7 +35,7 @@ fn await_precedence(site: &Site, flooder: &mut Client, flood: &str) {
     let mut operator = site.user("sys");
     operator.subscribe("queues", "1");
     let burst = format!("PUB {} queues 0\r\n\r\n", site.subject("IPQUEUESZ")).repeat(BURST);
-    wait_until("the operator's requests are answered in a row", PATIENCE, || {
+    wait_until("the operator's requests are answered in a row", TIMEOUT, || {
         flooder.send(flood.repeat(1000));
         flooder.fence();
         operator.send(&burst);

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::nodes::{Kind, Node};
 use crate::support::config::Config;
-use crate::support::{Client, Msg, PATIENCE, Server, wait_until};
+use crate::support::{Client, Msg, Server, TIMEOUT, wait_until};
 
 const KINDS: [Kind; 3] = [Kind::Reference, Kind::Leat(1), Kind::Leat(2)];
 
@@ -84,7 +84,7 @@ impl Site {
 
     fn await_active(&self, count: usize) {
         let mut sys = self.user("sys");
-        wait_until(&format!("{count} servers are active"), PATIENCE, || {
+        wait_until(&format!("{count} servers are active"), TIMEOUT, || {
             ask(&mut sys, &self.subject("STATSZ"), "")["statsz"]["active_servers"] == count
         });
     }
@@ -143,7 +143,7 @@ fn document(message: &Msg) -> Value {
 
 /// The next event of which something is true.
 fn event(client: &mut Client, is_it: impl Fn(&Value) -> bool) -> Value {
-    crate::support::wait_for("the event comes", PATIENCE, || Some(document(&client.next_msg())).filter(&is_it))
+    crate::support::wait_for("the event comes", TIMEOUT, || Some(document(&client.next_msg())).filter(&is_it))
 }
 
 /// A user of the system account that subscribes to a subject.

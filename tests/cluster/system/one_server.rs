@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{ACCOUNTS, KINDS, Site, ask, document, event, listener, login, request};
 use crate::cluster::nodes::Kind;
 use crate::support::jwt::World;
-use crate::support::{Client, PATIENCE, wait_until};
+use crate::support::{Client, TIMEOUT, wait_until};
 
 #[test]
 fn filters_choose_servers_and_bad_bodies_are_refused() {
@@ -134,7 +134,7 @@ fn the_thread_sleeps_while_nobody_listens_and_needs_no_http_port() {
         server.connect().login(&login("b")).expect_silence(Duration::from_millis(300));
         before.is_some() && wakes() == before
     };
-    wait_until("a client comes and goes unnoticed", PATIENCE, sleeps_through_a_client);
+    wait_until("a client comes and goes unnoticed", TIMEOUT, sleeps_through_a_client);
     let mut sys = server.connect().login(&login("sys"));
     sys.send("SUB $SYS.SERVER.*.STATSZ 1\r\n");
     event(&mut sys, |it| it["statsz"]["connections"] == 1 && it["statsz"]["subscriptions"] == 1);

@@ -7,7 +7,7 @@ use super::{HUB_BLOCK, Site, cluster_block, document, gateway_block, leaf_block}
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{reach, sync, talk};
 use crate::support::cluster::{Caller, Cluster};
-use crate::support::{Client, PATIENCE, side_by_side, wait_until};
+use crate::support::{Client, TIMEOUT, side_by_side, wait_until};
 
 /// Beside the import of `$JS.API` that every account has, `A` has a service and a stream that lead there.
 const ACCOUNTS: &str = r#"
@@ -103,7 +103,7 @@ fn check(far: &str, near: impl Fn(&Site) -> String + Sync) {
         reach(&mut user(&far, "sys"), &mut admin);
         admin.send("PUB $JS.far.API.ACCOUNT.PURGE.B answer 0\r\n\r\n");
         assert_eq!(document(&admin.next_msg())["initiated"], true);
-        wait_until("the stream is gone", PATIENCE, || victim.expect("INFO", &Value::Null)["streams"] == 0);
+        wait_until("the stream is gone", TIMEOUT, || victim.expect("INFO", &Value::Null)["streams"] == 0);
     });
 }
 
@@ -156,7 +156,7 @@ fn a_system_user_in_a_cluster_of_leats_needs_no_reply_subject() {
     let follower = cluster.others(cluster.await_meta_leader())[0];
     let (mut owner, mut admin) = (cluster.caller(follower), cluster.system_caller(follower));
     owner.expect("STREAM.CREATE.S", &json!({"name": "S"}));
-    wait_until("the stream is gone", PATIENCE, || {
+    wait_until("the stream is gone", TIMEOUT, || {
         admin.client.publish("$JS.API.ACCOUNT.PURGE.A", "");
         owner.expect("STREAM.NAMES", &Value::Null)["total"] == 0
     });

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{HUB_BLOCK, Site, ask, document, event, gateway_block, leaf_block, listener, login, mesh, request};
 use crate::cluster::nodes::Kind::{Leat, Reference};
 use crate::cluster::sites::reach;
-use crate::support::{Client, PATIENCE, wait_for, wait_until};
+use crate::support::{Client, TIMEOUT, wait_for, wait_until};
 
 const FULL: &str = "-ERR 'maximum account active connections exceeded'\r\n";
 
@@ -44,7 +44,7 @@ fn each_server_of_a_cluster_answers_at_each() {
         assert_eq!(answering(&mut site.user("sys"), "$SYS.REQ.SERVER.PING", 3), all);
         assert_eq!(answering(client, "$SYS.REQ.ACCOUNT.PING.CONNZ", 3), all);
         assert_eq!(ask(client, "$SYS.REQ.USER.INFO", "")["server"]["id"], site.id);
-        wait_until("all subscribers count", PATIENCE, || ask(client, "$SYS.DEBUG.SUBSCRIBERS", "foo.a q") == 3);
+        wait_until("all subscribers count", TIMEOUT, || ask(client, "$SYS.DEBUG.SUBSCRIBERS", "foo.a q") == 3);
         assert_eq!(ask(client, "$SYS.DEBUG.SUBSCRIBERS", "foo.a other"), 0);
     }
     assert!(!sites[1].server.stderr().contains("[ERR]"), "{}", sites[1].server.stderr());
@@ -64,7 +64,7 @@ fn servers_answer_over_gateways_and_leafnodes() {
         let link = event(&mut joined, |it| it["client"]["kind"] == "Leafnode" && it["server"]["name"] == "hub");
         ask(&mut hub.user("sys"), &hub.subject("KICK"), &json!({"cid": link["client"]["id"]}).to_string());
         event(&mut joined, |it| it["reason"] == "Kicked");
-        wait_until("gateways hear of its return", PATIENCE, || joined.next_msg().subject.ends_with("LEAFNODE.CONNECT"));
+        wait_until("gateways hear of its return", TIMEOUT, || joined.next_msg().subject.ends_with("LEAFNODE.CONNECT"));
     }
 }
 
@@ -98,10 +98,10 @@ fn the_limit_of_an_account_holds_for_all_servers_together() {
         ask(&mut here.user("sys"), &here.subject("IDZ"), "");
         assert!(enter(&here).is_none(), "{kinds:?}");
         drop(first);
-        let _third = wait_for("a place is free", PATIENCE, || enter(&here));
+        let _third = wait_for("a place is free", TIMEOUT, || enter(&here));
         if kinds[1] != Reference {
             there.server.kill();
-            wait_for("the places at a failed server are free", PATIENCE, || enter(&here));
+            wait_for("the places at a failed server are free", TIMEOUT, || enter(&here));
         }
     }
 }
@@ -142,10 +142,10 @@ fn the_newest_connections_go_where_there_are_too_many() {
         report(3, 0, 1);
         event(&mut counts, |it| it["leafnodes"] == 0);
         // It tries again.
-        wait_until("the leafnode is refused", PATIENCE, || {
+        wait_until("the leafnode is refused", TIMEOUT, || {
             site.server.stderr().matches("maximum account active connections exceeded").count() >= 3
         });
-        wait_until("its connection is gone", PATIENCE, || site.server.get_json("/leafz")["leafnodes"] == 0);
+        wait_until("its connection is gone", TIMEOUT, || site.server.get_json("/leafz")["leafnodes"] == 0);
     }
 }
 
@@ -154,9 +154,9 @@ fn links_are_not_counted_as_clients() {
     let there = Site::start(Leat(1), "there", &super::cluster_block(None));
     let here = Site::start(Leat(2), "here", &(super::cluster_block(Some(&there)) + "ping_interval: \"200ms\""));
     let varz = || here.server.get_json("/varz");
-    wait_until("events come over a route", PATIENCE, || varz()["in_msgs"] != 0);
+    wait_until("events come over a route", TIMEOUT, || varz()["in_msgs"] != 0);
     there.server.signal(libc::SIGSTOP);
-    wait_until("a route is stale", PATIENCE, || varz()["stale_connection_stats"]["routes"] != 0);
+    wait_until("a route is stale", TIMEOUT, || varz()["stale_connection_stats"]["routes"] != 0);
     let varz = varz();
     for count in ["/total_connections", "/in_client_msgs", "/out_client_bytes", "/stale_connection_stats/clients"] {
         assert_eq!(varz.pointer(count), Some(&json!(0)), "{count}");

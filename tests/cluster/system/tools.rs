@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::mesh;
 use crate::cluster::nodes::Kind::{Leat, Reference};
-use crate::support::PATIENCE;
+use crate::support::TIMEOUT;
 
 const BY_NAME: &str = r#"{"server_name":"n0","exact_match":true}"#;
 const TOP: &str = r#"{"sort":"cid","auth":false,"subscriptions":false,"subscriptions_detail":false,"offset":0,"limit":1024,
@@ -47,7 +47,7 @@ const COMMANDS: &[[&str; 5]] = &[
 ];
 
 async fn next(subscriber: &mut Subscriber) -> Message {
-    tokio::time::timeout(PATIENCE, subscriber.next()).await.ok().flatten().expect("a message")
+    tokio::time::timeout(TIMEOUT, subscriber.next()).await.ok().flatten().expect("a message")
 }
 
 fn decoded(message: &Message, encoding: &str) -> Value {
@@ -93,6 +93,6 @@ async fn commands_get_their_answers() {
         client.publish("$SYS.REQ.SERVER.PING", "".into()).await.unwrap();
         let statistics = format!("$SYS.SERVER.{}.STATSZ", sites[0].id);
         let heard = async { while *next(&mut traffic).await.subject != *statistics {} };
-        tokio::time::timeout(PATIENCE, heard).await.expect("the event");
+        tokio::time::timeout(TIMEOUT, heard).await.expect("the event");
     }
 }

@@ -7,7 +7,7 @@ use super::{ONLY, PARENT, assert_same, client, document, records, send, trace};
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, talk};
 use crate::support::jwt::{World, user_jwt};
-use crate::support::{Client, PATIENCE, side_by_side, wait_until};
+use crate::support::{Client, TIMEOUT, side_by_side, wait_until};
 
 const ACCOUNTS: &str = r#"
 accounts {
@@ -114,10 +114,10 @@ fn the_halves_of_two_servers_make_one_document() {
             let mut requestor = client(&first.server, shard, "A", "requestor", &["inbox"]);
             talk(&mut listener, &mut responder);
             // The system account has a route of its own, whose interest may come later.
-            wait_until("the responder is named", PATIENCE, || {
+            wait_until("the responder is named", TIMEOUT, || {
                 send(&mut requestor, &format!("{subject} inbox"), &[]);
                 answer(&mut responder);
-                let event = listener.next_msg_within(PATIENCE / 10).map(|event| document(&event)).unwrap_or_default();
+                let event = listener.next_msg_within(TIMEOUT / 10).map(|event| document(&event)).unwrap_or_default();
                 event["responder"]["name"] == "responder" && event["responder"]["server"] == "S1"
             });
             listener.expect_nothing();

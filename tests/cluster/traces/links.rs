@@ -7,7 +7,7 @@ use crate::cluster::gateways::gateway;
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::{Site, cluster, talk};
 use crate::support::cluster::Caller;
-use crate::support::{PATIENCE, free_port, side_by_side, wait_until};
+use crate::support::{TIMEOUT, free_port, side_by_side, wait_until};
 
 const ACCOUNTS: &str = "
 system_account: SYS
@@ -143,7 +143,7 @@ fn a_mirror_gets_sampled_messages_as_they_are_stored() {
     let mut copy = Caller::new(client(&hub.server, 0, "A", "copy", &[]));
     let mirror = json!({"name": "S", "external": {"api": "$JS.edge.API"}});
     copy.expect("STREAM.CREATE.M", &json!({"name": "M", "max_msg_size": 100, "mirror": mirror}));
-    wait_until("it is copied", PATIENCE, || copy.expect("STREAM.INFO.M", &json!({}))["state"]["messages"] == 1);
+    wait_until("it is copied", TIMEOUT, || copy.expect("STREAM.INFO.M", &json!({}))["state"]["messages"] == 1);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::{ONLY, PARENT, TRACED, assert_same, client, document, field, records,
 use crate::cluster::nodes::Kind::{self, Leat, Reference};
 use crate::cluster::sites::Site;
 use crate::support::js_api::JsApi;
-use crate::support::{Client, PATIENCE, side_by_side};
+use crate::support::{Client, TIMEOUT, side_by_side};
 
 const ACCOUNTS: &str = r#"
 server_name: S
@@ -250,7 +250,7 @@ async fn a_client_library_gets_a_compressed_event() {
     headers.insert("Nats-Trace-Dest", "trace");
     headers.insert("Accept-Encoding", "gzip");
     client.publish_with_headers("old", headers, "hi".into()).await.expect("a publish");
-    let event = tokio::time::timeout(PATIENCE, events.next()).await.ok().flatten().expect("an event");
+    let event = tokio::time::timeout(TIMEOUT, events.next()).await.ok().flatten().expect("an event");
     let encoding = event.headers.as_ref().and_then(|headers| headers.get("Content-Encoding"));
     assert_eq!(encoding.map(async_nats::HeaderValue::as_str), Some("gzip"));
     let mut text = String::new();

@@ -21,7 +21,7 @@ use self::workload::{COPIES, FINISHED, ORIGINS, Workload, catch_up, finish_jobs}
 use crate::support::config::Config;
 use crate::support::installs::{nats_server, output_of};
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, Server, run_with, skip_on_peer, wait_until};
+use crate::support::{Server, TIMEOUT, run_with, skip_on_peer, wait_until};
 
 const CURRENT: &str = "2.15.1";
 /// The last version whose backups are tar archives.
@@ -158,7 +158,7 @@ fn a_schedule_that_came_due_meanwhile_fires() {
     file[highest] -= 1;
     fs::write(path, file).unwrap();
     let (_store, mut leat) = old.imported(None);
-    wait_until("it has fired", PATIENCE, || leat.api.messages("S") > 2);
+    wait_until("it has fired", TIMEOUT, || leat.api.messages("S") > 2);
     assert_eq!(leat.api.messages("S"), 3);
 }
 
@@ -198,7 +198,7 @@ fn compare(reference: &mut JsApi, leat: &mut JsApi, version: &str, way: Way) {
 
 /// Waits until both give the same picture: they remove acknowledged messages in the background.
 fn agree(reference: &mut JsApi, leat: &mut JsApi, picture: impl Fn(&mut JsApi) -> Picture) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let differences = differences(&picture(reference), &picture(leat));
         if differences.is_empty() {
@@ -260,6 +260,6 @@ impl Running {
 
     fn end(mut self, way: Way) {
         self.server.signal(if way == Way::Killed { libc::SIGKILL } else { libc::SIGINT });
-        self.server.wait_exit(PATIENCE).expect("the server should end");
+        self.server.wait_exit(TIMEOUT).expect("the server should end");
     }
 }

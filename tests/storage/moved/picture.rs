@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::workload::{CONSUMERS, COPIES, IDS, ORIGINS};
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 /// Answers by what they are about.
 pub(super) type Picture = BTreeMap<String, Value>;
@@ -96,7 +96,7 @@ pub(super) fn of_deliveries(api: &mut JsApi, was_killed: bool, enough: Option<&P
         if api.request(&subject, &Value::Null).get("error").is_some() {
             continue;
         }
-        wait_until(&format!("{stream} > {name} has delivered all"), PATIENCE, || {
+        wait_until(&format!("{stream} > {name} has delivered all"), TIMEOUT, || {
             while let Some(message) = fetch(api, stream, name) {
                 counts.entry(message.seq).or_insert(message.count);
                 let is_unsure = was_killed && name == "putting";

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::picture::{acknowledge, fetch};
 use crate::support::js_api::JsApi;
-use crate::support::{PATIENCE, wait_until};
+use crate::support::{TIMEOUT, wait_until};
 
 const HOUR: u64 = 3_600_000_000_000;
 /// With this limit nats-server makes its smallest blocks, of 32,000 bytes.
@@ -172,7 +172,7 @@ pub(super) fn catch_up(api: &mut JsApi, mark: &str) {
     for (stream, prefix) in [("MIRROR", "KV"), ("RENAMED", "renamed"), (FINISHED, "KV")] {
         let (subject, request) =
             (format!("STREAM.MSG.GET.{stream}"), json!({ "last_by_subj": format!("{prefix}.{mark}") }));
-        wait_until(&format!("{stream} has caught up"), PATIENCE, || {
+        wait_until(&format!("{stream} has caught up"), TIMEOUT, || {
             api.request(&subject, &request).get("message").is_some()
         });
     }
@@ -180,7 +180,7 @@ pub(super) fn catch_up(api: &mut JsApi, mark: &str) {
 
 /// Works off [`FINISHED`], but for its first job.
 pub(super) fn finish_jobs(api: &mut JsApi) {
-    wait_until("all jobs are done", PATIENCE, || {
+    wait_until("all jobs are done", TIMEOUT, || {
         while let Some(job) = fetch(api, FINISHED, "worker") {
             acknowledge(api, &job, "+ACK");
         }

@@ -10,7 +10,7 @@ use crate::streaming::stan::{
 };
 use crate::streaming::wire::SubscriptionRequest;
 use crate::support::config::Config;
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     max_in_flight_is_kept,
@@ -234,7 +234,7 @@ fn subscriptions_end_by_either_inbox(shards: usize) {
         durable_name: String::new(),
     });
     stan.raw().publish(&close, payload);
-    wait_until("the subscription has ended", PATIENCE, || subscription_state(&server, &subscription).is_none());
+    wait_until("the subscription has ended", TIMEOUT, || subscription_state(&server, &subscription).is_none());
 }
 
 /// The subject for acknowledgements is `_INBOX.` and one token, which is all that many users may publish to; for a
@@ -268,7 +268,7 @@ fn acknowledgements_need_permission_for_inboxes_of_one_token(shards: usize) {
     server.restart_same_port();
     for subscription in &all {
         // An acknowledgement of what has not been delivered again yet says nothing.
-        wait_until("what is unacknowledged is under way again", PATIENCE, || {
+        wait_until("what is unacknowledged is under way again", TIMEOUT, || {
             let state = subscription_state(&server, subscription);
             state.is_some_and(|state| state["pending_count"].as_u64() >= Some(2))
         });

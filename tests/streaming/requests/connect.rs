@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::streaming::stan::{CLUSTER, Stan, is_registered, streaming};
 use crate::streaming::wire::{ConnectRequest, ConnectResponse};
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 /// What a ping is told whose connection is not registered.
 const REPLACED: &str = "client has been replaced or is no longer registered";
@@ -140,7 +140,7 @@ fn a_client_without_heartbeats_is_dropped() {
     silent.answer_heartbeats(false);
     drop(Stan::connect(&server, "gone"));
     let mut await_drop = |id: &str| {
-        wait_until(&format!("{id} is dropped"), PATIENCE, || {
+        wait_until(&format!("{id} is dropped"), TIMEOUT, || {
             healthy.serve();
             !is_registered(&server, id)
         });

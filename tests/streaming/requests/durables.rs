@@ -4,7 +4,7 @@ use crate::streaming::stan::{
     Stan, Subscription, await_pending, channel_state, channels, is_registered, sequences, streaming, subscription_state,
 };
 use crate::streaming::wire::{MsgProto, Start};
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     a_durable_resumes_with_what_is_unacknowledged,
@@ -115,7 +115,7 @@ fn a_durable_survives_its_process(shards: usize) {
         await_pending(&server, &old, 3);
         drop(stan);
         let mut stan = Stan::connect_on(&server, 1, "c1");
-        wait_until("the plain subscription has gone", PATIENCE, || subscription_state(&server, &plain).is_none());
+        wait_until("the plain subscription has gone", TIMEOUT, || subscription_state(&server, &plain).is_none());
         let new = resume(&mut stan, &channel);
         assert_eq!(flagged(&stan.take_messages(&new, 3)), [(2, true), (3, true), (4, true)]);
         stan.publish_numbers(&channel, [5]);
@@ -175,7 +175,7 @@ fn a_durable_name_belongs_to_its_client(shards: usize) {
         assert_eq!(flagged(&second.take_messages(&at_second, 2)), [(1, true), (2, true)]);
     }
     assert_eq!(second.close(), "");
-    wait_until("the closed client is gone", PATIENCE, || !is_registered(&server, "c2"));
+    wait_until("the closed client is gone", TIMEOUT, || !is_registered(&server, "c2"));
     let mut second = Stan::connect_on(&server, 0, "c2");
     for channel in channels(shards) {
         let at_second = resume(&mut second, &channel);

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use crate::streaming::stan::{Stan, channel_state, sequences, streaming, streaming_on_files};
-use crate::support::{PATIENCE, Server, wait_until};
+use crate::support::{Server, TIMEOUT, wait_until};
 
 fn await_empty(server: &Server, channel: &str) {
-    wait_until(&format!("the messages of {channel} are too old"), PATIENCE, || {
+    wait_until(&format!("the messages of {channel} are too old"), TIMEOUT, || {
         channel_state(server, channel).is_some_and(|state| state["msgs"] == 0)
     });
 }
@@ -51,7 +51,7 @@ fn an_inactive_channel_is_deleted() {
     assert_eq!(stan.take_messages(&subscription, 3).len(), 3);
     let begun = Instant::now();
     assert_eq!(stan.close_subscription(&subscription), "");
-    wait_until("the channel is deleted", PATIENCE, || channel_state(&server, "orders").is_none());
+    wait_until("the channel is deleted", TIMEOUT, || channel_state(&server, "orders").is_none());
     assert!(begun.elapsed() >= Duration::from_millis(1900), "after {:?}", begun.elapsed());
     stan.publish_numbers("orders", [1]);
     let state = channel_state(&server, "orders").expect("the channel is made anew");
@@ -71,7 +71,7 @@ fn an_active_subscription_keeps_its_channel() {
     let request = stan.wants("watched");
     let subscription = stan.subscribe(&request);
     stan.publish("idle", "x");
-    wait_until("the idle channel is deleted", PATIENCE, || channel_state(&server, "idle").is_none());
+    wait_until("the idle channel is deleted", TIMEOUT, || channel_state(&server, "idle").is_none());
     assert!(channel_state(&server, "watched").is_some());
     stan.publish("watched", "y");
     assert_eq!(sequences(&stan.take_messages(&subscription, 2)), [1, 2]);

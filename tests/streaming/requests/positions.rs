@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::streaming::stan::{Stan, channels, sequences, streaming, texts, unix_ns};
 use crate::streaming::wire::Start;
-use crate::support::{PATIENCE, shard_suite, wait_until};
+use crate::support::{TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     each_position_begins_where_it_says,
@@ -52,7 +52,7 @@ fn a_time_begins_at_the_first_message_after_it(shards: usize) {
         stan.publish(channel, "early");
     }
     let (published, half_way) = (Instant::now(), unix_ns() + 1_000_000_000);
-    wait_until("the next message is late", PATIENCE, || published.elapsed() >= APART);
+    wait_until("the next message is late", TIMEOUT, || published.elapsed() >= APART);
     for channel in &channels {
         stan.publish(channel, "late");
     }

@@ -6,7 +6,7 @@ use crate::streaming::stan::{
     Stan, Subscription, await_pending, channel_state, channels, sequences, streaming, subscription_state,
 };
 use crate::streaming::wire::Start;
-use crate::support::{PATIENCE, Server, shard_suite, wait_until};
+use crate::support::{Server, TIMEOUT, shard_suite, wait_until};
 
 shard_suite!(one_shard = 1, three_shards = 3 => {
     equal_members_share_equally,
@@ -121,7 +121,7 @@ fn a_message_may_change_its_member(shards: usize) {
         }
         await_pending_sum(&server, &[&at_a, &at_b], 0);
         a.publish_numbers(&channel, [5]);
-        wait_until("the next message is handed to one of them", PATIENCE, || {
+        wait_until("the next message is handed to one of them", TIMEOUT, || {
             let next = a
                 .next_within(&at_a, Duration::from_millis(5))
                 .or_else(|| b.next_within(&at_b, Duration::from_millis(5)));
@@ -131,7 +131,7 @@ fn a_message_may_change_its_member(shards: usize) {
 }
 
 fn await_pending_sum(server: &Server, members: &[&Subscription], sum: u64) {
-    wait_until(&format!("{sum} messages are pending in the group"), PATIENCE, || {
+    wait_until(&format!("{sum} messages are pending in the group"), TIMEOUT, || {
         let pending = members.iter().map(|member| {
             let state = subscription_state(server, member).expect("the member is listed");
             state["pending_count"].as_u64().expect("a count")
@@ -243,7 +243,7 @@ fn a_member_that_misses_heartbeats_gets_what_no_other_can_take() {
     let (mut silent, mut healthy) = two(&server);
     silent.answer_heartbeats(false);
     let (at_silent, at_healthy) = (join(&mut silent, "orders", 10), join(&mut healthy, "orders", 1));
-    wait_until("a heartbeat has gone unanswered", PATIENCE, || {
+    wait_until("a heartbeat has gone unanswered", TIMEOUT, || {
         // Reading answers the heartbeats of the healthy one.
         healthy.expect_nothing(&at_healthy);
         silent.expect_nothing(&at_silent);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::json;
 
 /// How long the server may keep silent.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Bytes that may be on their way without an answer. Beyond that the next one has to come first.
 const UNANSWERED_BYTES_MAX: usize = 16 << 20;
 /// The longest answer that is believed, and the longest line.
@@ -34,8 +34,8 @@ impl Client {
     pub(super) fn connect(address: SocketAddr, user: &str, password: &str) -> io::Result<Self> {
         let to = TcpStream::connect(address)?;
         to.set_nodelay(true)?;
-        to.set_read_timeout(Some(PATIENCE))?;
-        to.set_write_timeout(Some(PATIENCE))?;
+        to.set_read_timeout(Some(TIMEOUT))?;
+        to.set_write_timeout(Some(TIMEOUT))?;
         let mut client = Self { from: BufReader::new(to.try_clone()?), to, unanswered: VecDeque::new() };
         let options = json!({ "user": user, "pass": password, "name": "leat store import", "verbose": false });
         client.to.write_all(format!("CONNECT {options}\r\nSUB {INBOX} 1\r\n").as_bytes())?;

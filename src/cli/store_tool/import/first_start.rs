@@ -30,7 +30,7 @@ use crate::auth::AccessTable;
 use crate::cli::store_tool::describe::count;
 use crate::config::Options;
 use crate::config::streaming::StoreType;
-use crate::host::patience::{self, UNTIL_DRAINED, tried_while};
+use crate::host::predecessor::{self, UNTIL_DRAINED, tried_while};
 use crate::io::disk::layout::IMPORTED;
 use crate::io::disk::log_directory::free_bytes;
 use crate::io::disk::regular_file;
@@ -120,7 +120,7 @@ impl FirstStart {
             match outcome.recv_timeout(LOOK_EVERY) {
                 Ok(outcome) => break outcome?,
                 Err(RecvTimeoutError::Disconnected) => return Err("the thread of the import has ended".to_owned()),
-                Err(RecvTimeoutError::Timeout) if patience::is_lost() => {
+                Err(RecvTimeoutError::Timeout) if predecessor::is_cancelled() => {
                     return Err("the import was ended by a signal; the next start goes on with it".to_owned());
                 }
                 Err(RecvTimeoutError::Timeout) if told.elapsed() >= PROGRESS_EVERY => {
@@ -141,7 +141,7 @@ impl FirstStart {
         let outcome = taken.map_err(|failure| failure.to_string()).and_then(|()| staging.commit());
         // The other server may have to come back, and needs the space then.
         if outcome.is_err()
-            && !patience::is_lost()
+            && !predecessor::is_cancelled()
             && let Err(why) = staging.discard()
         {
             tracing::warn!("{label}: {why}");

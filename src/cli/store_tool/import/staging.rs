@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use super::found;
 use super::path_error;
 use super::survey::{self, Survey};
-use crate::host::patience::{UNTIL_DRAINED, tried_while};
+use crate::host::predecessor::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::Lock;
 use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY};

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use self::data_dirs::DataDirs;
 pub(crate) use self::growth::is_vacant;
 use self::unlocking::Unlocked;
-use crate::host::patience::{UNTIL_DRAINED, tried_while};
+use crate::host::predecessor::{UNTIL_DRAINED, tried_while};
 use crate::io::disk::encryption::Keys;
 use crate::io::disk::identity::{self, Identity, IdentityError, IdentityFile, Lock, Named, Use};
 use crate::io::disk::layout::{self, IDENTITY, IMPORTED, KEY, LOCK, NOTE, OWNER, directory_of, log_named, slot_named};
@@ -296,7 +296,7 @@ impl StoreDirectory {
     ///
     /// # Errors
     /// As [`StoreDirectory::open`].
-    pub(crate) fn open_patiently(
+    pub(crate) fn open_with_retries(
         path: &Path,
         logs: u16,
         data_dirs: &[PathBuf],

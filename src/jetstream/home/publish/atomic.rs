@@ -199,7 +199,7 @@ impl Home {
             entry.intake.batches.remove(&id);
             advisories::batch_abandoned(context, account, &entry.config.name, &id, "timeout");
         }
-        entry.intake.fast_batches.retain(|_, batch| batch.active_at + super::fast::PATIENCE_NS > now);
+        entry.intake.fast_batches.retain(|_, batch| batch.active_at + super::fast::TIMEOUT_NS > now);
     }
 }
 

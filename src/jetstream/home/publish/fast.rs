@@ -25,7 +25,7 @@ const BATCHES_MAX: usize = 1000;
 const FLOW: u64 = 10;
 const FLOW_MAX: u64 = 500;
 /// How long the next message may take.
-pub(super) const PATIENCE_NS: i64 = 10_000_000_000;
+pub(super) const TIMEOUT_NS: i64 = 10_000_000_000;
 
 /// The fast batches of a stream that have not ended.
 pub(in crate::jetstream::home) type FastBatches = HashMap<Box<[u8]>, FastBatch, RandomState>;
@@ -192,7 +192,7 @@ impl Home {
             self.end_fast(context, of, publish, part.id, &batch);
         } else if let Some(entry) = self.streams.get_mut(&of) {
             batch.active_at = context.now.tick();
-            self.leader.timers.insert((batch.active_at + PATIENCE_NS, Timer::Batches(of)));
+            self.leader.timers.insert((batch.active_at + TIMEOUT_NS, Timer::Batches(of)));
             entry.intake.fast_batches.insert(part.id.into(), batch);
         }
         Ok(())

@@ -29,7 +29,7 @@ const HELD_BYTES_MAX: usize = 1 << 30;
 /// Chunks that may wait for their answer.
 const CHUNKS_MAX: usize = 64 << 10;
 /// How long the next chunk may take.
-const PATIENCE_NS: i64 = 5_000_000_000;
+const TIMEOUT_NS: i64 = 5_000_000_000;
 /// How long the disk may refuse messages, while cleaning may make room, and how often they are tried meanwhile.
 const FULL_TIMEOUT_NS: i64 = 2_000_000_000;
 const FULL_RETRY_NS: i64 = 5_000_000;
@@ -121,7 +121,7 @@ impl Restores {
         if self.0.len() >= RESTORES_MAX {
             restore.fail("too many are under way");
         }
-        timers.insert((restore.heard_at + PATIENCE_NS, Timer::Restore(of)));
+        timers.insert((restore.heard_at + TIMEOUT_NS, Timer::Restore(of)));
         self.0.insert(of, restore);
     }
 
@@ -219,9 +219,9 @@ impl Restores {
         of: Incarnation,
     ) {
         let Some(restore) = self.0.get(&of).filter(|_| !context.server.options.is_importing) else { return };
-        let due = restore.heard_at + PATIENCE_NS;
+        let due = restore.heard_at + TIMEOUT_NS;
         if due > context.now.tick() || !restore.waiting.is_empty() {
-            let next = due.max(context.now.tick() + PATIENCE_NS / 5);
+            let next = due.max(context.now.tick() + TIMEOUT_NS / 5);
             timers.insert((next, Timer::Restore(of)));
         } else {
             self.give_up(context, answers, of, CANCELLED);

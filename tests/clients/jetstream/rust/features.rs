@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::{consumer, eventually, filled, messages_of, number, numbers, played, publish, some, taken};
-use crate::support::{PATIENCE, shard_suite};
+use crate::support::{TIMEOUT, shard_suite};
 
 shard_suite!(one_shard = 1, two_shards = 2 => {
     key_value_watchers_hear_what_has_expired,
@@ -59,7 +59,7 @@ fn messages_are_published_again(shards: usize) {
         };
         let stream = filled(&js, own, 3, config).await;
         for expected in 1..=3_u64 {
-            let message = tokio::time::timeout(PATIENCE, heard.next()).await.expect("more should come in time");
+            let message = tokio::time::timeout(TIMEOUT, heard.next()).await.expect("more should come in time");
             let message = message.expect("the subscription goes on");
             assert_eq!(
                 (&*message.subject, &*message.payload),
@@ -142,10 +142,10 @@ fn others_take_the_overflow(shards: usize) {
     played(shards, async |js, own| {
         let stream = filled(&js, own, 6, Default::default()).await;
         let shared = consumer(&stream, "shared", grouped(PriorityPolicy::Overflow)).await;
-        let helper = shared.fetch().group("all").min_pending(5).max_messages(2).expires(PATIENCE);
+        let helper = shared.fetch().group("all").min_pending(5).max_messages(2).expires(TIMEOUT);
         let helped = helper.messages().await.expect("a request is sent").try_collect::<Vec<_>>().await;
         assert_eq!(numbers(&helped.expect("messages come")), [1, 2]);
-        let worker = shared.fetch().group("all").max_messages(4).expires(PATIENCE);
+        let worker = shared.fetch().group("all").max_messages(4).expires(TIMEOUT);
         let rest = worker.messages().await.expect("a request is sent").try_collect::<Vec<_>>().await;
         assert_eq!(numbers(&rest.expect("messages come")), [3, 4, 5, 6]);
     });

@@ -16,14 +16,14 @@ use crate::wire::tls::ocsp::Query;
 /// Longest response. A longer one would not fit into a handshake.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
 
-/// What the first of the query's responders sends that answers at all. Each request has `patience`.
+/// What the first of the query's responders sends that answers at all. Each request has `request_timeout`.
 ///
 /// # Errors
 /// What has become of each.
-pub(super) async fn ask(query: &Query, patience: Duration) -> Result<Vec<u8>, String> {
+pub(super) async fn ask(query: &Query, request_timeout: Duration) -> Result<Vec<u8>, String> {
     let mut failures = Vec::new();
     for url in &query.responders {
-        match ask_one(url, &query.request, patience).await {
+        match ask_one(url, &query.request, request_timeout).await {
             Ok(response) => return Ok(response.into()),
             // Without a password that it may have.
             Err(error) => failures.push(format!("{}: {error}", url.rsplit('@').next().unwrap_or(url).escape_debug())),
@@ -36,15 +36,15 @@ pub(super) async fn ask(query: &Query, patience: Duration) -> Result<Vec<u8>, St
 }
 
 /// Some responders know only POST, and some only GET. Only GET survives a redirect with 301, 302 or 303.
-async fn ask_one(url: &str, request: &[u8], patience: Duration) -> io::Result<Bytes> {
+async fn ask_one(url: &str, request: &[u8], request_timeout: Duration) -> io::Result<Bytes> {
     let post = Request::post(url).header(CONTENT_TYPE, "application/ocsp-request");
     let post = post.header(ACCEPT, "application/ocsp-response").body(Bytes::copy_from_slice(request));
-    if let Ok(response) = timeout(patience, send(post)).await? {
+    if let Ok(response) = timeout(request_timeout, send(post)).await? {
         return Ok(response);
     }
     let in_path = utf8_percent_encode(&BASE64.encode(request), NON_ALPHANUMERIC).to_string();
     let get = Request::get(format!("{}/{in_path}", url.trim_end_matches('/'))).body(Bytes::new());
-    timeout(patience, send(get)).await?
+    timeout(request_timeout, send(get)).await?
 }
 
 async fn send(request: hyper::http::Result<Request<Bytes>>) -> io::Result<Bytes> {

@@ -15,14 +15,14 @@ use tokio::time::sleep;
 
 use super::{Kind, responder, save};
 use crate::config::values::duration;
-use crate::host::patience;
+use crate::host::predecessor;
 use crate::wire::tls::TlsOptions;
 use crate::wire::tls::ocsp::{
     OwnCertificate, PeerOptions, Query, Response, Staple, StaplingMode, StaplingOptions, Status,
 };
 
 /// How long a responder may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds of the time between two requests.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -145,7 +145,7 @@ pub(super) fn file_name(certificate: &OwnCertificate) -> String {
 /// Gets a current response, and keeps it in `file`. If the `last` was a revocation, only a later "good" undoes that: a cache on
 /// the way may have an older one.
 async fn fetch(query: &Query, file: Option<PathBuf>, last: Option<Response>) -> Result<(Vec<u8>, Response), String> {
-    let (der, response) = read(query, responder::ask(query, PATIENCE).await?)?;
+    let (der, response) = read(query, responder::ask(query, TIMEOUT).await?)?;
     let is_stale = |revocation: Response| match response.status {
         Status::Good => response.this_update <= revocation.this_update,
         status => status == Status::Unknown,
@@ -184,7 +184,7 @@ fn half_life(response: &Response) -> Duration {
 fn wait_for<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
     let runtime = runtime().map_err(|error| error.to_string())?;
     let ended = async {
-        while !patience::is_lost() {
+        while !predecessor::is_cancelled() {
             sleep(SIGNAL_POLL).await;
         }
     };

@@ -14,28 +14,30 @@ const PAUSE: Duration = Duration::from_millis(10);
 static IS_LOST: AtomicBool = AtomicBool::new(false);
 
 /// Ends all waiting in this process, now and later.
-pub(crate) fn lose() {
+pub(crate) fn cancel() {
     IS_LOST.store(true, Ordering::Relaxed);
 }
 
-/// Whether [`lose`] has been called.
-pub(crate) fn is_lost() -> bool {
+/// Whether [`cancel`] has been called.
+pub(crate) fn is_cancelled() -> bool {
     IS_LOST.load(Ordering::Relaxed)
 }
 
-/// Tries again while something `is_in_use`, for as long as `patience` lasts and is not [lost](lose).
+/// Tries again while something `is_in_use`, for as long as `timeout` lasts and the wait is not [cancelled](cancel).
 ///
 /// # Errors
 /// Those of the last attempt.
 pub(crate) fn tried_while<T, E>(
-    patience: Duration,
+    timeout: Duration,
     is_in_use: impl Fn(&E) -> bool,
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         match attempt() {
-            Err(error) if is_in_use(&error) && !is_lost() && Instant::now() < deadline => std::thread::sleep(PAUSE),
+            Err(error) if is_in_use(&error) && !is_cancelled() && Instant::now() < deadline => {
+                std::thread::sleep(PAUSE)
+            }
             outcome => return outcome,
         }
     }
