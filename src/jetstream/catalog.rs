@@ -24,7 +24,7 @@ use super::api::subjects::{Call, number};
 use super::channels::channel_of;
 use super::cluster::{Assignment, Mode};
 use super::config_growth::ConfigGrowth;
-use super::home::{Asker, post};
+use super::home::{Requester, post};
 use super::relay::RelayMessage;
 use super::uncommitted::{Change, Uncommitted, tells_of_streams};
 use super::update_barriers::BarrierId;
@@ -65,7 +65,7 @@ pub(super) struct Creation(u64);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Abandoned {
     /// Without a reply subject.
-    asker: Asker,
+    requester: Requester,
     name: String,
     creation: Creation,
 }
@@ -75,18 +75,18 @@ pub(super) struct Abandoned {
 pub(super) enum Command {
     /// There is a new stream.
     Create {
-        asker: Asker,
+        requester: Requester,
         config: StreamConfig,
         creation: Creation,
     },
     /// There will be a new stream when its data has come.
     Restore {
-        asker: Asker,
+        requester: Requester,
         config: StreamConfig,
         creation: Creation,
     },
     Update {
-        asker: Asker,
+        requester: Requester,
         config: StreamConfig,
     },
     /// An [update](super::update_barriers) waits for the consumers that were asked for before it.
@@ -99,7 +99,7 @@ pub(super) enum Command {
         is_older: bool,
     },
     Delete {
-        asker: Asker,
+        requester: Requester,
         name: String,
     },
     /// A channel of NATS Streaming is a stream from now on.
@@ -116,7 +116,7 @@ pub(super) enum Command {
     },
     /// Somebody wants to create what there is already.
     Show {
-        asker: Asker,
+        requester: Requester,
         name: String,
     },
     /// Part of a list is wanted.
@@ -132,7 +132,7 @@ pub(super) enum Command {
         /// Of its replica, if the server has none.
         birth: Birth,
         /// Only for the stream's leader: who has created, updated or wants to restore the stream.
-        asker: Option<Asker>,
+        requester: Option<Requester>,
     },
     /// In a cluster: the stream with this number was deleted.
     Withdraw {
@@ -206,12 +206,12 @@ impl Command {
     /// The account and the name of the stream that it is about. `None` for those that name the account otherwise.
     pub(super) fn stream(&self) -> Option<(AccountNo, &str)> {
         Some(match self {
-            Self::Create { asker, config, .. }
-            | Self::Restore { asker, config, .. }
-            | Self::Update { asker, config } => (asker.account, &config.name),
+            Self::Create { requester, config, .. }
+            | Self::Restore { requester, config, .. }
+            | Self::Update { requester, config } => (requester.account, &config.name),
             Self::Barrier { id, name, .. } => (id.account, name),
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
-            Self::Delete { asker, name } | Self::Show { asker, name } => (asker.account, name),
+            Self::Delete { requester, name } | Self::Show { requester, name } => (requester.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
             Self::Assign { .. }
             | Self::Withdraw { .. }
@@ -268,7 +268,7 @@ impl Command {
 /// A list whose parts are on their way.
 #[derive(Debug)]
 struct Gather {
-    asker: Asker,
+    requester: Requester,
     page: Page,
     parts: Vec<Option<Vec<u8>>>,
     awaited: usize,
@@ -332,11 +332,11 @@ impl AccountStreams {
         Some(config)
     }
 
-    fn delete(&mut self, office: &mut dyn Executive<'_>, asker: Asker, name: String) -> Result<(), ApiError> {
+    fn delete(&mut self, office: &mut dyn Executive<'_>, requester: Requester, name: String) -> Result<(), ApiError> {
         let old = self.remove(&name).ok_or(errors::STREAM_NOT_FOUND)?;
         self.creations.remove(&name);
-        let account = asker.account;
-        office.command(Command::Delete { asker, name });
+        let account = requester.account;
+        office.command(Command::Delete { requester, name });
         self.unshare(office, account, &old);
         Ok(())
     }
@@ -406,15 +406,15 @@ pub(super) trait Executive<'a> {
     fn command(&mut self, command: Command);
 
     /// Answers when what the catalog knows now is committed.
-    fn post(&mut self, asker: &Asker, payload: &[u8]);
+    fn post(&mut self, requester: &Requester, payload: &[u8]);
 
-    fn refuse(&mut self, asker: &Asker, error: &ApiError) {
-        self.server().accounts.count_refusal(asker.account);
-        let answer = answers::failure(&asker.answer_type, error);
+    fn refuse(&mut self, requester: &Requester, error: &ApiError) {
+        self.server().accounts.count_refusal(requester.account);
+        let answer = answers::failure(&requester.answer_type, error);
         if tells_of_streams(error) {
-            self.post(asker, &answer);
+            self.post(requester, &answer);
         } else {
-            post(self.out(), asker.account, &asker.reply, 0, &answer);
+            post(self.out(), requester.account, &requester.reply, 0, &answer);
         }
     }
 }
@@ -466,8 +466,8 @@ impl<'a> Executive<'a> for Office<'a> {
         command.send(self.now, self.server, self.places, change, self.out);
     }
 
-    fn post(&mut self, asker: &Asker, payload: &[u8]) {
-        self.uncommitted.answer(self.out, asker, payload);
+    fn post(&mut self, requester: &Requester, payload: &[u8]) {
+        self.uncommitted.answer(self.out, requester, payload);
     }
 }
 
@@ -488,10 +488,10 @@ pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Plac
 }
 
 /// Has the catalog forget a stream and order its deletion, also if the account may no longer ask for that.
-pub(super) fn abandon(out: &mut Outbox, asker: &Asker, name: &str, creation: Creation) {
-    let mut asker = asker.clone();
-    asker.reply = Box::default();
-    let abandoned = RelayMessage::Abandoned(Box::new(Abandoned { asker, name: name.to_owned(), creation }));
+pub(super) fn abandon(out: &mut Outbox, requester: &Requester, name: &str, creation: Creation) {
+    let mut requester = requester.clone();
+    requester.reply = Box::default();
+    let abandoned = RelayMessage::Abandoned(Box::new(Abandoned { requester, name: name.to_owned(), creation }));
     out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| abandoned.encode(bytes));
 }
 
@@ -584,30 +584,36 @@ impl Catalog {
     }
 
     /// Those who wait for a list.
-    pub(super) fn into_askers(self) -> impl Iterator<Item = Asker> {
-        self.gathers.into_values().map(|gather| gather.asker)
+    pub(super) fn into_requesters(self) -> impl Iterator<Item = Requester> {
+        self.gathers.into_values().map(|gather| gather.requester)
     }
 
     /// Carries out a request.
-    pub(super) fn request(&mut self, office: &mut dyn Executive<'_>, call: Call<'_>, asker: Asker, body: &[u8]) {
-        let Some(account) = office.server().accounts.get(asker.account).cloned() else { return };
+    pub(super) fn request(
+        &mut self,
+        office: &mut dyn Executive<'_>,
+        call: Call<'_>,
+        requester: Requester,
+        body: &[u8],
+    ) {
+        let Some(account) = office.server().accounts.get(requester.account).cloned() else { return };
         let Some(limits) = account.general_limits() else { return };
         let outcome = match call {
             Call::AccountInfo => {
-                self.account_info(office, &account, limits, &asker);
+                self.account_info(office, &account, limits, &requester);
                 Ok(())
             }
-            Call::CreateStream(name) => self.create(office, &account, &asker, name, body),
-            Call::UpdateStream(name) => self.update(office, &account, &asker, name, body),
-            Call::RestoreStream(name) => self.restore(office, &account, &asker, name, body),
-            Call::DeleteStream(name) => self.delete(office, &account, &asker, name, body),
-            Call::StreamNames => self.names(office, &account, &asker, body),
-            Call::StreamList => self.list(office, &account, &asker, body),
+            Call::CreateStream(name) => self.create(office, &account, &requester, name, body),
+            Call::UpdateStream(name) => self.update(office, &account, &requester, name, body),
+            Call::RestoreStream(name) => self.restore(office, &account, &requester, name, body),
+            Call::DeleteStream(name) => self.delete(office, &account, &requester, name, body),
+            Call::StreamNames => self.names(office, &account, &requester, body),
+            Call::StreamList => self.list(office, &account, &requester, body),
             Call::Peers { .. } => Err(errors::CLUSTER_REQUIRED),
             _ => Ok(()),
         };
         if let Err(error) = outcome {
-            office.refuse(&asker, &error);
+            office.refuse(&requester, &error);
         }
     }
 
@@ -623,7 +629,13 @@ impl Catalog {
         (sum(true), sum(false))
     }
 
-    fn account_info(&self, office: &mut dyn Executive<'_>, account: &Account, limits: StorageLimits, asker: &Asker) {
+    fn account_info(
+        &self,
+        office: &mut dyn Executive<'_>,
+        account: &Account,
+        limits: StorageLimits,
+        requester: &Requester,
+    ) {
         let (usage, none) = (&account.usage, AccountStreams::default());
         let streams = self.accounts.get(&*account.name).unwrap_or(&none);
         let info = |tier: Option<usize>, limits| {
@@ -656,8 +668,8 @@ impl Catalog {
             api: ApiUsage { level: API_LEVEL, total: requests.saturating_sub(1), errors },
             tiers: account.tiers.iter().map(tier).chain(revoked).collect(),
         };
-        let answer = answers::success(&asker.answer_type, &info);
-        office.post(asker, &answer);
+        let answer = answers::success(&requester.answer_type, &info);
+        office.post(requester, &answer);
     }
 
     fn read(office: &dyn Executive<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
@@ -774,7 +786,7 @@ impl Catalog {
         &mut self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
@@ -801,13 +813,13 @@ impl Catalog {
             if !known.says_the_same(&config) {
                 return Err(errors::STREAM_NAME_IN_USE);
             }
-            office.command(Command::Show { asker: asker.clone(), name: name.to_owned() });
+            office.command(Command::Show { requester: requester.clone(), name: name.to_owned() });
             return Ok(());
         }
         Self::refuse_channel(office, account, name, false)?;
         self.check_room(office, account, &config, None)?;
-        let asker = asker.clone();
-        self.add_new(office, &account.name, config, |config, creation| Command::Create { asker, config, creation })
+        let requester = requester.clone();
+        self.add_new(office, &account.name, config, |config, creation| Command::Create { requester, config, creation })
     }
 
     /// A stream is to be made from a snapshot.
@@ -815,7 +827,7 @@ impl Catalog {
         &mut self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
@@ -844,15 +856,15 @@ impl Catalog {
         }
         self.inherit(account, &mut config);
         self.check_room(office, account, &config, None)?;
-        let asker = asker.clone();
-        self.add_new(office, &account.name, config, |config, creation| Command::Restore { asker, config, creation })
+        let requester = requester.clone();
+        self.add_new(office, &account.name, config, |config, creation| Command::Restore { requester, config, creation })
     }
 
     fn update(
         &mut self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
@@ -869,10 +881,10 @@ impl Catalog {
         let mut config = config.replacing(&known)?;
         self.inherit(account, &mut config);
         self.check_room(office, account, &config, Some(&known))?;
-        let command = || Command::Update { asker: asker.clone(), config: config.clone() };
+        let command = || Command::Update { requester: requester.clone(), config: config.clone() };
         self.growth.admit_update(office.now(), (&config, &known), |room| office.admit(command(), room))?;
         self.add(&account.name, config);
-        self.accounts[&*account.name].unshare(office, asker.account, &known);
+        self.accounts[&*account.name].unshare(office, requester.account, &known);
         Ok(())
     }
 
@@ -894,7 +906,7 @@ impl Catalog {
         &mut self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         name: &str,
         body: &[u8],
     ) -> Result<(), ApiError> {
@@ -903,18 +915,22 @@ impl Catalog {
         }
         Self::refuse_channel(office, account, name, true)?;
         let streams = self.accounts.get_mut(&*account.name).ok_or(errors::STREAM_NOT_FOUND)?;
-        streams.delete(office, asker.clone(), name.to_owned())?;
+        streams.delete(office, requester.clone(), name.to_owned())?;
         self.forget_if_empty(&account.name);
         Ok(())
     }
 
     /// Deletes a stream that its home has given up, unless a client has done that first.
-    pub(super) fn abandoned(&mut self, office: &mut dyn Executive<'_>, Abandoned { asker, name, creation }: Abandoned) {
+    pub(super) fn abandoned(
+        &mut self,
+        office: &mut dyn Executive<'_>,
+        Abandoned { requester, name, creation }: Abandoned,
+    ) {
         let streams =
-            office.server().accounts.get(asker.account).and_then(|account| self.accounts.get_mut(&*account.name));
+            office.server().accounts.get(requester.account).and_then(|account| self.accounts.get_mut(&*account.name));
         if let Some(streams) = streams.filter(|streams| streams.creations.get(&name) == Some(&creation)) {
             // Nobody waits for an answer.
-            let _ = streams.delete(office, asker, name);
+            let _ = streams.delete(office, requester, name);
         }
     }
 
@@ -944,13 +960,13 @@ impl Catalog {
         &self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
         let (page, names) = self.wanted(office, account, body, NAMES_PER_PAGE)?;
         let streams = Some(names).filter(|names| !names.is_empty());
-        let answer = answers::success(&asker.answer_type, &StreamNames { page, streams });
-        office.post(asker, &answer);
+        let answer = answers::success(&requester.answer_type, &StreamNames { page, streams });
+        office.post(requester, &answer);
         Ok(())
     }
 
@@ -958,16 +974,16 @@ impl Catalog {
         &mut self,
         office: &mut dyn Executive<'_>,
         account: &Account,
-        asker: &Asker,
+        requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
         let (page, names) = self.wanted(office, account, body, STREAMS_PER_PAGE)?;
         let gather = self.next_gather;
         self.next_gather += 1;
         let (parts, awaited) = (vec![None; names.len()], names.len());
-        self.gathers.insert(gather, Gather { asker: asker.clone(), page, parts, awaited, missing: Vec::new() });
+        self.gathers.insert(gather, Gather { requester: requester.clone(), page, parts, awaited, missing: Vec::new() });
         for (index, name) in (0..).zip(names) {
-            office.command(Command::Describe { account: asker.account, gather, index, name });
+            office.command(Command::Describe { account: requester.account, gather, index, name });
         }
         self.finish(office, gather);
         Ok(())
@@ -993,12 +1009,12 @@ impl Catalog {
         if self.gathers.get(&gather).is_none_or(|gathered| gathered.awaited > 0) {
             return;
         }
-        let Some(Gather { asker, page, parts, mut missing, .. }) = self.gathers.remove(&gather) else { return };
+        let Some(Gather { requester, page, parts, mut missing, .. }) = self.gathers.remove(&gather) else { return };
         missing.sort();
         let parts = parts.iter().flatten().filter(|part| !part.is_empty());
         let streams = parts.filter_map(|part| serde_json::from_slice(part).ok()).collect();
-        let answer = answers::success(&asker.answer_type, &StreamList { page, streams, missing });
-        office.post(&asker, &answer);
+        let answer = answers::success(&requester.answer_type, &StreamList { page, streams, missing });
+        office.post(&requester, &answer);
     }
 }
 
@@ -1013,10 +1029,10 @@ pub(super) fn is_too_new(headers: &[u8]) -> bool {
 }
 
 /// Why a request is not served at all.
-pub(super) fn barred(server: &Server, asker: &Asker, headers: &[u8]) -> Option<ApiError> {
+pub(super) fn barred(server: &Server, requester: &Requester, headers: &[u8]) -> Option<ApiError> {
     if is_too_new(headers) {
         return Some(errors::API_LEVEL);
     }
-    let account = server.accounts.get(asker.account)?;
+    let account = server.accounts.get(requester.account)?;
     account.limits.is_none().then_some(errors::NOT_ENABLED_FOR_ACCOUNT)
 }

@@ -136,7 +136,7 @@ impl<'a> RelayMessage<'a> {
             | Self::Unled(passed) => Some(passed.account),
             Self::ForOtherParts(passed) => Some(passed.account),
             Self::Command(_, command) => match &**command {
-                Command::Assign { asker, .. } => asker.as_ref().map(|asker| asker.account),
+                Command::Assign { requester, .. } => requester.as_ref().map(|requester| requester.account),
                 command => command.stream().map(|(account, _)| account),
             },
             _ => None,

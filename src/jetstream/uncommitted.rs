@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::accounts::Accounts;
 use super::api::answers;
 use super::api::errors::{self, ApiError};
-use super::home::{Asker, post};
+use super::home::{Requester, post};
 use crate::auth::{AccountHold, AccountNo};
 use crate::shard::service::Outbox;
 
@@ -79,8 +79,8 @@ impl Uncommitted {
     }
 
     /// Answers when the account's streams are committed as the catalog knows them now.
-    pub(super) fn answer(&mut self, out: &mut Outbox, asker: &Asker, payload: &[u8]) {
-        let Asker { account, reply, answer_type, .. } = asker;
+    pub(super) fn answer(&mut self, out: &mut Outbox, requester: &Requester, payload: &[u8]) {
+        let Requester { account, reply, answer_type, .. } = requester;
         match self.accounts.get_mut(account) {
             None => post(out, *account, reply, 0, payload),
             Some(of_account) if of_account.held_bytes > HELD_BYTES_MAX => {

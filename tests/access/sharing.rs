@@ -145,7 +145,7 @@ fn request_info(request: &crate::support::Msg) -> serde_json::Value {
 }
 
 /// Who asks, without the time that it takes to reach him.
-fn asker(request: &crate::support::Msg) -> serde_json::Value {
+fn requester(request: &crate::support::Msg) -> serde_json::Value {
     let mut info = request_info(request);
     // Not known of a client that has not sent CONNECT.
     assert!(info.as_object_mut().and_then(|info| info.remove("rtt")).is_none_or(|rtt| rtt.is_u64()));
@@ -160,7 +160,7 @@ fn services_answer_across_accounts(shards: usize) {
     b.send("PUB req.7.x r 2\r\nhi\r\n");
     let request = a.next_msg();
     assert_eq!((&*request.subject, &*request.payload), ("help.7", &b"hi"[..]));
-    assert_eq!(asker(&request), json!({"acc": "B"}));
+    assert_eq!(requester(&request), json!({"acc": "B"}));
     let reply = reply_of(&request);
     a.send(format!("PUB {reply} 3\r\nans\r\nPUB {reply} 3\r\nan2\r\nPING\r\n"));
     a.expect("PONG\r\n");
@@ -200,7 +200,7 @@ fn services_lead_on_to_services(shards: usize) {
     c.send("PUB c.5 r 2\r\nhi\r\n");
     let request = a.next_msg();
     assert_eq!(&*request.subject, "help.5");
-    assert_eq!(asker(&request), json!({"acc": "C", "svc": "B"}));
+    assert_eq!(requester(&request), json!({"acc": "C", "svc": "B"}));
     a.send(format!("HPUB {} 12 15\r\nNATS/1.0\r\n\r\nans\r\n", reply_of(&request)));
     c.expect("HMSG r 9 12 15\r\nNATS/1.0\r\n\r\nans\r\n");
 }
@@ -210,7 +210,7 @@ fn a_service_may_see_who_asks(shards: usize) {
     let (mut a, mut c) = (client(&server, "a"), client(&server, "c"));
     subscribe(&mut a, "SUB multi 7\r\n");
     c.send("PUB multi r 2\r\nhi\r\n");
-    let mut info = asker(&a.next_msg());
+    let mut info = requester(&a.next_msg());
     let told = info.as_object_mut().expect("an object");
     assert!(told.remove("start").is_some_and(|start| start.is_string()));
     assert!(told.remove("server").is_some_and(|server| server.is_string()));
@@ -235,7 +235,7 @@ fn a_service_sees_the_user_for_all_others(shards: usize) {
     subscribe(&mut a, "SUB n 1\r\n");
     for first in ["CONNECT {\"verbose\":false}\r\n", ""] {
         server.connect().send(format!("{first}PUB n 0\r\n\r\n"));
-        assert_eq!(asker(&a.next_msg())["user"], "anybody", "{first}");
+        assert_eq!(requester(&a.next_msg())["user"], "anybody", "{first}");
     }
 }
 
@@ -256,7 +256,7 @@ fn each_import_may_share(shards: usize) {
         let (mut a, mut c) = (client(&server, "a"), client(&server, "c"));
         subscribe(&mut a, "SUB n 1\r\n");
         c.send("PUB n r 2\r\nhi\r\n");
-        let info = asker(&a.next_msg());
+        let info = requester(&a.next_msg());
         assert_eq!((&info["acc"], &info["svc"]), (&json!("C"), &json!("B")));
         assert_eq!(info["user"], if first { json!("c") } else { json!(null) });
         assert_eq!(info["server"], if first || second { json!("here") } else { json!(null) }, "{first} {second}");
@@ -331,7 +331,7 @@ fn answers_may_be_wanted_at_a_service(shards: usize) {
     asked.publish(&reply, "answer");
     let note = logs.next_msg();
     assert_eq!((&*note.subject, note.text(), &note.reply), ("log", "answer", &None));
-    assert_eq!(asker(&note), json!({"acc": "A"}));
+    assert_eq!(requester(&note), json!({"acc": "A"}));
     // What asks back is answered.
     request(&mut b, "ask", "notes", "2");
     let reply = reply_of(&asked.next_msg());
@@ -418,19 +418,19 @@ fn requests_that_nobody_may_receive_are_refused(shards: usize) {
 }
 
 fn many_requests_are_answered_by_many(shards: usize) {
-    const ASKERS: usize = 6;
+    const REQUESTERS: usize = 6;
     const REQUESTS: usize = 200;
     let server = start(shards);
     let mut services: Vec<Client> = (0..6).map(|_| client(&server, "a")).collect();
     for service in &mut services {
         subscribe(service, "SUB help.* q 1\r\n");
     }
-    let mut askers: Vec<Client> = (0..ASKERS).map(|_| client(&server, "b")).collect();
-    for (n, asker) in askers.iter_mut().enumerate() {
-        subscribe(asker, &format!("SUB r{n}.* 1\r\n"));
+    let mut requesters: Vec<Client> = (0..REQUESTERS).map(|_| client(&server, "b")).collect();
+    for (n, requester) in requesters.iter_mut().enumerate() {
+        subscribe(requester, &format!("SUB r{n}.* 1\r\n"));
         let requests: String = (0..REQUESTS).map(|k| format!("PUB req.{k}.x r{n}.{k} 3\r\n{k:03}\r\n")).collect();
-        asker.send(requests);
-        asker.fence();
+        requester.send(requests);
+        requester.fence();
     }
     let mut asked = 0;
     for service in &mut services {
@@ -441,10 +441,10 @@ fn many_requests_are_answered_by_many(shards: usize) {
         }
         service.fence();
     }
-    assert_eq!(asked, ASKERS * REQUESTS);
-    for (n, asker) in askers.iter_mut().enumerate() {
+    assert_eq!(asked, REQUESTERS * REQUESTS);
+    for (n, requester) in requesters.iter_mut().enumerate() {
         let mut answers: Vec<(String, Vec<u8>)> =
-            asker.messages_to_fence().into_iter().map(|answer| (answer.subject, answer.payload)).collect();
+            requester.messages_to_fence().into_iter().map(|answer| (answer.subject, answer.payload)).collect();
         answers.sort();
         let mut expected: Vec<(String, Vec<u8>)> =
             (0..REQUESTS).map(|k| (format!("r{n}.{k}"), format!("help.{k} {k:03}").into_bytes())).collect();

@@ -118,17 +118,17 @@ fn streams_cross(pair: &Pair, here: usize, there: usize) {
 }
 
 fn services_cross(pair: &Pair, here: usize, there: usize) {
-    let (mut asker, mut service) = (pair.client(here, "b"), pair.client(there, "a"));
+    let (mut requester, mut service) = (pair.client(here, "b"), pair.client(there, "a"));
     service.send("SUB list 2\r\nSUB ask.* workers 1\r\n");
     await_interest(&mut pair.client(here, "a"), "ask.probe", true);
-    asker.send("SUB in.* 1\r\nPUB a.ask.for.time in.1 3\r\nnow\r\nPUB list in.2 3\r\nall\r\n");
+    requester.send("SUB in.* 1\r\nPUB a.ask.for.time in.1 3\r\nnow\r\nPUB list in.2 3\r\nall\r\n");
     for (request, inbox, answers) in [("ask.time now", "in.1", &["noon"][..]), ("list all", "in.2", &["this", "that"])]
     {
         let (asked, reply) = next(&mut service);
         assert_eq!(asked, request);
         for answer in answers {
             service.publish(&reply, answer);
-            assert_eq!(next(&mut asker).0, format!("{inbox} {answer}"));
+            assert_eq!(next(&mut requester).0, format!("{inbox} {answer}"));
         }
     }
     drop(service);

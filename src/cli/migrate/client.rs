@@ -277,7 +277,7 @@ impl Client {
             let denied =
                 requests.extract_if(|_, (subject, _)| why.contains(&format!("Publish to \"{subject}\""))).next();
             match denied {
-                Some((_, (_, asker))) => _ = asker.send(Err(Error::from(why).about(self.side()))),
+                Some((_, (_, requester))) => _ = requester.send(Err(Error::from(why).about(self.side()))),
                 None => _ = self.0.complaint.replace(Some(why)),
             }
         }
@@ -287,8 +287,8 @@ impl Client {
     fn deliver(&self, sid: u64, message: Message) {
         if sid == ANSWERS_SID {
             let id = message.subject.rsplit(|byte| *byte == b'.').next().and_then(number);
-            if let Some((_, asker)) = id.and_then(|id| self.0.requests.borrow_mut().remove(&id)) {
-                let _ = asker.send(Ok(message));
+            if let Some((_, requester)) = id.and_then(|id| self.0.requests.borrow_mut().remove(&id)) {
+                let _ = requester.send(Ok(message));
             }
         } else if let Some((_, subscriber)) = self.0.subscriptions.borrow().get(&sid) {
             let bytes = MESSAGE_OVERHEAD_BYTES + message.subject.len() + message.headers.len() + message.payload.len();

@@ -22,7 +22,7 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, barred, place_key};
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Requester, post};
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::jetstream::{Server, reply_address};
 use crate::shard::neighbours::replies::without_prefix;
@@ -214,7 +214,7 @@ impl Cluster {
         &mut self,
         desk: &mut Desk<'_>,
         Targets { answerer, mut all }: Targets,
-        asker: &Asker,
+        requester: &Requester,
         passed: Passed<'_>,
     ) -> Result<(), ApiError> {
         let Some(account) = desk.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
@@ -222,7 +222,7 @@ impl Cluster {
         };
         let refusal = |id: ServerId| {
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
-            barred(desk.server, asker, passed.headers)
+            barred(desk.server, requester, passed.headers)
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
                 .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };

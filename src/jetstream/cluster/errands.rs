@@ -19,7 +19,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::{Asker, post, shown_config};
+use crate::jetstream::home::{Requester, post, shown_config};
 use crate::jetstream::reply_address;
 use crate::jetstream::update_barriers::{BarrierId, PASSED};
 
@@ -43,13 +43,13 @@ pub(super) struct Errand {
 #[derive(Debug)]
 pub(super) enum Purpose {
     /// Also of a stream that exists.
-    Create(Asker),
-    Update(Asker),
-    /// An update for an asker that may be of another account.
-    Move(Asker),
-    CancelMove(Asker),
-    Restore(Asker),
-    Delete(Asker),
+    Create(Requester),
+    Update(Requester),
+    /// An update for a requester that may be of another account.
+    Move(Requester),
+    CancelMove(Requester),
+    Restore(Requester),
+    Delete(Requester),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
@@ -65,23 +65,23 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    pub(super) fn into_asker(self) -> Option<Asker> {
+    pub(super) fn into_requester(self) -> Option<Requester> {
         match self {
-            Self::Create(asker)
-            | Self::Update(asker)
-            | Self::Move(asker)
-            | Self::CancelMove(asker)
-            | Self::Restore(asker)
-            | Self::Delete(asker) => Some(asker),
+            Self::Create(requester)
+            | Self::Update(requester)
+            | Self::Move(requester)
+            | Self::CancelMove(requester)
+            | Self::Restore(requester)
+            | Self::Delete(requester) => Some(requester),
             Self::Barrier { .. } | Self::Describe { .. } => None,
         }
     }
 
-    fn question(&self, reply: impl Fn(&Asker) -> Vec<u8>) -> Option<Question> {
+    fn question(&self, reply: impl Fn(&Requester) -> Vec<u8>) -> Option<Question> {
         match self {
-            Self::Create(asker) => Some(Question::Create(reply(asker))),
-            Self::Update(asker) => Some(Question::Update(reply(asker))),
-            Self::Restore(asker) => Some(Question::Restore(reply(asker))),
+            Self::Create(requester) => Some(Question::Create(reply(requester))),
+            Self::Update(requester) => Some(Question::Update(reply(requester))),
+            Self::Restore(requester) => Some(Question::Restore(reply(requester))),
             Self::Move(_) => Some(Question::Update(Vec::new())),
             Self::CancelMove(_) => Some(Question::CancelMove),
             Self::Describe { .. } => Some(Question::Describe),
@@ -174,7 +174,7 @@ impl Errands {
     fn ask(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
         let Errand { record, purpose, .. } = &self.running[&ticket].errand;
         let Some(assignment) = record.assignment() else { return };
-        let reply = |asker: &Asker| bridge::reply_at(peers, leader, &assignment.account, &asker.reply);
+        let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
             peers.send(leader, &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question }, desk.out);
         }
@@ -219,9 +219,11 @@ impl Errands {
         match self.end(ticket).map(|errand| errand.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
             Some(Purpose::Barrier { id, .. }) => id.answer(desk.out, answer.as_bytes() == PASSED),
-            purpose => match purpose.and_then(Purpose::into_asker) {
-                Some(asker) if is_sent => _ = reply_address::send_copy(desk.out, &asker.reply, answer.as_bytes()),
-                Some(asker) => post(desk.out, asker.account, &asker.reply, 0, answer.as_bytes()),
+            purpose => match purpose.and_then(Purpose::into_requester) {
+                Some(requester) if is_sent => {
+                    _ = reply_address::send_copy(desk.out, &requester.reply, answer.as_bytes())
+                }
+                Some(requester) => post(desk.out, requester.account, &requester.reply, 0, answer.as_bytes()),
                 None => {}
             },
         }
@@ -256,14 +258,14 @@ impl Errands {
     fn give_up(&mut self, desk: &mut Desk<'_>, ticket: u64, error: &ApiError) {
         let Some(Errand { number, record, purpose }) = self.end(ticket) else { return };
         match purpose {
-            Purpose::Delete(asker) => {
+            Purpose::Delete(requester) => {
                 self.tickets(number).into_iter().for_each(|other| self.overtaken(desk, other));
-                let answer = answers::success(&asker.answer_type, &Done { success: true });
-                post(desk.out, asker.account, &asker.reply, 0, &answer);
+                let answer = answers::success(&requester.answer_type, &Done { success: true });
+                post(desk.out, requester.account, &requester.reply, 0, &answer);
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
             Purpose::Barrier { id, .. } => id.answer(desk.out, false),
-            other => other.into_asker().iter().for_each(|asker| desk.refuse(asker, error)),
+            other => other.into_requester().iter().for_each(|requester| desk.refuse(requester, error)),
         }
     }
 
@@ -276,7 +278,7 @@ impl Errands {
             (Purpose::Describe { gather, index }, _) => {
                 self.parts.push(Part { gather, index, info: Ok(String::new()) })
             }
-            (Purpose::Create(asker) | Purpose::Update(asker), Some(assignment)) => {
+            (Purpose::Create(requester) | Purpose::Update(requester), Some(assignment)) => {
                 let info = StreamInfo {
                     page: None,
                     config: &shown_config(&assignment.config),
@@ -290,10 +292,18 @@ impl Errands {
                     ts: WireTime(Some(desk.now.time())),
                     did_create,
                 };
-                post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &info));
+                post(
+                    desk.out,
+                    requester.account,
+                    &requester.reply,
+                    0,
+                    &answers::success(&requester.answer_type, &info),
+                );
             }
             (Purpose::Barrier { id, .. }, _) => id.answer(desk.out, true),
-            (other, _) => other.into_asker().iter().for_each(|asker| desk.refuse(asker, &errors::STREAM_NOT_FOUND)),
+            (other, _) => {
+                other.into_requester().iter().for_each(|requester| desk.refuse(requester, &errors::STREAM_NOT_FOUND))
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{Catalog, Command, Executive};
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Requester, post};
 use crate::shard::service::Outbox;
 use crate::storage::log::{Incarnation, Pending, Urgency};
 use crate::storage::replication::GroupId;
@@ -66,14 +66,15 @@ pub(super) struct Draft {
 
 #[derive(Debug)]
 enum Waiting {
-    Answer(Asker, Vec<u8>),
+    Answer(Requester, Vec<u8>),
     Errand(Errand),
     Reply(ServerId, Message),
 }
 
 impl Waiting {
     fn bytes(&self) -> usize {
-        WAITING_BYTES + if let Self::Answer(asker, answer) = self { asker.reply.len() + answer.len() } else { 0 }
+        WAITING_BYTES
+            + if let Self::Answer(requester, answer) = self { requester.reply.len() + answer.len() } else { 0 }
     }
 }
 
@@ -122,12 +123,14 @@ impl Leader {
 
     /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
     pub(super) fn end(self, desk: &mut Desk<'_>) {
-        let askers = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
-            Waiting::Answer(asker, _) => Some(asker),
-            Waiting::Errand(errand) => errand.purpose.into_asker(),
+        let requesters = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
+            Waiting::Answer(requester, _) => Some(requester),
+            Waiting::Errand(errand) => errand.purpose.into_requester(),
             Waiting::Reply(..) => None,
         });
-        askers.chain(self.catalog.into_askers()).for_each(|asker| desk.refuse(&asker, &errors::UNAVAILABLE));
+        requesters
+            .chain(self.catalog.into_requesters())
+            .for_each(|requester| desk.refuse(&requester, &errors::UNAVAILABLE));
     }
 
     /// Takes a stream into the cluster that a server has from before.
@@ -192,7 +195,7 @@ impl Draft {
         {
             self.waiting_bytes -= waiting.bytes();
             match waiting {
-                Waiting::Answer(asker, answer) => post(out, asker.account, &asker.reply, 0, &answer),
+                Waiting::Answer(requester, answer) => post(out, requester.account, &requester.reply, 0, &answer),
                 Waiting::Errand(errand) => self.errands.push(errand),
                 Waiting::Reply(to, message) => peers.send(to, &message, out),
             }
@@ -364,8 +367,8 @@ impl Session<'_, '_> {
         servers.iter().any(|server| self.lacks_room(*server, room)) && 2 * able.count() <= servers.len()
     }
 
-    fn account_name(&self, asker: &Asker) -> String {
-        self.desk.server.accounts.get(asker.account).map(|account| account.name.to_string()).unwrap_or_default()
+    fn account_name(&self, requester: &Requester) -> String {
+        self.desk.server.accounts.get(requester.account).map(|account| account.name.to_string()).unwrap_or_default()
     }
 
     fn number_of(&self, account: &str, name: &str) -> u64 {
@@ -388,26 +391,33 @@ impl Session<'_, '_> {
         placement::place(config, &candidates, site, kept, self.desk.server.options.unique_tag.as_deref())
     }
 
-    fn create(&mut self, asker: Asker, config: StreamConfig, origin: Origin, room: u64) -> Result<(), ApiError> {
+    fn create(
+        &mut self,
+        requester: Requester,
+        config: StreamConfig,
+        origin: Origin,
+        room: u64,
+    ) -> Result<(), ApiError> {
         // Servers do not tell what they charge each account, so this one stands for all.
-        if !self.desk.server.has_room_to_grow(asker.account) {
+        if !self.desk.server.has_room_to_grow(requester.account) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let site = Site::Preferred(self.client_cluster.unwrap_or(&self.desk.server.membership.cluster_name));
-        let (account, created) = (self.account_name(&asker), self.desk.now.time());
+        let (account, created) = (self.account_name(&requester), self.desk.now.time());
         // A single replica has nobody to hand over to. But the news that a server has the account may be on its way.
         let has_account = |id| self.peers.hello(id).is_none_or(|hello| hello.accounts.contains(&account));
         let servers = self.place(&config, site, &[], room, |it| config.replicas() > 1 || has_account(it.id));
         let servers = servers.or_else(|_| self.place(&config, site, &[], room, |_| true))?;
         let number = self.assign(Assignment::new(account, config, created, servers, origin));
         self.draft.unborn.insert(number);
-        let purpose = if origin == Origin::Restoring { Purpose::Restore(asker) } else { Purpose::Create(asker) };
+        let purpose =
+            if origin == Origin::Restoring { Purpose::Restore(requester) } else { Purpose::Create(requester) };
         self.ask(number, purpose);
         Ok(())
     }
 
-    fn update(&mut self, asker: Asker, config: StreamConfig, room: u64) -> Result<(), ApiError> {
-        let number = self.number_of(&self.account_name(&asker), &config.name);
+    fn update(&mut self, requester: Requester, config: StreamConfig, room: u64) -> Result<(), ApiError> {
+        let number = self.number_of(&self.account_name(&requester), &config.name);
         let assignment = self.draft.directory.assignment(number).expect("it has a number");
         if let Some(error) = unreachable(self.peers, assignment) {
             return Err(error);
@@ -424,7 +434,7 @@ impl Session<'_, '_> {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         self.revise(number, Some(config), servers);
-        self.ask(number, Purpose::Update(asker));
+        self.ask(number, Purpose::Update(requester));
         Ok(())
     }
 }
@@ -448,23 +458,23 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         match command {
-            Command::Create { asker, config, .. } => self.create(asker, config, Origin::Created, room),
-            Command::Restore { asker, config, .. } => self.create(asker, config, Origin::Restoring, room),
-            Command::Update { asker, config } => self.update(asker, config, room),
+            Command::Create { requester, config, .. } => self.create(requester, config, Origin::Created, room),
+            Command::Restore { requester, config, .. } => self.create(requester, config, Origin::Restoring, room),
+            Command::Update { requester, config } => self.update(requester, config, room),
             other => unreachable!("{other:?} cannot be refused"),
         }
     }
 
     fn command(&mut self, command: Command) {
         match command {
-            Command::Delete { asker, name } => {
-                let number = self.number_of(&self.account_name(&asker), &name);
+            Command::Delete { requester, name } => {
+                let number = self.number_of(&self.account_name(&requester), &name);
                 self.delete(number);
-                self.ask(number, Purpose::Delete(asker));
+                self.ask(number, Purpose::Delete(requester));
             }
-            Command::Show { asker, name } => {
-                let number = self.number_of(&self.account_name(&asker), &name);
-                self.ask(number, Purpose::Create(asker));
+            Command::Show { requester, name } => {
+                let number = self.number_of(&self.account_name(&requester), &name);
+                self.ask(number, Purpose::Create(requester));
             }
             Command::Describe { account, gather, index, name } => {
                 let account = self.desk.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
@@ -477,12 +487,12 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
         }
     }
 
-    fn post(&mut self, asker: &Asker, payload: &[u8]) {
+    fn post(&mut self, requester: &Requester, payload: &[u8]) {
         if self.draft.has_room() {
-            self.wait(Waiting::Answer(asker.clone(), payload.to_vec()));
+            self.wait(Waiting::Answer(requester.clone(), payload.to_vec()));
         } else {
-            let refusal = answers::failure(&asker.answer_type, &errors::TOO_MANY_REQUESTS);
-            post(self.desk.out, asker.account, &asker.reply, 0, &refusal);
+            let refusal = answers::failure(&requester.answer_type, &errors::TOO_MANY_REQUESTS);
+            post(self.desk.out, requester.account, &requester.reply, 0, &refusal);
         }
     }
 }

@@ -116,7 +116,7 @@ use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
 use super::catalog::{CATALOG, Command};
-use super::home::{Asker, post};
+use super::home::{Requester, post};
 use super::records::KnownStream;
 use super::relay::{HandoverNews, Passed, RelayMessage};
 use super::uncommitted::Change;
@@ -281,14 +281,14 @@ impl Desk<'_> {
         self.command(None, Command::HandOver { account, name, number: assignment.number, successor });
     }
 
-    fn count(&self, asker: &Asker) {
-        self.server.accounts.count_request(asker.account);
+    fn count(&self, requester: &Requester) {
+        self.server.accounts.count_request(requester.account);
     }
 
     /// Answers at once.
-    fn refuse(&mut self, asker: &Asker, error: &ApiError) {
-        self.server.accounts.count_refusal(asker.account);
-        post(self.out, asker.account, &asker.reply, 0, &answers::failure(&asker.answer_type, error));
+    fn refuse(&mut self, requester: &Requester, error: &ApiError) {
+        self.server.accounts.count_refusal(requester.account);
+        post(self.out, requester.account, &requester.reply, 0, &answers::failure(&requester.answer_type, error));
     }
 }
 

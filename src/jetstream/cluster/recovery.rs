@@ -17,7 +17,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RecoverRequest};
 use crate::jetstream::catalog::Executive as _;
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Requester, post};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Members;
 
@@ -72,7 +72,12 @@ fn is_stranded(assignment: &Assignment, peers: &Peers, lost: &[ServerId]) -> boo
 impl Cluster {
     /// Answers a request to recover, and carries it out if it says so. Without a meta leader each server does that has a
     /// directory.
-    pub(super) fn asked_to_recover(&mut self, desk: &mut Desk<'_>, asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+    pub(super) fn asked_to_recover(
+        &mut self,
+        desk: &mut Desk<'_>,
+        requester: &Requester,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
         let status = self.status(desk.now, desk.log);
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
@@ -116,16 +121,16 @@ impl Cluster {
             total: stranded.len(),
             streams: streams.collect(),
         };
-        let answer = answers::success(&asker.answer_type, &plan);
+        let answer = answers::success(&requester.answer_type, &plan);
         if let Some(leader) = &mut self.leader {
             // It may have lost its majority a moment ago, so the answer waits for a commit.
             let (_, mut session) = leader.split(desk, &self.peers);
             if request.force {
                 session.give_up(&lost);
             }
-            session.post(asker, &answer);
+            session.post(requester, &answer);
         } else {
-            post(desk.out, asker.account, &asker.reply, 0, &answer);
+            post(desk.out, requester.account, &requester.reply, 0, &answer);
             if request.force {
                 let verdict = Verdict { lost, voters, members_version: status.members_version + Members::LEAP };
                 self.peers.broadcast(&Message::Recover(verdict), desk.out);

@@ -18,7 +18,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, MoveRequest, PeerRequest};
 use crate::jetstream::api::subjects::PeerAction;
 use crate::jetstream::catalog::{Catalog, Executive as _};
-use crate::jetstream::home::Asker;
+use crate::jetstream::home::Requester;
 
 impl Session<'_, '_> {
     /// Records the next revision of an assignment. It is relocated if it does not have these `servers` in the end.
@@ -162,17 +162,17 @@ impl Session<'_, '_> {
         catalog: &mut Catalog,
         action: PeerAction,
         stream: (&str, &str),
-        asker: &Asker,
+        requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
         match action {
-            PeerAction::Remove | PeerAction::Evacuate => self.replace_peer(stream, asker, body),
-            PeerAction::CancelMove => self.cancel_move(catalog, stream, asker),
+            PeerAction::Remove | PeerAction::Evacuate => self.replace_peer(stream, requester, body),
+            PeerAction::CancelMove => self.cancel_move(catalog, stream, requester),
             PeerAction::RemoveOfConsumer | PeerAction::EvacuateOfConsumer => Err(errors::PEERS_OF_CONSUMER),
         }
     }
 
-    fn replace_peer(&mut self, stream: (&str, &str), asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+    fn replace_peer(&mut self, stream: (&str, &str), requester: &Requester, body: &[u8]) -> Result<(), ApiError> {
         let peer = Some(self.read_peer(body)?.peer).filter(|peer| !peer.is_empty()).ok_or(errors::BAD_REQUEST)?;
         let assignment = self.movable(stream)?;
         let is_named = |id: &&ServerId| **id == ServerId::of(&peer) || id.to_string() == peer;
@@ -181,12 +181,17 @@ impl Session<'_, '_> {
             let servers = self.replacing(assignment, &assignment.config, Some(leaving));
             self.revise(assignment.number, None, servers.map_err(|_| errors::PEER_REMAP)?);
         }
-        self.post(asker, &answers::success(&asker.answer_type, &Done { success: true }));
+        self.post(requester, &answers::success(&requester.answer_type, &Done { success: true }));
         Ok(())
     }
 
     /// Sends a stream back to the servers that it had, with the number of replicas and the placement that it had.
-    fn cancel_move(&mut self, catalog: &mut Catalog, stream: (&str, &str), asker: &Asker) -> Result<(), ApiError> {
+    fn cancel_move(
+        &mut self,
+        catalog: &mut Catalog,
+        stream: (&str, &str),
+        requester: &Requester,
+    ) -> Result<(), ApiError> {
         let assignment = self.movable(stream)?;
         let Relocation { from, num_replicas, placement, .. } =
             *assignment.relocation.clone().ok_or(errors::NO_RELOCATION)?;
@@ -194,12 +199,17 @@ impl Session<'_, '_> {
             (assignment.number, StreamConfig { num_replicas, placement, ..assignment.config.clone() });
         catalog.rescale(self, stream.0, (&config, &assignment.config))?;
         self.revise(number, Some(config), from);
-        self.ask(number, Purpose::CancelMove(asker.clone()));
+        self.ask(number, Purpose::CancelMove(requester.clone()));
         Ok(())
     }
 
     /// The system account moves one replica of a stream, or all if only another cluster has a server for it. The tags of its request count for this move only.
-    pub(super) fn move_replica(&mut self, stream: (&str, &str), asker: &Asker, body: &[u8]) -> Result<(), ApiError> {
+    pub(super) fn move_replica(
+        &mut self,
+        stream: (&str, &str),
+        requester: &Requester,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
         let is_strict = !self.desk.server.options.is_lenient;
         let request: MoveRequest = document::read(body, &requests::MOVE, is_strict).map_err(ApiError::json)?;
         let assignment = self.movable(stream)?;
@@ -213,7 +223,7 @@ impl Session<'_, '_> {
         config.placement.get_or_insert_default().tags.extend(request.tags);
         let servers = self.replacing_at(Site::Preferred(self.home_of(assignment)), assignment, &config, leaving)?;
         self.revise(number, None, servers);
-        self.ask(number, Purpose::Move(asker.clone()));
+        self.ask(number, Purpose::Move(requester.clone()));
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
 use crate::jetstream::catalog::{CATALOG, Command, Departure};
-use crate::jetstream::home::Asker;
+use crate::jetstream::home::Requester;
 use crate::jetstream::reply_address;
 use crate::jetstream::uncommitted::Change;
 use crate::jetstream::update_barriers::BarrierId;
@@ -154,7 +154,7 @@ impl Replicas {
                     self.deferred.insert(number);
                 } else {
                     let change = is_new.then_some(Change::Assignment(number));
-                    desk.command(change, Command::Assign { assignment: assignment.clone(), birth, asker: None });
+                    desk.command(change, Command::Assign { assignment: assignment.clone(), birth, requester: None });
                 }
             }
             // A server that was wiped meets its old streams again in the log, and may skip their tombstones.
@@ -385,8 +385,8 @@ impl Replicas {
             !reply.is_empty() && !reply.iter().any(u8::is_ascii_whitespace) && interest.is_wanted(account, &reply);
         self.questions.insert(number, (by, is_sent));
         let reply = if is_sent { &reply[..] } else { &[] };
-        let asker = Some(Asker::of(account, &reply_address::copied_to(CATALOG, number, reply), &call));
-        desk.command(None, Command::Assign { assignment, birth: Birth::Late, asker });
+        let requester = Some(Requester::of(account, &reply_address::copied_to(CATALOG, number, reply), &call));
+        desk.command(None, Command::Assign { assignment, birth: Birth::Late, requester });
     }
 
     /// A home has answered a question.

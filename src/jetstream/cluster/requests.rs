@@ -26,7 +26,7 @@ use crate::jetstream::accounts::Account;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::{CATALOG, Executive as _, barred};
-use crate::jetstream::home::Asker;
+use crate::jetstream::home::Requester;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::shard::service::Source;
 
@@ -55,7 +55,7 @@ pub(super) struct Delayed {
 
 #[derive(Debug)]
 struct Refusal {
-    asker: Asker,
+    requester: Requester,
     error: ApiError,
     /// The request as a relay.
     request: Vec<u8>,
@@ -67,10 +67,10 @@ struct Refusal {
 }
 
 impl Refusal {
-    fn new(asker: Asker, source: Source, passed: Passed<'_>) -> Self {
+    fn new(requester: Requester, source: Source, passed: Passed<'_>) -> Self {
         let mut request = Vec::new();
         RelayMessage::Unled(passed).encode(&mut request);
-        Self { asker, error: errors::UNAVAILABLE, request, source, unheard: Vec::new(), is_put_off: false }
+        Self { requester, error: errors::UNAVAILABLE, request, source, unheard: Vec::new(), is_put_off: false }
     }
 
     fn bytes(&self) -> usize {
@@ -78,8 +78,8 @@ impl Refusal {
     }
 
     fn send(&self, desk: &mut Desk<'_>) {
-        desk.count(&self.asker);
-        desk.refuse(&self.asker, &self.error);
+        desk.count(&self.requester);
+        desk.refuse(&self.requester, &self.error);
     }
 }
 
@@ -89,7 +89,7 @@ impl Delayed {
             return refusal.send(desk);
         }
         let due = desk.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
-        let due = if refusal.is_put_off { *self.put_off.entry(refusal.asker.account).or_insert(due) } else { due };
+        let due = if refusal.is_put_off { *self.put_off.entry(refusal.requester.account).or_insert(due) } else { due };
         self.count += 1;
         self.bytes += refusal.bytes();
         self.refusals.insert((due, self.count), refusal);
@@ -138,16 +138,16 @@ impl Cluster {
             return true;
         };
         let Some(targets) = self.bridge_targets(desk, source, &call, passed) else { return true };
-        let asker = Asker::of(passed.account, passed.reply, &call);
+        let requester = Requester::of(passed.account, passed.reply, &call);
         let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
         let is_behind = self.delayed.put_off.contains_key(&passed.account);
         if answerer.is_some_and(|it| is_behind || is_loading(desk, account) && !it.accounts.contains(&*account.name)) {
-            self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(asker, source, passed) });
+            self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
             return false;
         }
-        let Err(error) = self.bridge(desk, targets, &asker, passed) else { return true };
-        desk.count(&asker);
-        desk.refuse(&asker, &error);
+        let Err(error) = self.bridge(desk, targets, &requester, passed) else { return true };
+        desk.count(&requester);
+        desk.refuse(&requester, &error);
         false
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
         passed: Passed<'_>,
     ) -> bool {
         let Some(account) = desk.server.accounts.get(passed.account) else { return false };
-        let asker = Asker::of(passed.account, passed.reply, &call);
+        let requester = Requester::of(passed.account, passed.reply, &call);
         if !self.send_to_other_parts(desk, source, passed) {
             return false;
         }
@@ -184,9 +184,9 @@ impl Cluster {
             return false;
         }
         Fingerprint::of(desk.server, source, &call, passed).into_iter().for_each(|request| request.claim(desk.out));
-        if let Some(error) = barred(desk.server, &asker, passed.headers) {
-            desk.count(&asker);
-            desk.refuse(&asker, &error);
+        if let Some(error) = barred(desk.server, &requester, passed.headers) {
+            desk.count(&requester);
+            desk.refuse(&requester, &error);
             return false;
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, stream));
@@ -212,7 +212,7 @@ impl Cluster {
             let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            self.delayed.push(desk, Refusal { error, unheard, is_put_off, ..Refusal::new(asker, source, passed) });
+            self.delayed.push(desk, Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) });
         }
         is_taken
     }
@@ -220,26 +220,26 @@ impl Cluster {
     /// The request may have waited, and the lead may be lost since.
     pub(in crate::jetstream) fn decide(&mut self, desk: &mut Desk<'_>, call: Call<'_>, passed: Passed<'_>) {
         let Some(account) = desk.server.accounts.get(passed.account) else { return };
-        let asker = Asker::of(passed.account, passed.reply, &call);
+        let requester = Requester::of(passed.account, passed.reply, &call);
         let Some(leader) = self.leader.as_mut().filter(|it| !self.succession.is_open(&it.draft.directory, &self.peers))
         else {
-            return desk.refuse(&asker, &errors::UNAVAILABLE);
+            return desk.refuse(&requester, &errors::UNAVAILABLE);
         };
         if !leader.draft.has_room() || !self.errands.has_room() {
-            return desk.refuse(&asker, &errors::TOO_MANY_REQUESTS);
+            return desk.refuse(&requester, &errors::TOO_MANY_REQUESTS);
         }
         let (catalog, mut session) = leader.split(desk, &self.peers);
         session.client_cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         match call {
-            _ if call.at_home_of().is_some() => session.refuse(&asker, &errors::STREAM_NOT_FOUND),
+            _ if call.at_home_of().is_some() => session.refuse(&requester, &errors::STREAM_NOT_FOUND),
             Call::Peers { action, stream } => {
                 if let Err(error) =
-                    session.change_peers(catalog, action, (&account.name, stream), &asker, passed.payload)
+                    session.change_peers(catalog, action, (&account.name, stream), &requester, passed.payload)
                 {
-                    session.refuse(&asker, &error);
+                    session.refuse(&requester, &error);
                 }
             }
-            _ => catalog.request(&mut session, call, asker, passed.payload),
+            _ => catalog.request(&mut session, call, requester, passed.payload),
         }
     }
 

@@ -12,14 +12,14 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RescueRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::api::{answers, document};
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Requester, post};
 use crate::storage::replication::Members;
 
 const RESCUED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.META_RESCUE";
 
 impl Cluster {
     /// Each server answers, but for observers.
-    pub(super) fn asked_to_rescue(&self, desk: &mut Desk<'_>, asker: &Asker, body: &[u8]) {
+    pub(super) fn asked_to_rescue(&self, desk: &mut Desk<'_>, requester: &Requester, body: &[u8]) {
         if self.is_observer {
             return;
         }
@@ -33,11 +33,11 @@ impl Cluster {
                 advisory["timestamp"] = json!(WireTime(Some(desk.now.time())));
                 advisory["cluster"] = json!(self.membership.cluster_name);
                 desk.server.options.domain.iter().for_each(|domain| advisory["domain"] = json!(domain));
-                system::publish(desk, asker.account, RESCUED, &advisory);
+                system::publish(desk, requester.account, RESCUED, &advisory);
             }
             Err(error) => answer["error"] = json!(error),
         }
-        post(desk.out, asker.account, &asker.reply, 0, &answers::success(&asker.answer_type, &answer));
+        post(desk.out, requester.account, &requester.reply, 0, &answers::success(&requester.answer_type, &answer));
     }
 
     /// Returns the quorum of before, and the one that is asked for.

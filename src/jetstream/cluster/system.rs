@@ -17,7 +17,7 @@ use crate::jetstream::api::requests::StepDownRequest;
 use crate::jetstream::api::subjects::{API, PeerAction};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::Executive as _;
-use crate::jetstream::home::{Asker, post};
+use crate::jetstream::home::{Requester, post};
 use crate::jetstream::listening::api_subjects;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Source, Subscription};
@@ -115,18 +115,18 @@ impl Cluster {
         let Some((request, _, answer_type)) = known else {
             return;
         };
-        let asker = Asker::of_type(passed.account, passed.reply, answer_type);
+        let requester = Requester::of_type(passed.account, passed.reply, answer_type);
         let outcome = match &self.leader {
-            _ if matches!(request, Request::Recover) => self.asked_to_recover(desk, &asker, passed.payload),
-            _ if matches!(request, Request::Rescue) => return self.asked_to_rescue(desk, &asker, passed.payload),
+            _ if matches!(request, Request::Recover) => self.asked_to_recover(desk, &requester, passed.payload),
+            _ if matches!(request, Request::Rescue) => return self.asked_to_rescue(desk, &requester, passed.payload),
             None if !self.answers_for_all(desk) => return,
             None => Err(errors::UNAVAILABLE),
             Some(_) if self.is_late(desk, source) => Err(errors::UNAVAILABLE),
             Some(leader) if !leader.draft.has_room() || !self.errands.has_room() => Err(errors::TOO_MANY_REQUESTS),
-            Some(_) => self.carry_out(desk, *request, &String::from_utf8_lossy(call), &asker, passed.payload),
+            Some(_) => self.carry_out(desk, *request, &String::from_utf8_lossy(call), &requester, passed.payload),
         };
         if let Err(error) = outcome {
-            desk.refuse(&asker, &error);
+            desk.refuse(&requester, &error);
         }
     }
 
@@ -135,29 +135,29 @@ impl Cluster {
         desk: &mut Desk<'_>,
         request: Request,
         call: &str,
-        asker: &Asker,
+        requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let done = answers::success(&asker.answer_type, &Done { success: true });
+        let done = answers::success(&requester.answer_type, &Done { success: true });
         if matches!(request, Request::StepDown) {
             // At once: no confirmation of this leadership may come any more.
-            return self.step_down(desk, body).map(|()| post(desk.out, asker.account, &asker.reply, 0, &done));
+            return self.step_down(desk, body).map(|()| post(desk.out, requester.account, &requester.reply, 0, &done));
         }
         let is_given_up = matches!(request, Request::RemoveServer) && self.give_up_node(desk, body);
         let mut names = call.rsplit('.');
         let (stream, account) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
         let (catalog, mut session) = self.leader.as_mut().expect("the caller leads").split(desk, &self.peers);
         match request {
-            Request::MoveStream => return session.move_replica((account, stream), asker, body),
+            Request::MoveStream => return session.move_replica((account, stream), requester, body),
             Request::CancelMove => {
-                return session.change_peers(catalog, PeerAction::CancelMove, (account, stream), asker, body);
+                return session.change_peers(catalog, PeerAction::CancelMove, (account, stream), requester, body);
             }
             Request::EvacuateServer => session.evacuate_server(body)?,
             Request::RemoveServer if is_given_up => {}
             Request::RemoveServer => session.remove_server(body)?,
             Request::StepDown | Request::Recover | Request::Rescue => unreachable!("it is done"),
         }
-        session.post(asker, &done);
+        session.post(requester, &done);
         Ok(())
     }
 
@@ -200,16 +200,17 @@ impl Cluster {
     /// Takes a request to delete all streams of an account. They go after the answer.
     pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
         let account = account_purge::account(passed);
-        let (asker, server) = (Asker::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
+        let (requester, server) =
+            (Requester::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
         let is_late = self.is_late(desk, source);
         let Some(leader) = self.leader.as_mut().filter(|_| !is_late) else {
             if self.answers_for_all(desk) {
-                desk.refuse(&asker, &errors::UNAVAILABLE);
+                desk.refuse(&requester, &errors::UNAVAILABLE);
             }
             return;
         };
         let (catalog, mut session) = leader.split(desk, &self.peers);
         session.purge(&account, &account_purge::forget(server, catalog, &account));
-        session.post(&asker, &account_purge::answer());
+        session.post(&requester, &account_purge::answer());
     }
 }

@@ -10,7 +10,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{Asker, Context};
+use super::{Context, Requester};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::Advisory;
 use crate::jetstream::api::answers;
@@ -137,10 +137,10 @@ impl Answers {
         context: &mut Context<'_>,
         of: Incarnation,
         pending: Pending,
-        asker: &Asker,
+        requester: &Requester,
         body: &impl serde::Serialize,
     ) {
-        self.answer_with(context, of, pending, asker, b"", body);
+        self.answer_with(context, of, pending, requester, b"", body);
     }
 
     /// The same with headers.
@@ -149,28 +149,28 @@ impl Answers {
         context: &mut Context<'_>,
         of: Incarnation,
         pending: Pending,
-        asker: &Asker,
+        requester: &Requester,
         headers: &[u8],
         body: &impl serde::Serialize,
     ) {
-        if !asker.reply.is_empty() {
-            let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
+        if !requester.reply.is_empty() {
+            let pending = pending.max(self.stream_pending(requester.account, &requester.stream));
             let (letter, answer) =
-                (Letter::to(asker.account, &asker.reply), answers::success(&asker.answer_type, body));
+                (Letter::to(requester.account, &requester.reply), answers::success(&requester.answer_type, body));
             self.push_message(context, of, pending, &letter, headers, &answer);
         }
     }
 
     /// Answers a request with an error.
-    pub(super) fn refuse(&mut self, context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
-        let Some(Changes { of, stream, consumers }) = self.changes_of(asker.account, &asker.stream) else {
-            return match self.replicas.get(&(asker.account, asker.stream.clone())) {
-                Some(of) => self.refuse_after(context, *of, Pending::NONE, asker, error),
-                None => refuse(context, asker, error),
+    pub(super) fn refuse(&mut self, context: &mut Context<'_>, requester: &Requester, error: &ApiError) {
+        let Some(Changes { of, stream, consumers }) = self.changes_of(requester.account, &requester.stream) else {
+            return match self.replicas.get(&(requester.account, requester.stream.clone())) {
+                Some(of) => self.refuse_after(context, *of, Pending::NONE, requester, error),
+                None => refuse(context, requester, error),
             };
         };
-        let pending = if asker.answer_type.starts_with("consumer") { consumers } else { stream };
-        self.refuse_after(context, of, pending, asker, error);
+        let pending = if requester.answer_type.starts_with("consumer") { consumers } else { stream };
+        self.refuse_after(context, of, pending, requester, error);
     }
 
     /// Answers a request with an error that holds only if `pending` is committed.
@@ -179,12 +179,12 @@ impl Answers {
         context: &mut Context<'_>,
         of: Incarnation,
         pending: Pending,
-        asker: &Asker,
+        requester: &Requester,
         error: &ApiError,
     ) {
-        let pending = pending.max(self.stream_pending(asker.account, &asker.stream));
-        let answer = refusal(context, asker, error);
-        self.push(context, of, pending, asker.account, &asker.reply, &answer);
+        let pending = pending.max(self.stream_pending(requester.account, &requester.stream));
+        let answer = refusal(context, requester, error);
+        self.push(context, of, pending, requester.account, &requester.reply, &answer);
     }
 
     /// Publishes an advisory when `pending` is committed.
@@ -298,15 +298,15 @@ fn send(out: &mut Outbox, letter: &Letter<'_>, body: &[u8]) {
 }
 
 /// Answers a request at once with an error that depends on no stream.
-pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, asker: &Asker, error: &ApiError) {
-    let answer = refusal(context, asker, error);
-    if !asker.reply.is_empty() {
-        post(context.out, asker.account, &asker.reply, 0, &answer);
+pub(in crate::jetstream) fn refuse(context: &mut Context<'_>, requester: &Requester, error: &ApiError) {
+    let answer = refusal(context, requester, error);
+    if !requester.reply.is_empty() {
+        post(context.out, requester.account, &requester.reply, 0, &answer);
     }
 }
 
 /// Counts a refusal, and makes its answer.
-fn refusal(context: &Context<'_>, asker: &Asker, error: &ApiError) -> Vec<u8> {
-    context.server.accounts.count_refusal(asker.account);
-    answers::failure(&asker.answer_type, error)
+fn refusal(context: &Context<'_>, requester: &Requester, error: &ApiError) -> Vec<u8> {
+    context.server.accounts.count_refusal(requester.account);
+    answers::failure(&requester.answer_type, error)
 }

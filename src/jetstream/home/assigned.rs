@@ -10,7 +10,7 @@ use super::quota::Held;
 use super::relocation::group_of;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, StreamEntry, Task, Timer, Widenings};
+use super::{Context, Home, Requester, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
@@ -59,14 +59,14 @@ impl Assigned {
 }
 
 impl Home {
-    /// Has a stream as the cluster wants it, and answers `asker` if it is led here. Returns the place in the log that
+    /// Has a stream as the cluster wants it, and answers `requester` if it is led here. Returns the place in the log that
     /// commits its creation.
     pub(super) fn assign(
         &mut self,
         context: &mut Context<'_>,
         assignment: Box<Assignment>,
         birth: Birth,
-        asker: Option<Asker>,
+        requester: Option<Requester>,
     ) -> Pending {
         let number = assignment.number;
         if !self.inherit(context, &assignment) {
@@ -109,8 +109,8 @@ impl Home {
         if is_revised {
             self.report_lag(context, of);
         }
-        match asker {
-            Some(asker) => self.answer_assigned(context, asker, of, number),
+        match requester {
+            Some(requester) => self.answer_assigned(context, requester, of, number),
             None => self.tell_lead(context, of),
         }
         pending
@@ -205,8 +205,8 @@ impl Home {
                 context.store.force(context.now, Operation::UpdateStream { of, config, meta });
             }
             Some(Origin::Restored) if entry.account.is_some() => {
-                if let Some(asker) = entry.intake.restorer.take() {
-                    self.stream_info_after(context, asker, of, Pending::NONE);
+                if let Some(requester) = entry.intake.restorer.take() {
+                    self.stream_info_after(context, requester, of, Pending::NONE);
                 }
             }
             // An earlier leader has committed the end of the restore.
@@ -265,21 +265,21 @@ impl Home {
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
-    fn answer_assigned(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, number: u64) {
+    fn answer_assigned(&mut self, context: &mut Context<'_>, requester: Requester, of: Incarnation, number: u64) {
         let entry = &self.streams[&of];
         let is_unclaimed = entry.is_restoring && !self.leader.restores.has(of) && context.draft(of).messages() == 0;
-        let error = match &*asker.answer_type {
+        let error = match &*requester.answer_type {
             "stream_restore_response" if is_unclaimed => {
-                return self.receive_archive(context, asker, of, Owner::Cluster { number }, Pending::NONE);
+                return self.receive_archive(context, requester, of, Owner::Cluster { number }, Pending::NONE);
             }
             "stream_restore_response" => errors::NAME_IN_USE_FOR_RESTORE,
-            _ if entry.account.is_some() => return self.show(context, asker, of),
+            _ if entry.account.is_some() => return self.show(context, requester, of),
             // This server lacks the account. The change is recorded, so it must not be refused: the next leader is asked.
             _ if !entry.is_restoring => return,
             "stream_create_response" => errors::STREAM_NAME_IN_USE,
             _ => errors::STREAM_NOT_FOUND,
         };
-        self.leader.answers.refuse(context, &asker, &error);
+        self.leader.answers.refuse(context, &requester, &error);
     }
 
     /// Has a stream deleted whose restore has not begun, or has ended with an earlier leader.

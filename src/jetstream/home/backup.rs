@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::consumers::pull::status;
 use super::messages::status_of;
 use super::positions::ArchivedPositions;
-use super::{Asker, Context, Home, Task, Timer, Timers};
+use super::{Context, Home, Requester, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
 use crate::base::subject::is_valid_literal;
@@ -137,7 +137,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_snapshot(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         stream: &str,
         body: &[u8],
     ) {
@@ -147,7 +147,7 @@ impl Home {
             if document::is_empty(body) {
                 return Err(errors::BAD_REQUEST);
             }
-            let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+            let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
             if !is_valid_literal(request.deliver_subject.as_bytes()) {
                 return Err(errors::SNAPSHOT_SUBJECT);
             }
@@ -163,9 +163,9 @@ impl Home {
                 let progress = context.store.progress_of_consumers(context.now, of);
                 let positions = self.streams[&of].intake.sourcers.positions(context.draft(of).last_seq());
                 let wish = BackupWish { request, barrier: Barrier::default(), progress, positions };
-                self.begin_backup(context, asker, of, Box::new(wish));
+                self.begin_backup(context, requester, of, Box::new(wish));
             }
-            Err(error) => self.leader.answers.refuse(context, &asker, &error),
+            Err(error) => self.leader.answers.refuse(context, &requester, &error),
         }
     }
 
@@ -173,15 +173,15 @@ impl Home {
     pub(super) fn begin_backup(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         mut wish: Box<BackupWish>,
     ) {
         let Some(entry) = self.streams.get(&of) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut wish.barrier) else {
-            return self.leader.tasks.push(Task::Snapshot(asker, of, wish));
+            return self.leader.tasks.push(Task::Snapshot(requester, of, wish));
         };
         let BackupWish { request, progress, positions, .. } = *wish;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
@@ -189,7 +189,7 @@ impl Home {
         // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
         if others.len() >= BACKUPS_MAX || is_memory && others.any(|other| other.of == of && other.last_seq != last_seq)
         {
-            return self.leader.answers.refuse(context, &asker, &ApiError::snapshot(TOO_MANY));
+            return self.leader.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, mut config, created) =
@@ -197,8 +197,8 @@ impl Home {
         if self.has_deferred_interest(context, of) {
             config.retention = RetentionPolicy::Limits;
         }
-        self.leader.answers.answer(context, of, Pending::NONE, &asker, &Begun { config: &config, state: &state });
-        advisories::snapshot_begun(context, asker.account, &stream, &state);
+        self.leader.answers.answer(context, of, Pending::NONE, &requester, &Begun { config: &config, state: &state });
+        advisories::snapshot_begun(context, requester.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
         let archived = ArchivedState { state: &state, created: WireTime(Some(created)), positions };
         let json = serde_json::to_vec(&archived).expect("plain strings and numbers always serialise");
@@ -214,10 +214,10 @@ impl Home {
         let acks = format!("$JS.SNAPSHOT.ACK.{stream}.{number}");
         let pattern = format!("{acks}.*.*").into_bytes();
         let tag = self.copies_tag(of);
-        context.out.subscribe(&Subscription { account: asker.account, pattern, tag, of_own_shard: false });
+        context.out.subscribe(&Subscription { account: requester.account, pattern, tag, of_own_shard: false });
         let chunk_bytes = request.chunk_bytes();
         let backup = Backup {
-            account: asker.account,
+            account: requester.account,
             of,
             tag,
             stream,

@@ -11,7 +11,7 @@ use super::leadership::LEADERSHIP_CHANGE;
 use super::messages::{send, status_of};
 use super::multi_last::MultiLast;
 use super::scans::Lane;
-use super::{Asker, Context, Home, StoreView, Task};
+use super::{Context, Home, Requester, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::requests::GetRequest;
@@ -28,7 +28,7 @@ const SLICE: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) client: u64,
-    asker: Asker,
+    requester: Requester,
     pub(super) of: Incarnation,
     sought: Sought,
     /// Payloads come alone.
@@ -116,7 +116,7 @@ impl Home {
 
 impl Batch {
     /// What a request asks for; `None` if that is one message, or contradicts itself.
-    pub(super) fn of(client: u64, asker: &Asker, of: Incarnation, request: &GetRequest) -> Option<Self> {
+    pub(super) fn of(client: u64, requester: &Requester, of: Incarnation, request: &GetRequest) -> Option<Self> {
         let GetRequest { seq, start_time, next_by_subj, last_by_subj, multi_last, up_to_seq, up_to_time, .. } = request;
         let is_single = multi_last.is_empty() && request.batch <= 0;
         let contradicts = *seq > 0 && !start_time.is_none()
@@ -140,7 +140,7 @@ impl Batch {
         };
         Some(Self {
             client,
-            asker: asker.clone(),
+            requester: requester.clone(),
             of,
             sought,
             without_headers: request.no_hdr && multi_last.is_empty(),
@@ -160,17 +160,17 @@ impl Batch {
 
     /// Even one without wildcards counts the messages that follow it.
     pub(super) fn lane(&self) -> Lane {
-        Lane::Batches(self.asker.account)
+        Lane::Batches(self.requester.account)
     }
 
     /// The memory that it takes once its messages are held, about.
     pub(super) fn bytes(&self) -> usize {
         let held = self.found.held.as_ref().map_or(0, |(_, left)| *left as usize);
-        2 * size_of::<Self>() + self.asker.reply.len() + held * size_of::<u64>()
+        2 * size_of::<Self>() + self.requester.reply.len() + held * size_of::<u64>()
     }
 
     pub(super) fn refuse(&self, context: &mut Context<'_>, line: &str) {
-        status(context.out, self.asker.account, &self.asker.reply, line, "");
+        status(context.out, self.requester.account, &self.requester.reply, line, "");
     }
 
     /// Goes on up to the status that ends the batch. `None` if that is not sent yet: ask again in a later turn.
@@ -179,7 +179,7 @@ impl Batch {
             Sought::Failed(line) => Err(std::mem::take(line)),
             _ => self.send(context, stream, out_max)?,
         };
-        let Asker { account, ref reply, .. } = self.asker;
+        let Requester { account, ref reply, .. } = self.requester;
         match sent {
             Ok(pending) => {
                 let upto = self.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();
@@ -325,7 +325,7 @@ impl Batch {
             let take = |message: &Message<'_>| {
                 let bytes = message.subject.len() + message.headers.len() + message.payload.len();
                 (self.last, self.max_bytes) = (message.seq, self.max_bytes.saturating_sub(bytes as u64));
-                send(context.out, self.asker.account, &self.asker.reply, stream, message, place);
+                send(context.out, self.requester.account, &self.requester.reply, stream, message, place);
             };
             match context.store.next_held(hold, take) {
                 Ok(Got::Message) => *left -= 1,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assigned::save_record;
 use super::operations::{Applied, Operation, Outcome};
-use super::{Asker, Context, Home, StreamEntry, Task, Timer};
+use super::{Context, Home, Requester, StreamEntry, Task, Timer};
 use crate::base::clock::{Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::accounts::Usage;
@@ -116,7 +116,7 @@ pub(super) enum Answer {
 pub(super) struct HeldAnswer {
     pub(super) of: Incarnation,
     name: Box<str>,
-    asker: Asker,
+    requester: Requester,
     pending: Pending,
     answer: Answer,
     until: Tick,
@@ -337,19 +337,27 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         (of, name): (Incarnation, &str),
-        asker: Asker,
+        requester: Requester,
         pending: Pending,
         answer: Answer,
     ) {
         let (name, until) = (name.into(), context.now.tick() + TIMEOUT_NS);
-        self.release_answer(context, Box::new(HeldAnswer { of, name, asker, pending, answer, until, is_change: true }));
+        self.release_answer(
+            context,
+            Box::new(HeldAnswer { of, name, requester, pending, answer, until, is_change: true }),
+        );
     }
 
     /// Answers a request for the consumer of this name. A client may take that for the confirmation which it has missed.
-    pub(super) fn answer_read(&mut self, context: &mut Context<'_>, (of, name): (Incarnation, &str), asker: Asker) {
+    pub(super) fn answer_read(
+        &mut self,
+        context: &mut Context<'_>,
+        (of, name): (Incarnation, &str),
+        requester: Requester,
+    ) {
         let answer = self.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
         let (name, pending, until) = (name.into(), Pending::NONE, context.now.tick() + TIMEOUT_NS);
-        let held = HeldAnswer { of, name, asker, pending, answer, until, is_change: false };
+        let held = HeldAnswer { of, name, requester, pending, answer, until, is_change: false };
         self.release_answer(context, Box::new(held));
     }
 
@@ -363,13 +371,13 @@ impl Home {
             self.leader.timers.insert((held.until, Timer::Definition));
             return self.leader.tasks.push(Task::Answer(held));
         }
-        let HeldAnswer { of, asker, pending, answer, .. } = *held;
+        let HeldAnswer { of, requester, pending, answer, .. } = *held;
         match answer {
-            _ if waits => self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE),
-            Answer::Info(key) => self.consumer_info_after(context, asker, key, pending),
-            Answer::NotFound => self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND),
-            Answer::Deleted => self.leader.answers.answer(context, of, pending, &asker, &Done { success: true }),
-            Answer::Paused(answer) => self.leader.answers.answer(context, of, pending, &asker, &answer),
+            _ if waits => self.leader.answers.refuse(context, &requester, &errors::UNAVAILABLE),
+            Answer::Info(key) => self.consumer_info_after(context, requester, key, pending),
+            Answer::NotFound => self.leader.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND),
+            Answer::Deleted => self.leader.answers.answer(context, of, pending, &requester, &Done { success: true }),
+            Answer::Paused(answer) => self.leader.answers.answer(context, of, pending, &requester, &answer),
         }
     }
 }

@@ -5,7 +5,7 @@
 //! still commit their messages.
 
 use super::consumers::pull::status;
-use super::{Asker, Context, Home, Leader, Task, post};
+use super::{Context, Home, Leader, Requester, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::document;
@@ -117,19 +117,19 @@ impl Home {
 
     /// Refuses a request, unless another server may answer it. Without a handover, a later leader may have got a read too.
     fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
-        let asker = match task {
-            Task::Purge(asker, ..) => asker,
+        let requester = match task {
+            Task::Purge(requester, ..) => requester,
             Task::Pull(asked) => return status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
             Task::Batch(batch) => return batch.refuse(context, LEADERSHIP_CHANGE),
             Task::Describe { gather, index, .. } => return catalog::described(context.out, gather, index, b""),
             _ if !has_yielded => return,
             Task::Get(get) => return self.refuse_get(context, &get, &errors::UNAVAILABLE, LEADERSHIP_CHANGE),
-            Task::ConsumerList(asker, ..) | Task::Snapshot(asker, ..) | Task::Erase(asker, ..) => asker,
-            Task::ConsumerInfo(asker, ..) => asker,
-            Task::StreamInfo(asker, ..) if asker.wants_info() => asker,
+            Task::ConsumerList(requester, ..) | Task::Snapshot(requester, ..) | Task::Erase(requester, ..) => requester,
+            Task::ConsumerInfo(requester, ..) => requester,
+            Task::StreamInfo(requester, ..) if requester.wants_info() => requester,
             _ => return,
         };
-        self.leader.answers.refuse(context, &asker, &errors::UNAVAILABLE);
+        self.leader.answers.refuse(context, &requester, &errors::UNAVAILABLE);
     }
 
     /// Stops the deliveries of a stream, and has its clients paused.
@@ -190,25 +190,25 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_step_down(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         consumer: Option<&str>,
         body: &[u8],
     ) {
-        match self.step_down(context, asker, stream, consumer, body) {
+        match self.step_down(context, requester, stream, consumer, body) {
             // At once: no confirmation of this leadership may come any more.
             Ok(()) => {
-                let answer = answers::success(&asker.answer_type, &Done { success: true });
-                post(context.out, asker.account, &asker.reply, 0, &answer);
+                let answer = answers::success(&requester.answer_type, &Done { success: true });
+                post(context.out, requester.account, &requester.reply, 0, &answer);
             }
-            Err(error) => self.leader.answers.refuse(context, asker, &error),
+            Err(error) => self.leader.answers.refuse(context, requester, &error),
         }
     }
 
     fn step_down(
         &self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         consumer: Option<&str>,
         body: &[u8],
@@ -217,7 +217,7 @@ impl Home {
         if server.membership.mode == Mode::Standalone {
             return Err(errors::CLUSTER_REQUIRED);
         }
-        let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         if consumer.is_some_and(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
             return Err(errors::CONSUMER_NOT_FOUND);
         }

@@ -8,7 +8,7 @@ use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
 use super::scans::Lane;
-use super::{Asker, Context, Home, Leader, Task};
+use super::{Context, Home, Leader, Requester, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::subject::has_wildcard;
@@ -34,7 +34,7 @@ const ALLOWANCE_GETS: usize = 1 << 16;
 pub(super) struct Get {
     /// Id of the connection that it has come from.
     client: u64,
-    asker: Asker,
+    requester: Requester,
     pub(super) of: Incarnation,
     which: Which,
     form: Form,
@@ -69,7 +69,7 @@ enum Form {
 
 impl Get {
     pub(super) fn lane(&self) -> Option<Lane> {
-        has_wildcard(self.which.filter()).then_some(Lane::Searches(self.asker.account))
+        has_wildcard(self.which.filter()).then_some(Lane::Searches(self.requester.account))
     }
 }
 
@@ -108,7 +108,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         source: Source,
-        asker: Asker,
+        requester: Requester,
         stream: &str,
         body: &[u8],
     ) {
@@ -118,17 +118,17 @@ impl Home {
             Ok(_) if document::is_empty(body) => errors::BAD_REQUEST,
             Ok(request) => {
                 let is_single = request.batch == 0 && request.max_bytes == 0 && request.multi_last.is_empty();
-                match (self.find(asker.account, stream.as_bytes()), Which::of(&request).filter(|_| is_single)) {
+                match (self.find(requester.account, stream.as_bytes()), Which::of(&request).filter(|_| is_single)) {
                     (None, _) => errors::STREAM_NOT_FOUND,
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
                         let form = Form::Json { without_headers: request.no_hdr };
-                        return self.begin_get(context, source, asker, of, which, form);
+                        return self.begin_get(context, source, requester, of, which, form);
                     }
                 }
             }
         };
-        self.leader.answers.refuse(context, &asker, &error);
+        self.leader.answers.refuse(context, &requester, &error);
     }
 
     /// The stream of that name, if it gives messages out as they are: its own, or as a mirror those of its origin.
@@ -154,15 +154,15 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         source: Source,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         subject: &[u8],
         body: &[u8],
     ) {
-        if asker.reply.is_empty() {
+        if requester.reply.is_empty() {
             return;
         }
-        let say = |out: &mut Outbox, line| status(out, asker.account, &asker.reply, line, "");
+        let say = |out: &mut Outbox, line| status(out, requester.account, &requester.reply, line, "");
         let Ok(request) = document::read::<GetRequest>(body, &requests::GET, false) else {
             return say(context.out, "408 Malformed Request");
         };
@@ -170,7 +170,7 @@ impl Home {
             if !request.selects() {
                 return say(context.out, "408 Empty Request");
             }
-            if let Some(batch) = Batch::of(source.cid, &asker, of, &request) {
+            if let Some(batch) = Batch::of(source.cid, &requester, of, &request) {
                 if !self.streams.contains_key(&of) {
                     // It waits for a majority.
                     return say(context.out, "503 No Leader");
@@ -184,7 +184,7 @@ impl Home {
         };
         let Some(which) = which else { return say(context.out, "408 Bad Request") };
         let form = Form::Direct { without_headers: request.no_hdr };
-        self.begin_get(context, source, asker, of, which, form);
+        self.begin_get(context, source, requester, of, which, form);
     }
 
     /// Takes a new get. Its client is suspended if it has to wait behind many, since each turn tries all of them.
@@ -192,17 +192,17 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         source: Source,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         which: Which,
         form: Form,
     ) {
         let (waiting, bytes) = (self.leader.tasks.len(), which.filter().len());
-        let (account, mut memory) = (asker.account, MemoryCharge::default());
+        let (account, mut memory) = (requester.account, MemoryCharge::default());
         if waiting >= WAITING_GETS_MAX {
-            memory.set(2 * size_of::<Task>() + asker.reply.len() + bytes, || context.server.accounts.load(account));
+            memory.set(2 * size_of::<Task>() + requester.reply.len() + bytes, || context.server.accounts.load(account));
         }
-        let get = Get { client: source.cid, _memory: memory, barrier: Barrier::default(), asker, of, which, form };
+        let get = Get { client: source.cid, _memory: memory, barrier: Barrier::default(), requester, of, which, form };
         self.begin_task(context, source, bytes, Task::Get(get));
         if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
             && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
@@ -261,20 +261,26 @@ impl Home {
             Search::Failed(error) => return self.read_failed(context, &get, error),
             Search::Later => return self.leader.tasks.push(Task::Get(get)),
         };
-        let (asker, form, stream) = (&get.asker, get.form, self.streams.get(&get.of));
-        let name = stream.map_or(&*asker.stream, |entry| &entry.config.name);
+        let (requester, form, stream) = (&get.requester, get.form, self.streams.get(&get.of));
+        let name = stream.map_or(&*requester.stream, |entry| &entry.config.name);
         let mut json = None;
         let out = &mut *context.out;
         let take = |message: &Message<'_>| match form {
             Form::Json { without_headers } => json = Some(as_json(message, without_headers)),
             Form::Direct { without_headers } => {
-                send(out, asker.account, &asker.reply, name, message, (!without_headers).then_some(""));
+                send(out, requester.account, &requester.reply, name, message, (!without_headers).then_some(""));
             }
         };
         match context.store.get(get.of, seq, take) {
             Ok(Got::Message) => {
                 if let Some(message) = json {
-                    self.leader.answers.answer(context, get.of, Pending::NONE, &get.asker, &MessageAnswer { message });
+                    self.leader.answers.answer(
+                        context,
+                        get.of,
+                        Pending::NONE,
+                        &get.requester,
+                        &MessageAnswer { message },
+                    );
                 }
             }
             Ok(Got::Later) => self.leader.tasks.push(Task::Get(get)),
@@ -298,8 +304,8 @@ impl Home {
     /// Answers with `error`, or a direct get with the status `line`.
     pub(super) fn refuse_get(&mut self, context: &mut Context<'_>, get: &Get, error: &ApiError, line: &str) {
         match get.form {
-            Form::Json { .. } => self.leader.answers.refuse(context, &get.asker, error),
-            Form::Direct { .. } => status(context.out, get.asker.account, &get.asker.reply, line, ""),
+            Form::Json { .. } => self.leader.answers.refuse(context, &get.requester, error),
+            Form::Direct { .. } => status(context.out, get.requester.account, &get.requester.reply, line, ""),
         }
     }
 
@@ -307,51 +313,57 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_delete(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         body: &[u8],
     ) {
-        if let Err(error) = self.delete(context, asker, stream, body) {
-            self.leader.answers.refuse(context, asker, &error);
+        if let Err(error) = self.delete(context, requester, stream, body) {
+            self.leader.answers.refuse(context, requester, &error);
         }
     }
 
-    fn delete(&mut self, context: &mut Context<'_>, asker: &Asker, stream: &str, body: &[u8]) -> Result<(), ApiError> {
+    fn delete(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        stream: &str,
+        body: &[u8],
+    ) -> Result<(), ApiError> {
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
         let is_strict = !context.server.options.is_lenient;
         let request: DeleteMessageRequest =
             document::read(body, &requests::DELETE_MESSAGE, is_strict).map_err(ApiError::json)?;
-        let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        self.remove_message(context, asker, of, request.seq, !request.no_erase);
+        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        self.remove_message(context, requester, of, request.seq, !request.no_erase);
         Ok(())
     }
 
     pub(super) fn remove_message(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         of: Incarnation,
         seq: u64,
         erases: bool,
     ) {
         let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
-            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         if entry.config.sealed || entry.config.deny_delete {
             let error =
                 if entry.config.sealed { errors::SEALED } else { ApiError::delete("message delete not permitted") };
-            return self.leader.answers.refuse(context, asker, &error);
+            return self.leader.answers.refuse(context, requester, &error);
         }
         let kept = draft.first_seq()..=draft.last_seq();
         let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
         match context.store.apply(context.now, operation) {
             Ok(applied) => {
                 self.note_growth(of);
-                self.leader.answers.answer(context, of, applied.after, asker, &Done { success: true });
+                self.leader.answers.answer(context, of, applied.after, requester, &Done { success: true });
             }
-            Err(Denied::Later) => self.leader.tasks.push(Task::Erase(asker.clone(), of, seq)),
+            Err(Denied::Later) => self.leader.tasks.push(Task::Erase(requester.clone(), of, seq)),
             Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),
             Err(Denied::Refused { after, .. }) => {
                 // The reference's files tell more than its memory.
@@ -362,7 +374,7 @@ impl Home {
                     _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
                     _ => ApiError::delete("no message found"),
                 };
-                self.leader.answers.refuse_after(context, of, after, asker, &error);
+                self.leader.answers.refuse_after(context, of, after, requester, &error);
             }
         }
     }

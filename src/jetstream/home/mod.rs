@@ -178,7 +178,7 @@ impl Context<'_> {
 
 /// Who wants an answer, and of which type.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) account: AccountNo,
     pub(super) reply: Box<[u8]>,
     pub(super) answer_type: Cow<'static, str>,
@@ -186,7 +186,7 @@ pub(super) struct Asker {
     stream: Box<str>,
 }
 
-impl Asker {
+impl Requester {
     pub(super) fn of(account: AccountNo, reply: &[u8], call: &Call<'_>) -> Self {
         let stream = call.stream().unwrap_or_default().into();
         Self { account, reply: reply.into(), answer_type: Cow::Borrowed(call.answer_type()), stream }
@@ -268,7 +268,7 @@ struct Intake {
     /// The id of the last message, if it had one and came since the start.
     last_id: Option<Vec<u8>>,
     /// The client that has sent all of a backup, until the cluster has recorded that.
-    restorer: Option<Asker>,
+    restorer: Option<Requester>,
 }
 
 /// What the tags of subscriptions for copies and snapshots have, and those to subjects of streams do not.
@@ -277,19 +277,19 @@ pub(super) const COPIES: u64 = 1 << 60;
 /// A request that could not be answered at once.
 #[derive(Debug)]
 enum Task {
-    StreamInfo(Asker, Incarnation, Box<streams::InfoWish>),
-    Purge(Asker, Incarnation, Box<streams::PurgeWish>),
+    StreamInfo(Requester, Incarnation, Box<streams::InfoWish>),
+    Purge(Requester, Incarnation, Box<streams::PurgeWish>),
     Get(Get),
     /// Its messages are still being looked for.
     Batch(Box<batches::Batch>),
     /// The oldest batch get of this client needs a read to go on.
     SendBatch(u64),
     /// The message is not committed yet, and so has no place to be erased from.
-    Erase(Asker, Incarnation, u64),
+    Erase(Requester, Incarnation, u64),
     CreateConsumer(Box<consumers::Creation>),
     /// The answer also waits for a flush.
-    ConsumerInfo(Asker, ConsumerKey, Pending, Barrier),
-    ConsumerList(Asker, Incarnation, i64),
+    ConsumerInfo(Requester, ConsumerKey, Pending, Barrier),
+    ConsumerList(Requester, Incarnation, i64),
     /// The meta group has yet to commit the change of a consumer.
     Answer(Box<HeldAnswer>),
     /// A push consumer of a replicated stream delivers when the answer that waits for this has left.
@@ -303,7 +303,7 @@ enum Task {
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
-    Snapshot(Asker, Incarnation, Box<backup::BackupWish>),
+    Snapshot(Requester, Incarnation, Box<backup::BackupWish>),
     /// More of a stream that comes in can be stored.
     Restore(Incarnation),
     /// The end of a restore waits for this commit. It outlasts a reload that takes the account away.
@@ -667,25 +667,25 @@ impl Home {
     /// Tries a request that has waited.
     fn attempt(&mut self, context: &mut Context<'_>, task: Task) {
         match task {
-            Task::StreamInfo(asker, of, wish) => self.stream_info(context, asker, of, wish),
-            Task::Purge(asker, of, wish) => self.purge(context, asker, of, wish),
+            Task::StreamInfo(requester, of, wish) => self.stream_info(context, requester, of, wish),
+            Task::Purge(requester, of, wish) => self.purge(context, requester, of, wish),
             Task::ScanTtls(_, of) => self.scan_ttls(context, of),
             Task::Get(get) => self.get(context, get),
             Task::Batch(batch) => self.batch(context, batch),
             Task::SendBatch(client) => self.leader.pacing.unblock(client),
-            Task::Erase(asker, of, seq) => self.remove_message(context, &asker, of, seq, true),
+            Task::Erase(requester, of, seq) => self.remove_message(context, &requester, of, seq, true),
             Task::CreateConsumer(creation) => self.go_on_creating(context, creation),
-            Task::ConsumerInfo(asker, key, pending, barrier) => {
-                self.try_consumer_info(context, asker, key, pending, barrier)
+            Task::ConsumerInfo(requester, key, pending, barrier) => {
+                self.try_consumer_info(context, requester, key, pending, barrier)
             }
-            Task::ConsumerList(asker, of, offset) => self.consumer_list(context, asker, of, offset),
+            Task::ConsumerList(requester, of, offset) => self.consumer_list(context, requester, of, offset),
             Task::Answer(held) => self.release_answer(context, held),
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
             Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => self.let_deliver(key),
             Task::LetDeliver(key, _) => self.leader.tasks.extend(self.consumers.contains_key(&key).then_some(task)),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
-            Task::Snapshot(asker, of, wish) => self.begin_backup(context, asker, of, wish),
+            Task::Snapshot(requester, of, wish) => self.begin_backup(context, requester, of, wish),
             Task::Restore(of) => self.go_on_restoring(context, of),
             Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
             Task::Convert(of) => self.go_on_converting(context, of),

@@ -3,7 +3,7 @@
 use super::backlog::Waiting;
 use super::consumers::pull::{Asked, status};
 use super::leadership::LEADERSHIP_CHANGE;
-use super::{Asker, Context, Home, refuse};
+use super::{Context, Home, Requester, refuse};
 use crate::base::work::{self, WorkMeter};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
@@ -53,7 +53,7 @@ impl WaitingRequest {
     pub(super) fn refuse(&self, context: &mut Context<'_>, error: &ApiError) {
         let Request { source, call, passed: Passed { account, subject, reply, .. } } = self.request();
         if !call.is_for_messages() {
-            refuse(context, &Asker::of(account, reply, &call), error);
+            refuse(context, &Requester::of(account, reply, &call), error);
         } else if *error == errors::STREAM_NOT_FOUND {
             context.out.refuse(account, source, subject, reply);
         } else {
@@ -112,37 +112,43 @@ impl Home {
         }
         let Request { source, call, passed } = request;
         let Passed { account, subject, reply, headers, payload, .. } = passed;
-        let asker = Asker::of(account, reply, &call);
+        let requester = Requester::of(account, reply, &call);
         match call {
-            Call::StreamInfo(stream) => self.asked_for_info(context, source, asker, stream, passed.cluster, payload),
-            Call::PurgeStream(stream) => self.asked_to_purge(context, source, asker, stream, payload),
-            Call::SnapshotStream(stream) => self.asked_for_snapshot(context, asker, stream, payload),
-            Call::GetMessage(stream) => self.asked_for_message(context, source, asker, stream, payload),
-            Call::DeleteMessage(stream) => self.asked_to_delete(context, &asker, stream, payload),
+            Call::StreamInfo(stream) => {
+                self.asked_for_info(context, source, requester, stream, passed.cluster, payload)
+            }
+            Call::PurgeStream(stream) => self.asked_to_purge(context, source, requester, stream, payload),
+            Call::SnapshotStream(stream) => self.asked_for_snapshot(context, requester, stream, payload),
+            Call::GetMessage(stream) => self.asked_for_message(context, source, requester, stream, payload),
+            Call::DeleteMessage(stream) => self.asked_to_delete(context, &requester, stream, payload),
             Call::DirectGet { stream, subject: of } => match self.direct_stream(account, stream, false) {
-                Some(stream) => self.asked_directly(context, source, asker, stream, of, payload),
+                Some(stream) => self.asked_directly(context, source, requester, stream, of, payload),
                 None if self.find(account, stream.as_bytes()).is_some() => {
                     context.out.refuse(account, source, subject, reply);
                 }
                 None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
             },
             Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
-                self.asked_for_consumer(context, &asker, request)
+                self.asked_for_consumer(context, &requester, request)
             }
-            Call::ConsumerNames(stream) => self.asked_for_consumers(context, asker, stream, payload, true),
-            Call::ConsumerList(stream) => self.asked_for_consumers(context, asker, stream, payload, false),
+            Call::ConsumerNames(stream) => self.asked_for_consumers(context, requester, stream, payload, true),
+            Call::ConsumerList(stream) => self.asked_for_consumers(context, requester, stream, payload, false),
             Call::ConsumerInfo { stream, name } => {
-                self.asked_for_consumer_info(context, asker, stream, name, payload);
+                self.asked_for_consumer_info(context, requester, stream, name, payload);
             }
             Call::DeleteConsumer { stream, name } => {
-                self.asked_to_delete_consumer(context, &asker, stream, name, payload);
+                self.asked_to_delete_consumer(context, &requester, stream, name, payload);
             }
-            Call::ResetConsumer { stream, name } => self.asked_to_reset(context, asker, stream, name, headers, payload),
-            Call::PauseConsumer { stream, name } => self.asked_to_pause(context, &asker, stream, name, payload),
-            Call::UnpinConsumer { stream, name } => self.asked_to_unpin(context, &asker, stream, name, payload),
-            Call::StepDown { stream, consumer } => self.asked_to_step_down(context, &asker, stream, consumer, payload),
+            Call::ResetConsumer { stream, name } => {
+                self.asked_to_reset(context, requester, stream, name, headers, payload)
+            }
+            Call::PauseConsumer { stream, name } => self.asked_to_pause(context, &requester, stream, name, payload),
+            Call::UnpinConsumer { stream, name } => self.asked_to_unpin(context, &requester, stream, name, payload),
+            Call::StepDown { stream, consumer } => {
+                self.asked_to_step_down(context, &requester, stream, consumer, payload)
+            }
             Call::Next { stream, name } => {
-                let (subject, reply, body) = (subject.into(), asker.reply, payload.into());
+                let (subject, reply, body) = (subject.into(), requester.reply, payload.into());
                 let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
                 self.pull(
                     context,

@@ -83,8 +83,8 @@ impl Task {
     /// `None` if it scans nothing.
     fn lane(&self) -> Option<Lane> {
         match self {
-            Self::StreamInfo(asker, _, wish) => wish.is_listing().then_some(Lane::Listings(asker.account)),
-            Self::Purge(asker, _, wish) => wish.is_scanning().then_some(Lane::Purges(asker.account)),
+            Self::StreamInfo(requester, _, wish) => wish.is_listing().then_some(Lane::Listings(requester.account)),
+            Self::Purge(requester, _, wish) => wish.is_scanning().then_some(Lane::Purges(requester.account)),
             Self::ScanTtls(account, _) => Some(Lane::Ttls(*account)),
             Self::Get(get) => get.lane(),
             Self::Batch(batch) => Some(batch.lane()),
@@ -140,14 +140,14 @@ impl Home {
         if crowded.is_none_or(|pressure| pressure.suspend(source, bytes, context.out) <= ALLOWANCE_BYTES) {
             return purges.admit(task).into_iter().for_each(|task| self.attempt_within_budget(context, task));
         }
-        let asker = match task {
+        let requester = match task {
             Task::Get(get) => return self.too_many_gets(context, &get),
             Task::Batch(batch) => return batch.refuse(context, "429 Too Many Requests"),
-            Task::StreamInfo(asker, ..) | Task::Purge(asker, ..) => asker,
-            Task::CreateConsumer(creation) => creation.asker,
+            Task::StreamInfo(requester, ..) | Task::Purge(requester, ..) => requester,
+            Task::CreateConsumer(creation) => creation.requester,
             other => unreachable!("{other:?} has no lane"),
         };
-        self.leader.answers.refuse(context, &asker, &errors::TOO_MANY_REQUESTS);
+        self.leader.answers.refuse(context, &requester, &errors::TOO_MANY_REQUESTS);
     }
 
     fn attempt_within_budget(&mut self, context: &mut Context<'_>, task: Task) {

@@ -9,7 +9,7 @@ use super::purge_queues::RunningPurge;
 use super::quota::Charge;
 use super::sourcing::Occasion;
 use super::update_barriers::Waiter;
-use super::{Asker, Context, Home, StreamEntry, Task, Widenings};
+use super::{Context, Home, Requester, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
@@ -225,7 +225,7 @@ impl Home {
         let stream = command.stream().map(|(account, name)| (account, name.to_owned()));
         let Some((account, name)) = stream else {
             return match command {
-                Command::Assign { assignment, birth, asker } => self.assign(context, assignment, birth, asker),
+                Command::Assign { assignment, birth, requester } => self.assign(context, assignment, birth, requester),
                 Command::Withdraw { number, .. } => self.withdraw(context, number),
                 Command::Release { number, departure, .. } => self.release(context, number, departure),
                 Command::Unlist { number, .. } => {
@@ -257,24 +257,26 @@ impl Home {
         };
         let lacks_jetstream = self.serve_for_catalog(context, account, &name);
         match command {
-            Command::Create { asker, config, creation } | Command::Restore { asker, config, creation }
+            Command::Create { requester, config, creation } | Command::Restore { requester, config, creation }
                 if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
-                    || !context.server.has_room_to_grow(asker.account) =>
+                    || !context.server.has_room_to_grow(requester.account) =>
             {
-                self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
-                catalog::abandon(context.out, &asker, &name, creation);
+                self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
+                catalog::abandon(context.out, &requester, &name, creation);
             }
-            Command::Create { asker, config, .. } => self.create_stream(context, asker, config),
-            Command::Update { asker, config } => self.update_stream(context, asker, config),
+            Command::Create { requester, config, .. } => self.create_stream(context, requester, config),
+            Command::Update { requester, config } => self.update_stream(context, requester, config),
             Command::Barrier { id, token, is_older, .. } => self.asked_for_barrier(context, id, &name, token, is_older),
-            Command::Delete { asker, name } => self.delete_stream(context, &asker, &name),
+            Command::Delete { requester, name } => self.delete_stream(context, &requester, &name),
             Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
-            Command::Show { asker, name } => match self.find(asker.account, name.as_bytes()) {
-                Some(of) => self.show(context, asker, of),
+            Command::Show { requester, name } => match self.find(requester.account, name.as_bytes()) {
+                Some(of) => self.show(context, requester, of),
                 // It is being restored.
-                None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NAME_IN_USE),
+                None => self.leader.answers.refuse(context, &requester, &errors::STREAM_NAME_IN_USE),
             },
-            Command::Restore { asker, config, creation } => self.begin_restore(context, asker, config, creation),
+            Command::Restore { requester, config, creation } => {
+                self.begin_restore(context, requester, config, creation)
+            }
             Command::Assign { .. }
             | Command::Withdraw { .. }
             | Command::Release { .. }
@@ -300,13 +302,13 @@ impl Home {
     }
 
     /// Answers a request to create or update a stream that is as it was asked for.
-    pub(super) fn show(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation) {
-        let did_create = asker.answer_type == "stream_create_response";
-        self.stream_info(context, asker, of, Box::new(InfoWish { did_create, ..Default::default() }));
+    pub(super) fn show(&mut self, context: &mut Context<'_>, requester: Requester, of: Incarnation) {
+        let did_create = requester.answer_type == "stream_create_response";
+        self.stream_info(context, requester, of, Box::new(InfoWish { did_create, ..Default::default() }));
     }
 
-    fn create_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
-        let Some(account) = context.server.accounts.get(asker.account) else { return };
+    fn create_stream(&mut self, context: &mut Context<'_>, requester: Requester, config: StreamConfig) {
+        let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord::new(&name, created, &config);
         let applied = context
@@ -315,16 +317,16 @@ impl Home {
         let (of, pending) = (applied.created(), applied.after);
         context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();
-        let entry = StreamEntry::new(Some(asker.account), name, config, created, domain);
-        self.names.entry(asker.account).or_default().insert(entry.config.name.as_bytes().into(), of);
-        self.resubscribe(context, asker.account, of, None, Some(&entry.config));
-        let pending = self.announce(context, of, pending, asker.account, &entry.config.name, StreamEvent::Created);
+        let entry = StreamEntry::new(Some(requester.account), name, config, created, domain);
+        self.names.entry(requester.account).or_default().insert(entry.config.name.as_bytes().into(), of);
+        self.resubscribe(context, requester.account, of, None, Some(&entry.config));
+        let pending = self.announce(context, of, pending, requester.account, &entry.config.name, StreamEvent::Created);
         self.streams.insert(of, entry);
         self.note_growth(of);
         self.configure_sourcing(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
-        self.answer_info(context, &asker, of, wish, state);
+        self.answer_info(context, &requester, of, wish, state);
     }
 
     /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
@@ -379,12 +381,12 @@ impl Home {
         }
     }
 
-    fn update_stream(&mut self, context: &mut Context<'_>, asker: Asker, config: StreamConfig) {
-        let Some(of) = self.find(asker.account, config.name.as_bytes()) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+    fn update_stream(&mut self, context: &mut Context<'_>, requester: Requester, config: StreamConfig) {
+        let Some(of) = self.find(requester.account, config.name.as_bytes()) else {
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        self.reconfigure(context, asker.account, of, config, None);
-        self.show(context, asker, of);
+        self.reconfigure(context, requester.account, of, config, None);
+        self.show(context, requester, of);
     }
 
     /// Gives a stream that is served another configuration.
@@ -455,16 +457,17 @@ impl Home {
         }
     }
 
-    fn delete_stream(&mut self, context: &mut Context<'_>, asker: &Asker, name: &str) {
-        let Some(of) =
-            self.find(asker.account, name.as_bytes()).or_else(|| self.leader.restores.find(asker.account, name))
+    fn delete_stream(&mut self, context: &mut Context<'_>, requester: &Requester, name: &str) {
+        let Some(of) = self
+            .find(requester.account, name.as_bytes())
+            .or_else(|| self.leader.restores.find(requester.account, name))
         else {
-            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         let pending = self.remove_stream(context, of);
         // Nothing is announced of a stream that was being restored.
-        let pending = self.leader.answers.stream_changed(asker.account, name, of, pending);
-        self.leader.answers.answer(context, of, pending, asker, &Done { success: true });
+        let pending = self.leader.answers.stream_changed(requester.account, name, of, pending);
+        self.leader.answers.answer(context, of, pending, requester, &Done { success: true });
     }
 
     /// Deletes the streams of an account, but for channels of NATS Streaming.
@@ -516,37 +519,44 @@ impl Home {
     pub(super) fn stream_info_after(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         pending: Pending,
     ) {
-        self.stream_info(context, asker, of, Box::new(InfoWish { after: pending, ..InfoWish::default() }));
+        self.stream_info(context, requester, of, Box::new(InfoWish { after: pending, ..InfoWish::default() }));
     }
 
     /// Tells what there is to know of a stream, when all that came before the request is committed.
     pub(super) fn stream_info(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         mut wish: Box<InfoWish>,
     ) {
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
-        wish.after = wish.after.max(self.leader.answers.consumers_pending(asker.account, &asker.stream));
+        wish.after = wish.after.max(self.leader.answers.consumers_pending(requester.account, &requester.stream));
         let stream = context.store.stream(of).expect("it has just told its state");
         wish.state = wish.state.or(state.filter(|_| !wish.lists_subjects() || stream.has_exact_subjects()));
-        let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(asker, of, wish)) };
+        let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(requester, of, wish)) };
         if wish.lists_subjects() && wish.list_subjects(stream) == Scanned::Paused {
-            return self.leader.tasks.push(Task::StreamInfo(asker, of, wish));
+            return self.leader.tasks.push(Task::StreamInfo(requester, of, wish));
         }
-        self.answer_info(context, &asker, of, *wish, state);
+        self.answer_info(context, &requester, of, *wish, state);
     }
 
-    fn answer_info(&mut self, context: &mut Context<'_>, asker: &Asker, of: Incarnation, wish: InfoWish, state: State) {
-        let (entry, answer_type) = (&self.streams[&of], &*asker.answer_type);
+    fn answer_info(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        of: Incarnation,
+        wish: InfoWish,
+        state: State,
+    ) {
+        let (entry, answer_type) = (&self.streams[&of], &*requester.answer_type);
         let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
         let page = if wish.matching > 0 { wish.page() } else { Page::default() };
@@ -578,7 +588,7 @@ impl Home {
             },
             did_create: wish.did_create,
         };
-        self.leader.answers.answer(context, of, wish.after, asker, &info);
+        self.leader.answers.answer(context, of, wish.after, requester, &info);
     }
 
     /// Tells the catalog of a stream, as a part of a list.
@@ -620,7 +630,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         source: Source,
-        asker: Asker,
+        requester: Requester,
         name: &str,
         client_cluster: &[u8],
         body: &[u8],
@@ -628,14 +638,14 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request = match document::read(document::optional(body), &requests::STREAM_INFO, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
         };
-        match self.find(asker.account, name.as_bytes()) {
+        match self.find(requester.account, name.as_bytes()) {
             Some(of) => {
                 let wish = Box::new(InfoWish { request, client_cluster: client_cluster.into(), ..InfoWish::default() });
-                self.begin_task(context, source, body.len(), Task::StreamInfo(asker, of, wish));
+                self.begin_task(context, source, body.len(), Task::StreamInfo(requester, of, wish));
             }
-            None => self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND),
+            None => self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND),
         }
     }
 
@@ -644,23 +654,23 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         source: Source,
-        asker: Asker,
+        requester: Requester,
         name: &str,
         body: &[u8],
     ) {
         let is_strict = !context.server.options.is_lenient;
         let request: PurgeRequest = match document::read(document::optional(body), &requests::PURGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
         };
         if request.seq > 0 && request.keep > 0 {
-            return self.leader.answers.refuse(context, &asker, &errors::BAD_REQUEST);
+            return self.leader.answers.refuse(context, &requester, &errors::BAD_REQUEST);
         }
-        let Some(of) = self.find(asker.account, name.as_bytes()) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.find(requester.account, name.as_bytes()) else {
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         if let Err(error) = self.check_purge(of) {
-            return self.leader.answers.refuse(context, &asker, &error);
+            return self.leader.answers.refuse(context, &requester, &error);
         }
         let last = context.draft(of).last_seq();
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
@@ -673,7 +683,7 @@ impl Home {
         let may_skip = is_for_all && self.streams[&of].config.mirror.is_none();
         let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
         let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
-        self.begin_task(context, source, body.len(), Task::Purge(asker, of, Box::new(wish)));
+        self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(wish)));
     }
 
     fn check_purge(&self, of: Incarnation) -> Result<(), ApiError> {
@@ -697,12 +707,18 @@ impl Home {
         self.note_growth(of);
     }
 
-    pub(super) fn purge(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, wish: Box<PurgeWish>) {
+    pub(super) fn purge(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: Requester,
+        of: Incarnation,
+        wish: Box<PurgeWish>,
+    ) {
         let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
         let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
         // The stream may have been sealed or deleted while the purge has waited for a read.
         if let Err(error) = self.check_purge(of) {
-            return self.leader.answers.refuse(context, &asker, &error);
+            return self.leader.answers.refuse(context, &requester, &error);
         }
         let meter = WorkMeter::start();
         // A slice may go whatever the answer is.
@@ -714,15 +730,15 @@ impl Home {
                     after = self.skip_to(context, of, last).unwrap_or(after);
                 }
                 self.sweep_schedules(context, of);
-                self.leader.answers.answer(context, of, after, &asker, &PurgeAnswer { success: true, purged });
+                self.leader.answers.answer(context, of, after, &requester, &PurgeAnswer { success: true, purged });
             }
             Err(Denied::Later) => {
                 // From then on it is tried in each turn, or its search would be given up.
                 wish.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
-                self.leader.tasks.push(Task::Purge(asker, of, wish));
+                self.leader.tasks.push(Task::Purge(requester, of, wish));
             }
             Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
-                self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
+                self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
             }
             other => unreachable!("a purge has ended with {other:?}"),
         }

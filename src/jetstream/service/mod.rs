@@ -8,7 +8,7 @@ use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
 use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode, RecentCopies};
-use super::home::{Asker, COPIES, Context, Home, Kept, Outlet, Request, StoreView, refuse, status};
+use super::home::{COPIES, Context, Home, Kept, Outlet, Request, Requester, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
@@ -543,11 +543,11 @@ impl JetStream {
         let (_, log) = self.place_of(account, mirror.as_bytes());
         let Some(call @ Call::DirectGet { subject: of, .. }) = Call::parse(subject) else { return };
         let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
-        let asker = Asker::of(account, reply, &call);
+        let requester = Requester::of(account, reply, &call);
         let mirror = self.homes[place].direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
         match mirror {
-            Some(mirror) => self.homes[place].asked_directly(context, source, asker, mirror, of, payload),
+            Some(mirror) => self.homes[place].asked_directly(context, source, requester, mirror, of, payload),
             None => context.out.refuse(account, source, subject, reply),
         }
     }
@@ -567,7 +567,7 @@ impl JetStream {
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let context = context!(self, now, log, out);
             if let Some(of) = home.leaderless_replica(context, number) {
-                return home.asked_directly(context, source, Asker::of(account, reply, &call), of, wanted, payload);
+                return home.asked_directly(context, source, Requester::of(account, reply, &call), of, wanted, payload);
             }
         }
         out.refuse(account, source, subject, reply);
@@ -778,9 +778,9 @@ impl JetStream {
             return self.homes[place].request(context, request);
         }
         self.server.accounts.count_request(account);
-        let asker = Asker::of(account, reply, &call);
-        if let Some(error) = barred(&self.server, &asker, headers) {
-            refuse(context, &asker, &error);
+        let requester = Requester::of(account, reply, &call);
+        if let Some(error) = barred(&self.server, &requester, headers) {
+            refuse(context, &requester, &error);
         } else if call.at_home_of().is_some() {
             // A consumer may be about to measure its acknowledgements.
             self.last_ack.take_if(|_| call.is_change());
@@ -788,7 +788,7 @@ impl JetStream {
         } else if self.server.membership.mode != Mode::Standalone {
             self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
         } else if let Some(catalog) = &mut self.catalog {
-            catalog.request(office!(self, now, logs, out), call, asker, payload);
+            catalog.request(office!(self, now, logs, out), call, requester, payload);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::Command;
 use crate::jetstream::cluster::Mode;
-use crate::jetstream::home::{Asker, Context, Kept, Request, StoreView, refuse};
+use crate::jetstream::home::{Context, Kept, Request, Requester, StoreView, refuse};
 use crate::jetstream::request_queue::{Target, Verdict, is_queued};
 use crate::jetstream::update_barriers::Clearance;
 use crate::shard::service::Outbox;
@@ -131,6 +131,6 @@ impl JetStream {
     ) {
         let Request { call, passed, .. } = request;
         self.server.accounts.count_request(passed.account);
-        refuse(context!(self, now, logs[place], out), &Asker::of(passed.account, passed.reply, &call), error);
+        refuse(context!(self, now, logs[place], out), &Requester::of(passed.account, passed.reply, &call), error);
     }
 }

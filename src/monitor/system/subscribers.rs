@@ -48,7 +48,7 @@ struct Question {
 
 /// What the import of a service says of who asks.
 #[derive(Deserialize)]
-struct Asker {
+struct RequestAccounts {
     acc: String,
     svc: Option<String>,
 }
@@ -73,11 +73,12 @@ impl System {
     /// A client asks about its own account, with a subject and perhaps a queue group behind it.
     pub(super) fn begin_poll(&mut self, mail: &Mail) {
         let Some(client) = self.sender(mail) else { return };
-        let asker = header_value(&mail.headers, "Nats-Request-Info").and_then(|said| serde_json::from_slice(said).ok());
+        let requester =
+            header_value(&mail.headers, "Nats-Request-Info").and_then(|said| serde_json::from_slice(said).ok());
         let payload = String::from_utf8_lossy(&mail.payload);
         let mut words = payload.split_ascii_whitespace();
         let question = Question {
-            acc: asker.map_or(client.account, |Asker { acc, svc }| svc.unwrap_or(acc)),
+            acc: requester.map_or(client.account, |RequestAccounts { acc, svc }| svc.unwrap_or(acc)),
             subject: words.next().unwrap_or_default().to_owned(),
             queue: words.next().map(|queue| BASE64.encode(queue.as_bytes())),
         };

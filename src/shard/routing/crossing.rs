@@ -229,7 +229,7 @@ fn value(digit: u8) -> Option<u64> {
 /// Who asks, as a service sees it: the value of the header field `Nats-Request-Info`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(super) struct Asker {
+pub(super) struct RequestInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     start: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -264,7 +264,7 @@ pub(super) struct Asker {
     reply: Option<String>,
 }
 
-impl Asker {
+impl RequestInfo {
     /// What the other side is told without `share`.
     pub(super) fn unshared(self) -> Self {
         Self { acc: self.acc, rtt: self.rtt, ..Self::default() }
@@ -284,8 +284,8 @@ pub(crate) fn fast_batch_reply<'a>(reply: &'a [u8], headers: &[u8]) -> Option<Co
         let info = is_imported.then(|| header_value(headers, "Nats-Request-Info"))??;
         // Most imported publishes are in no batch, and need not be parsed.
         memchr::memmem::find(info, FAST_BATCH_SUFFIX)?;
-        let asker: Asker = serde_json::from_slice(info).ok()?;
-        Some(asker.reply?.as_bytes().strip_suffix(FAST_BATCH_SUFFIX)?.to_vec().into())
+        let requester: RequestInfo = serde_json::from_slice(info).ok()?;
+        Some(requester.reply?.as_bytes().strip_suffix(FAST_BATCH_SUFFIX)?.to_vec().into())
     })
 }
 
@@ -299,7 +299,7 @@ enum Caller<'a> {
     /// A client of the account that imports the service, and the way that its request counts as having come.
     Client(&'a Passage<'a>),
     /// Somebody whose request another service has passed on.
-    Passed(&'a Asker, &'a Passage<'a>),
+    Passed(&'a RequestInfo, &'a Passage<'a>),
     /// Whoever answers a request to `service` of account `of`: where the answer is wanted there is a service again.
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
@@ -348,7 +348,7 @@ impl<'a> Chain<'a> {
 enum Answerer<'a> {
     /// The publisher, of this account.
     Here(AccountNo),
-    /// A client of another shard: an [`Asker`] with all that there is to say, as JSON. Empty if it was not thought to
+    /// A client of another shard: an [`RequestInfo`] with all that there is to say, as JSON. Empty if it was not thought to
     /// matter.
     Elsewhere(&'a [u8]),
 }
@@ -604,7 +604,7 @@ impl Shard {
             Caller::Answer { .. } => &Passage::OWN,
         };
         for service in imported.iter().copied().chain(&built_in).filter(|service| chain.may_go_on(service.to)) {
-            let asker = match caller {
+            let requester = match caller {
                 // It would ask itself.
                 Caller::Answer { of, service: answered, .. }
                     if (of, &answered.exported) == (service.to, &service.exported) =>
@@ -612,13 +612,13 @@ impl Shard {
                     continue;
                 }
                 Caller::Answer { by: Answerer::Here(from), service: answered, .. } => {
-                    self.asker(publisher, access.account(from).name.to_string(), answered.share)
+                    self.requester(publisher, access.account(from).name.to_string(), answered.share)
                 }
                 Caller::Answer { by: Answerer::Elsewhere(said), of, service: answered } => {
-                    match serde_json::from_slice::<Asker>(said) {
-                        Ok(asker) if answered.share => asker,
-                        Ok(asker) => asker.unshared(),
-                        Err(_) => Asker { acc: access.account(of).name.to_string(), ..Asker::default() },
+                    match serde_json::from_slice::<RequestInfo>(said) {
+                        Ok(requester) if answered.share => requester,
+                        Ok(requester) => requester.unshared(),
+                        Err(_) => RequestInfo { acc: access.account(of).name.to_string(), ..RequestInfo::default() },
                     }
                 }
                 Caller::Passed(first, _) => {
@@ -626,14 +626,14 @@ impl Shard {
                     let server = service.share.then(|| self.config.info.server_name.clone());
                     let server = server.or_else(|| first.server.clone());
                     let cluster = self.cluster.name.clone().filter(|_| server.is_some());
-                    Asker { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
+                    RequestInfo { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
                 Caller::Client(_) => {
                     let reply =
                         str::from_utf8(message.reply()).ok().filter(|it| it.as_bytes().ends_with(FAST_BATCH_SUFFIX));
-                    Asker {
+                    RequestInfo {
                         reply: reply.map(str::to_owned),
-                        ..self.asker(publisher, facts.name.to_string(), service.share)
+                        ..self.requester(publisher, facts.name.to_string(), service.share)
                     }
                 }
             };
@@ -657,13 +657,13 @@ impl Shard {
             let is_measured = service.latency.is_some()
                 && !self.local.tracer.is_only()
                 && (reply.is_some() || publisher.origin.purpose().is_none())
-                && self.measure((id, reply.as_mut()), (account, &asker), service, message);
-            let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &asker);
+                && self.measure((id, reply.as_mut()), (account, &requester), service, message);
+            let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &requester);
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |shard: &mut Self, request: &Message<'_>| {
                 shard.send_return_path(service.to, request);
                 let mut asked = shard.publish_in(service.to, publisher, request, passage, status);
-                let caller = Caller::Passed(&asker, passage);
+                let caller = Caller::Passed(&requester, passage);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
                 asked += shard.ask_services(service.to, publisher, request, status, caller, chain);
                 asked
@@ -776,37 +776,37 @@ impl Shard {
     pub(crate) fn described(&self, account: AccountNo, source: Source) -> Vec<u8> {
         let here = self.local.conns.get(source.conn).filter(|conn| conn.cid == source.cid).map(|_| source.conn);
         let acc = self.config.access.account(account).name.to_string();
-        let mut asker = self.asker(&Publisher { origin: source, here, echo: true }, acc, true);
-        asker.user.jwt = None;
+        let mut requester = self.requester(&Publisher { origin: source, here, echo: true }, acc, true);
+        requester.user.jwt = None;
         // The client chooses these, and they go to other servers with each of its requests.
-        for text in [&mut asker.name, &mut asker.lang, &mut asker.ver].into_iter().flatten() {
+        for text in [&mut requester.name, &mut requester.lang, &mut requester.ver].into_iter().flatten() {
             const CHARS_MAX: usize = 256;
             text.truncate(text.char_indices().nth(CHARS_MAX).map_or(text.len(), |(end, _)| end));
         }
-        serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
+        serde_json::to_vec(&requester).expect("plain strings and numbers always serialise")
     }
 
-    pub(super) fn asker(&self, publisher: &Publisher, acc: String, share: bool) -> Asker {
-        let mut asker = Asker { acc, ..Asker::default() };
-        let Some(conn) = publisher.here.and_then(|slot| self.local.conns.get(slot)) else { return asker };
-        asker.rtt = conn.pings.rtt;
+    pub(super) fn requester(&self, publisher: &Publisher, acc: String, share: bool) -> RequestInfo {
+        let mut requester = RequestInfo { acc, ..RequestInfo::default() };
+        let Some(conn) = publisher.here.and_then(|slot| self.local.conns.get(slot)) else { return requester };
+        requester.rtt = conn.pings.rtt;
         if share {
             let identity = conn.identity.as_deref().cloned().unwrap_or_default();
             let given = |text: String| Some(text).filter(|text| !text.is_empty());
-            asker.start = Some(crate::base::clock::timestamp(conn.start.label));
-            asker.host = Some(conn.peer.ip().to_canonical().to_string());
-            asker.id = Some(conn.cid);
-            asker.user = conn.user_info();
-            asker.name = given(identity.name);
-            asker.lang = given(identity.lang);
-            asker.ver = given(identity.version);
-            asker.server = Some(self.config.info.server_name.clone());
-            asker.cluster.clone_from(&self.cluster.name);
-            asker.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
+            requester.start = Some(crate::base::clock::timestamp(conn.start.label));
+            requester.host = Some(conn.peer.ip().to_canonical().to_string());
+            requester.id = Some(conn.cid);
+            requester.user = conn.user_info();
+            requester.name = given(identity.name);
+            requester.lang = given(identity.lang);
+            requester.ver = given(identity.version);
+            requester.server = Some(self.config.info.server_name.clone());
+            requester.cluster.clone_from(&self.cluster.name);
+            requester.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
             let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
-            asker.client_type = conn.neighbour.is_none().then(|| transport.into());
+            requester.client_type = conn.neighbour.is_none().then(|| transport.into());
         }
-        asker
+        requester
     }
 
     /// An answer that another shard has passed on with what it `said` of who has given it.
@@ -850,8 +850,8 @@ impl Shard {
             let said = match by {
                 Answerer::Here(from) if leads_on(id) || is_measured => {
                     let name = self.config.access.account(from).name.to_string();
-                    let asker = self.asker(publisher, name, true);
-                    serde_json::to_vec(&asker).expect("plain strings and numbers always serialise")
+                    let requester = self.requester(publisher, name, true);
+                    serde_json::to_vec(&requester).expect("plain strings and numbers always serialise")
                 }
                 Answerer::Here(_) => Vec::new(),
                 Answerer::Elsewhere(said) => said.to_vec(),
@@ -932,15 +932,15 @@ impl Shard {
     }
 
     /// Who has answered a request to a service of `account`, as far as that account may know.
-    fn responder(&self, by: Answerer<'_>, account: AccountNo, publisher: &Publisher) -> Asker {
+    fn responder(&self, by: Answerer<'_>, account: AccountNo, publisher: &Publisher) -> RequestInfo {
         let name = |account| self.config.access.account(account).name.to_string();
         let responder = match by {
-            Answerer::Here(from) => Some(self.asker(publisher, name(from), true)),
-            Answerer::Elsewhere(said) => serde_json::from_slice::<Asker>(said).ok(),
+            Answerer::Here(from) => Some(self.requester(publisher, name(from), true)),
+            Answerer::Elsewhere(said) => serde_json::from_slice::<RequestInfo>(said).ok(),
         };
         // In a chain of services it is a client of another account.
         let acc = name(account);
-        responder.filter(|responder| responder.acc == acc).unwrap_or(Asker { acc, ..Asker::default() })
+        responder.filter(|responder| responder.acc == acc).unwrap_or(RequestInfo { acc, ..RequestInfo::default() })
     }
 }
 
@@ -979,9 +979,9 @@ impl Owned {
     }
 
     /// The message with another reply, and with a header field that says who asks.
-    fn request(message: &Message<'_>, reply: &[u8], asker: &Asker) -> Self {
+    fn request(message: &Message<'_>, reply: &[u8], requester: &RequestInfo) -> Self {
         let write = |out: &mut Vec<u8>| {
-            serde_json::to_writer(out, asker).expect("plain strings and numbers always serialise");
+            serde_json::to_writer(out, requester).expect("plain strings and numbers always serialise");
         };
         // A request that was passed on before has such a field already.
         let (body, header_bytes) = rewritten(message.body(), message.header_bytes, "Nats-Request-Info", Some(write));

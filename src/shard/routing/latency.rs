@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use super::crossing::{ANSWER_PREFIX, Asker};
+use super::crossing::{ANSWER_PREFIX, RequestInfo};
 use super::traced::headers::{fields, is_odd, is_sampled};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::ServiceCrossing;
@@ -64,7 +64,7 @@ struct Measurement {
     exporter: AccountNo,
     settings: Arc<Latency>,
     /// What the service is told of who asks, and no more.
-    requestor: Asker,
+    requestor: RequestInfo,
     header: Fields,
     /// Where the requestor waits for the answer.
     inbox: (AccountNo, Box<[u8]>),
@@ -75,7 +75,7 @@ struct Measurement {
     deadline: u64,
     timeout: u64,
     /// The answer has come from another server: after how long, and over which link.
-    relayed: Option<(u64, Asker)>,
+    relayed: Option<(u64, RequestInfo)>,
     half: Option<Box<Half>>,
 }
 
@@ -84,7 +84,7 @@ struct Measurement {
 #[serde(default)]
 struct Half {
     status: u16,
-    responder: Asker,
+    responder: RequestInfo,
     /// Nanoseconds, without the responder's round trip.
     service: u64,
 }
@@ -114,9 +114,9 @@ struct Document<'a> {
     status: u16,
     #[serde(skip_serializing_if = "str::is_empty")]
     description: &'static str,
-    requestor: &'a Asker,
+    requestor: &'a RequestInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
-    responder: Option<&'a Asker>,
+    responder: Option<&'a RequestInfo>,
     #[serde(skip_serializing_if = "Fields::is_empty")]
     header: &'a Fields,
     start: String,
@@ -213,7 +213,7 @@ impl Shard {
     pub(super) fn measure(
         &mut self,
         (id, reply): (u64, Option<&mut Vec<u8>>),
-        (asking, requestor): (AccountNo, &Asker),
+        (asking, requestor): (AccountNo, &RequestInfo),
         service: &ServiceCrossing,
         message: &Message<'_>,
     ) -> bool {
@@ -257,7 +257,7 @@ impl Shard {
     }
 
     /// The request of this id has been answered by a client, or through a link to another server.
-    pub(super) fn measure_answer(&mut self, id: u64, responder: Asker) {
+    pub(super) fn measure_answer(&mut self, id: u64, responder: RequestInfo) {
         let Some(mut measurement) = self.local.latencies.take(id) else { return };
         let elapsed = self.now.saturating_sub(measurement.started);
         let ending = if self.is_requestor_gone(&measurement) {
@@ -281,7 +281,7 @@ impl Shard {
         let Some(system) = self.config.access.system_account() else { return };
         let tag = reply.rsplit(|byte| *byte == b'.').nth(1).unwrap_or_default();
         let name = self.config.access.account(account).name.to_string();
-        let responder = self.asker(&self.publisher(slot), name.clone(), true);
+        let responder = self.requester(&self.publisher(slot), name.clone(), true);
         let m2 = Half::new(responder, self.now.saturating_sub(arrived));
         let document = HalfDocument { account: name, req_id: String::from_utf8_lossy(reply).into_owned(), m2 };
         let document = serde_json::to_vec(&document).expect("plain strings and numbers always serialise");
@@ -378,7 +378,7 @@ impl Shard {
 
 impl Half {
     /// Of a responder whose answer has come so many nanoseconds after the request.
-    fn new(responder: Asker, elapsed: u64) -> Box<Self> {
+    fn new(responder: RequestInfo, elapsed: u64) -> Box<Self> {
         Box::new(Self { status: 200, service: elapsed.saturating_sub(responder.rtt), responder })
     }
 }

@@ -99,7 +99,7 @@ pub(super) enum Body {
         entries: Vec<RaftEntry>,
     },
     /// Answers the inquiry of a `boot` and `round`. The sender knows that entry `committed` is, and may not have it.
-    /// `matched` is what the sender, as leader, knew of the asker's log.
+    /// `matched` is what the sender, as leader, knew of the requester's log.
     Report {
         boot: u64,
         round: u64,

@@ -168,21 +168,22 @@ fn scans_under_way_are_answered_when_a_stream_gets_replicas() {
     const UNDER_WAY: usize = 4;
     skip_on_peer("it drops some");
     let (cluster, update) = start_with_keys();
-    let [mut caller, mut asker] = [0, 1].map(|server| cluster.caller(server));
-    let ask = |asker: &mut Caller| _ = asker.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#);
-    let replicas = |asker: &mut Caller| {
-        let info: Value = serde_json::from_str(asker.client.next_msg().text()).expect("a document");
+    let [mut caller, mut requester] = [0, 1].map(|server| cluster.caller(server));
+    let ask =
+        |requester: &mut Caller| _ = requester.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#);
+    let replicas = |requester: &mut Caller| {
+        let info: Value = serde_json::from_str(requester.client.next_msg().text()).expect("a document");
         assert_eq!(info["state"]["subjects"], json!({"S.last": 1}), "{info}");
         info["config"]["num_replicas"].clone()
     };
-    (0..UNDER_WAY).for_each(|_| ask(&mut asker));
+    (0..UNDER_WAY).for_each(|_| ask(&mut requester));
     caller.send("$JS.API.STREAM.UPDATE.S", &[], &update);
     let has_grown = (0..10_000).any(|_| {
-        ask(&mut asker);
-        replicas(&mut asker) == 3
+        ask(&mut requester);
+        replicas(&mut requester) == 3
     });
     assert!(has_grown);
-    (0..UNDER_WAY).for_each(|_| _ = replicas(&mut asker));
+    (0..UNDER_WAY).for_each(|_| _ = replicas(&mut requester));
 }
 
 #[test]
@@ -394,12 +395,12 @@ fn a_server_that_is_stopped_while_its_stream_gets_replicas_answers_paused_client
     let (mut cluster, update) = start_with_keys();
     let shown = info(&mut cluster.caller(0), "S");
     let leader = (0..3).find(|it| shown["cluster"]["leader"] == format!("n{it}")).expect("one has the stream");
-    let [mut caller, mut asker] = [1, 2].map(|step| cluster.caller((leader + step) % 3));
+    let [mut caller, mut requester] = [1, 2].map(|step| cluster.caller((leader + step) % 3));
     let mut watcher = cluster[leader].requester();
     watcher.subscribe("$JS.EVENT.ADVISORY.STREAM.UPDATED.S", "updates");
     watcher.expect_nothing();
-    (0..200).for_each(|_| _ = asker.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#));
-    asker.send("$JS.API.STREAM.UPDATE.S", &[], &update);
+    (0..200).for_each(|_| _ = requester.send("$JS.API.STREAM.INFO.S", &[], r#"{"subjects_filter": "*.last"}"#));
+    requester.send("$JS.API.STREAM.UPDATE.S", &[], &update);
     watcher.next_msg();
     (0..1000).for_each(|_| _ = caller.send("S.last", &[], ""));
     cluster.stop(leader, libc::SIGTERM);
@@ -562,10 +563,10 @@ fn requests_of_a_distant_hub_are_audited_once_in_a_handover() {
     auditor.client.subscribe("$JS.EVENT.ADVISORY.API", "1");
     auditor.client.fence();
     network.set([Flow::Distant; 2]);
-    let mut asker = hub.requester();
+    let mut requester = hub.requester();
     let send = move |text: &str| {
-        asker.send(format!("PUB $JS.API.CONSUMER.INFO.S.{text} answer.{text} 0\r\n\r\n"));
-        asker.expect_nothing();
+        requester.send(format!("PUB $JS.API.CONSUMER.INFO.S.{text} answer.{text} 0\r\n\r\n"));
+        requester.expect_nothing();
     };
     let count = send_numbers_during(send, || _ = step_down(&cluster, &json!({})));
     let mut missing = BTreeSet::from_iter(texts(1..=count));

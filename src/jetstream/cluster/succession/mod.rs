@@ -245,7 +245,7 @@ impl Cluster {
         for assignment in self.succession.inherited.iter().filter_map(|number| self.directory.assignment(*number)) {
             desk.command(
                 None,
-                Command::Assign { assignment: Box::new(assignment.clone()), birth: Birth::Late, asker: None },
+                Command::Assign { assignment: Box::new(assignment.clone()), birth: Birth::Late, requester: None },
             );
         }
     }

@@ -27,7 +27,7 @@ use super::definitions::Answer;
 use super::quota::memory_of_record;
 use super::requests::{Request, WaitingRequest};
 use super::scans::Lane;
-use super::{Asker, Context, Home, Task};
+use super::{Context, Home, Requester, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::{Tick, Time};
@@ -103,7 +103,7 @@ pub(in crate::jetstream) struct ConsumerEntry {
 /// A request to create or update a consumer, which may have to wait.
 #[derive(Debug)]
 pub(super) struct Creation {
-    pub(super) asker: Asker,
+    pub(super) requester: Requester,
     pub(super) of: Incarnation,
     name: String,
     config: ConsumerConfig,
@@ -117,7 +117,7 @@ pub(super) struct Creation {
 
 impl Creation {
     pub(super) fn lane(&self) -> Option<Lane> {
-        self.scanning.is_some().then_some(Lane::Listings(self.asker.account))
+        self.scanning.is_some().then_some(Lane::Listings(self.requester.account))
     }
 }
 
@@ -268,8 +268,13 @@ fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiErro
 
 impl Home {
     /// A request to make or change a consumer.
-    pub(super) fn asked_for_consumer(&mut self, context: &mut Context<'_>, asker: &Asker, request: Request<'_>) {
-        match self.read_creation(context, asker, request) {
+    pub(super) fn asked_for_consumer(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        request: Request<'_>,
+    ) {
+        match self.read_creation(context, requester, request) {
             Ok(mut creation) => {
                 let scans =
                     matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
@@ -282,11 +287,16 @@ impl Home {
                     Task::CreateConsumer(Box::new(creation)),
                 );
             }
-            Err(error) => self.leader.answers.refuse(context, asker, &error),
+            Err(error) => self.leader.answers.refuse(context, requester, &error),
         }
     }
 
-    fn read_creation(&self, context: &mut Context<'_>, asker: &Asker, raw: Request<'_>) -> Result<Creation, ApiError> {
+    fn read_creation(
+        &self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        raw: Request<'_>,
+    ) -> Result<Creation, ApiError> {
         let (call, headers, body) = (&raw.call, raw.passed.headers, raw.passed.payload);
         let stream = call.at_home_of().unwrap_or_default();
         let is_strict = !context.server.options.is_lenient;
@@ -300,22 +310,22 @@ impl Home {
         if config.num_replicas > 1 && context.server.membership.mode == Mode::Standalone {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
-        let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         let entry = self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?;
         if config.num_replicas > entry.config.num_replicas.max(1) {
             return Err(errors::REPLICAS_EXCEED_STREAM);
         }
-        context.server.accounts.limits_for(asker.account, entry.config.replicas()).ok_or(errors::NO_TIER)?;
+        context.server.accounts.limits_for(requester.account, entry.config.replicas()).ok_or(errors::NO_TIER)?;
         if config.copies() {
             copiers::adapt(&mut config, entry, headers, context.random)?;
         }
-        let ceilings = ceilings(context.server, asker.account, &self.streams[&of].config);
+        let ceilings = ceilings(context.server, requester.account, &self.streams[&of].config);
         let known = self.find_consumer(of, config.name.as_bytes());
         let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
         Ok(Creation {
-            asker: asker.clone(),
+            requester: requester.clone(),
             of,
             name,
             config,
@@ -328,7 +338,7 @@ impl Home {
 
     /// Checks a request against the stream's other consumers, and returns the one that it updates.
     fn check_against_others(&self, server: &Server, creation: &Creation) -> Result<Option<ConsumerKey>, ApiError> {
-        let Creation { asker, of, name, config, action, .. } = creation;
+        let Creation { requester, of, name, config, action, .. } = creation;
         let entry = self.streams.get(of).filter(|entry| entry.account.is_some()).ok_or(errors::STREAM_NOT_FOUND)?;
         let known = self.find_consumer(*of, name.as_bytes());
         let others = || {
@@ -344,7 +354,8 @@ impl Home {
         }
         if known.is_none_or(|key| self.consumers[&key].replicas != config.replicas(entry.config.replicas())) {
             let count = (entry.consumers.len() - entry.copiers) as i64 - i64::from(known.is_some());
-            if !config.copies() && !admits_consumer(server, asker.account, &entry.config, config, (count, others())) {
+            if !config.copies() && !admits_consumer(server, requester.account, &entry.config, config, (count, others()))
+            {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
@@ -362,9 +373,9 @@ impl Home {
         if entry.is_moved_by(&creation.config) && entry.push.as_deref().is_some_and(is_unchecked) {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         }
-        let Creation { asker, config, action, .. } = *creation;
-        if let Err(error) = self.update_consumer(context, &asker, key, config, action) {
-            self.leader.answers.refuse(context, &asker, &error);
+        let Creation { requester, config, action, .. } = *creation;
+        if let Err(error) = self.update_consumer(context, &requester, key, config, action) {
+            self.leader.answers.refuse(context, &requester, &error);
         }
     }
 
@@ -374,32 +385,32 @@ impl Home {
         match self.check_against_others(context.server, &creation) {
             Ok(None) => {}
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
-            Err(error) => return self.leader.answers.refuse(context, &creation.asker, &error),
+            Err(error) => return self.leader.answers.refuse(context, &creation.requester, &error),
         }
-        if !context.server.has_room_for_consumers(creation.asker.account)
+        if !context.server.has_room_for_consumers(creation.requester.account)
             || !self.streams[&creation.of].charge.has_room_on_followers()
         {
-            return self.leader.answers.refuse(context, &creation.asker, &errors::INSUFFICIENT_RESOURCES);
+            return self.leader.answers.refuse(context, &creation.requester, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
             return self.leader.tasks.push(Task::CreateConsumer(creation));
         };
-        let Creation { asker, of, name, config, request, .. } = *creation;
+        let Creation { requester, of, name, config, request, .. } = *creation;
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes =
             recorded_bytes(context, of, &config.engine(), record.len() + size_of::<u64>() * origin.each.len() as usize);
         let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
         if !has_room || config.is_durable() && !self.streams[&of].has_room_for_definitions(context, record.len()) {
-            return self.leader.answers.refuse(context, &asker, &errors::INSUFFICIENT_RESOURCES);
+            return self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
             // What is told of it waits until its messages are counted, and its record flushed.
             Ok((key, pending)) => {
                 let is_kept = !context.store.is_counted(key) && request.request().call.consumer().is_some();
                 self.set_creation(key, is_kept.then_some(request));
-                self.answer_change(context, (of, &name), asker, pending, Answer::Info(key));
+                self.answer_change(context, (of, &name), requester, pending, Answer::Info(key));
             }
-            Err(error) => self.leader.answers.refuse(context, &asker, &error),
+            Err(error) => self.leader.answers.refuse(context, &requester, &error),
         }
     }
 
@@ -506,7 +517,7 @@ impl Home {
     fn update_consumer(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         key: ConsumerKey,
         mut config: ConsumerConfig,
         action: Action,
@@ -518,7 +529,7 @@ impl Home {
         let name = entry.name.clone();
         if *entry.config == config {
             let pending = self.rewind_if_sourcing(context, key);
-            self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
+            self.answer_change(context, (key.stream, &name), requester.clone(), pending, Answer::Info(key));
             return Ok(());
         }
         if action == Action::Create {
@@ -571,7 +582,7 @@ impl Home {
             self.note_definition(context, key, true);
         }
         self.set_creation(key, None);
-        self.answer_change(context, (key.stream, &name), asker.clone(), pending, Answer::Info(key));
+        self.answer_change(context, (key.stream, &name), requester.clone(), pending, Answer::Info(key));
         Ok(())
     }
 
@@ -583,7 +594,7 @@ impl Home {
     pub(super) fn take_unanswered_creations(&mut self, of: Incarnation) -> Vec<WaitingRequest> {
         let mut requests = Vec::new();
         self.leader.tasks.retain(|task| match task {
-            Task::ConsumerInfo(asker, key, ..) if key.stream == of && asker.answer_type == CONSUMER_CREATED => {
+            Task::ConsumerInfo(requester, key, ..) if key.stream == of && requester.answer_type == CONSUMER_CREATED => {
                 let request = self.consumers.get_mut(key).and_then(|entry| entry.creation.take());
                 request.map(|request| requests.push(*request)).is_none()
             }
@@ -596,26 +607,26 @@ impl Home {
     pub(super) fn consumer_info_after(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         key: ConsumerKey,
         pending: Pending,
     ) {
-        self.try_consumer_info(context, asker, key, pending, Barrier::default());
+        self.try_consumer_info(context, requester, key, pending, Barrier::default());
     }
 
     pub(super) fn try_consumer_info(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         key: ConsumerKey,
         pending: Pending,
         mut barrier: Barrier,
     ) {
         if !self.consumers.contains_key(&key) {
-            return self.leader.answers.refuse(context, &asker, &errors::CONSUMER_NOT_FOUND);
+            return self.leader.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND);
         }
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
-            return self.leader.tasks.push(Task::ConsumerInfo(asker, key, pending, barrier));
+            return self.leader.tasks.push(Task::ConsumerInfo(requester, key, pending, barrier));
         }
         self.set_creation(key, None);
         // Somebody else may have made it just now.
@@ -624,9 +635,10 @@ impl Home {
         let config = shown(&entry.config);
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
         // Copiers of earlier versions take whatever has headers for a heartbeat.
-        let is_for_copier = asker.answer_type == CONSUMER_CREATED && config.copies() && !config.is_of_earlier_copier();
+        let is_for_copier =
+            requester.answer_type == CONSUMER_CREATED && config.copies() && !config.is_of_earlier_copier();
         let headers = if is_for_copier { copiers::identity_headers(&self.streams[&key.stream]) } else { Vec::new() };
-        self.leader.answers.answer_with(context, key.stream, pending, &asker, &headers, &info);
+        self.leader.answers.answer_with(context, key.stream, pending, &requester, &headers, &info);
         self.let_deliver_after(context, key, pending);
     }
 
@@ -634,22 +646,22 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_delete_consumer(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         name: &str,
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.leader.answers.refuse(context, asker, &errors::NOT_EMPTY);
+            return self.leader.answers.refuse(context, requester, &errors::NOT_EMPTY);
         }
-        let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, asker, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
+            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         let Some(key) = self.find_consumer(of, name.as_bytes()) else {
-            return self.answer_change(context, (of, name), asker.clone(), Pending::NONE, Answer::NotFound);
+            return self.answer_change(context, (of, name), requester.clone(), Pending::NONE, Answer::NotFound);
         };
         let pending = self.end_consumer(context, key);
-        self.answer_change(context, (of, name), asker.clone(), pending, Answer::Deleted);
+        self.answer_change(context, (of, name), requester.clone(), pending, Answer::Deleted);
     }
 
     /// Ends a consumer of a stream that stays. For nats-server the end of an interest stream's last one is a purge.
@@ -737,28 +749,28 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_consumer_info(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         stream: &str,
         name: &str,
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.leader.answers.refuse(context, &asker, &errors::NOT_EMPTY);
+            return self.leader.answers.refuse(context, &requester, &errors::NOT_EMPTY);
         }
-        let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         let is_crowded = |key| self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty());
         match self.find_consumer(of, name.as_bytes()) {
             Some(key) if is_crowded(key) && !self.streams[&of].is_writing_definition(name) => {
                 self.leader.crowded.push(key);
-                self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
+                self.leader.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
             }
             // The next turn finds out who listens, and libraries refuse to bind to a consumer that shows as bound.
             Some(key) if self.leader.touched.contains(&key) && !self.streams[&of].is_writing_definition(name) => {
-                self.leader.tasks.push(Task::ConsumerInfo(asker, key, Pending::NONE, Barrier::default()));
+                self.leader.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
             }
-            _ => self.answer_read(context, (of, name), asker),
+            _ => self.answer_read(context, (of, name), requester),
         }
     }
 
@@ -766,7 +778,7 @@ impl Home {
     pub(in crate::jetstream) fn asked_for_consumers(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         stream: &str,
         body: &[u8],
         only_names: bool,
@@ -774,18 +786,18 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PageRequest = match document::read(document::optional(body), &requests::CONSUMER_PAGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
         };
-        let Some(of) = self.find(asker.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, &asker, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
+            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         if !only_names {
-            return self.consumer_list(context, asker, of, request.offset);
+            return self.consumer_list(context, requester, of, request.offset);
         }
         let (page, listed) = self.consumer_page(of, request.offset, NAMES_PER_PAGE);
         let consumers = listed.into_iter().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect();
-        let pending = self.leader.answers.consumers_pending(asker.account, &asker.stream);
-        self.leader.answers.answer(context, of, pending, &asker, &ConsumerNames { page, consumers });
+        let pending = self.leader.answers.consumers_pending(requester.account, &requester.stream);
+        self.leader.answers.answer(context, of, pending, &requester, &ConsumerNames { page, consumers });
     }
 
     /// A page of the consumers that clients see, by name. Only that page is sorted.
@@ -810,16 +822,22 @@ impl Home {
         (page, all)
     }
 
-    pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, asker: Asker, of: Incarnation, offset: i64) {
+    pub(super) fn consumer_list(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: Requester,
+        of: Incarnation,
+        offset: i64,
+    ) {
         let (page, listed) = self.consumer_page(of, offset, CONSUMERS_PER_PAGE);
         let keys = Vec::from_iter(listed.into_iter().map(|(_, key)| key));
         if keys.iter().any(|key| !context.store.is_counted(*key)) {
-            return self.leader.tasks.push(Task::ConsumerList(asker, of, offset));
+            return self.leader.tasks.push(Task::ConsumerList(requester, of, offset));
         }
         let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.get(key)?)));
         let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
-        let pending = self.leader.answers.consumers_pending(asker.account, &asker.stream);
-        self.leader.answers.answer(context, of, pending, &asker, &ConsumerList { page, consumers });
+        let pending = self.leader.answers.consumers_pending(requester.account, &requester.stream);
+        self.leader.answers.answer(context, of, pending, &requester, &ConsumerList { page, consumers });
     }
 
     fn new_flow(&mut self) -> u64 {

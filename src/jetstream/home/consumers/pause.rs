@@ -13,7 +13,7 @@ use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::definitions::Answer;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Asker, Context, Home, Timer, Timers};
+use crate::jetstream::home::{Context, Home, Requester, Timer, Timers};
 use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
@@ -37,20 +37,20 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_pause(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         name: &str,
         body: &[u8],
     ) {
-        if let Err(error) = self.pause(context, asker, stream, name, body) {
-            self.leader.answers.refuse(context, asker, &error);
+        if let Err(error) = self.pause(context, requester, stream, name, body) {
+            self.leader.answers.refuse(context, requester, &error);
         }
     }
 
     fn pause(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         name: &str,
         body: &[u8],
@@ -58,7 +58,7 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let PauseRequest { pause_until } =
             document::read(document::optional(body), &requests::PAUSE, is_strict).map_err(ApiError::json)?;
-        let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         let key = self.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let entry = self.consumers.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut config = (*entry.config).clone();
@@ -81,7 +81,7 @@ impl Home {
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
         self.note_definition(context, key, true);
-        self.answer_change(context, (of, name), asker.clone(), pending, Answer::Paused(answer));
+        self.answer_change(context, (of, name), requester.clone(), pending, Answer::Paused(answer));
         Ok(())
     }
 

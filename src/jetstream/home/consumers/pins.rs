@@ -9,7 +9,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, UnpinRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::{Asker, Context, Home, Timer};
+use crate::jetstream::home::{Context, Home, Requester, Timer};
 use crate::shard::service::Outbox;
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
@@ -79,14 +79,14 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_unpin(
         &mut self,
         context: &mut Context<'_>,
-        asker: &Asker,
+        requester: &Requester,
         stream: &str,
         name: &str,
         body: &[u8],
     ) {
         let unpinned = document::read(body, &requests::UNPIN, false).map_err(ApiError::json).and_then(|request| {
             let UnpinRequest { group } = request;
-            let of = self.find(asker.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+            let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
             let key = self.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
             let entry = self.consumers.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
             if group.is_empty() {
@@ -100,9 +100,9 @@ impl Home {
         match unpinned {
             Ok(key) => {
                 self.unpin(context, key, "admin");
-                self.leader.answers.answer(context, key.stream, Pending::NONE, asker, &Nothing {});
+                self.leader.answers.answer(context, key.stream, Pending::NONE, requester, &Nothing {});
             }
-            Err(error) => self.leader.answers.refuse(context, asker, &error),
+            Err(error) => self.leader.answers.refuse(context, requester, &error),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::jetstream::api::config::origins::IDENTITY_HEADER;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
-use crate::jetstream::home::{Asker, Context, Home, Task};
+use crate::jetstream::home::{Context, Home, Requester, Task};
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
@@ -17,7 +17,7 @@ use crate::wire::headers::header_value;
 /// A reset that is asked for, or done and not answered yet.
 #[derive(Debug)]
 pub(in crate::jetstream::home) struct Reset {
-    asker: Asker,
+    requester: Requester,
     pub(in crate::jetstream::home) key: ConsumerKey,
     /// Where it begins; 0 for behind what is acknowledged.
     seq: u64,
@@ -39,20 +39,20 @@ impl Home {
     pub(in crate::jetstream) fn asked_to_reset(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         stream: &str,
         name: &str,
         headers: &[u8],
         body: &[u8],
     ) {
-        let of = self.find(asker.account, stream.as_bytes());
+        let of = self.find(requester.account, stream.as_bytes());
         let Some(key) = of.and_then(|of| self.find_consumer(of, name.as_bytes())) else { return };
         match document::read::<ResetRequest>(body, &requests::RESET, false) {
             Ok(ResetRequest { seq }) => {
                 let names_identity = header_value(headers, IDENTITY_HEADER).is_some();
-                self.go_on_resetting(context, Box::new(Reset { asker, key, seq, names_identity, done: None }));
+                self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
             }
-            Err(text) => self.leader.answers.refuse(context, &asker, &ApiError::json(text)),
+            Err(text) => self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
         }
     }
 
@@ -75,7 +75,7 @@ impl Home {
                 DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),
             };
             if let Some(problem) = problem {
-                return self.leader.answers.refuse(context, &reset.asker, &ApiError::reset(problem));
+                return self.leader.answers.refuse(context, &reset.requester, &ApiError::reset(problem));
             }
             if reset.seq == 0 {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
@@ -93,7 +93,7 @@ impl Home {
         let answer = ResetAnswer { info, reset_seq: reset.seq };
         let stream = &self.streams[&key.stream];
         let headers = if reset.names_identity { copiers::identity_headers(stream) } else { Vec::new() };
-        self.leader.answers.answer_with(context, key.stream, pending, &reset.asker, &headers, &answer);
+        self.leader.answers.answer_with(context, key.stream, pending, &reset.requester, &headers, &answer);
         self.let_deliver_after(context, key, pending);
     }
 }

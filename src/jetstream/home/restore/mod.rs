@@ -17,7 +17,7 @@ use super::answers::refuse;
 use super::operations::Operation;
 use super::publish::append::{Origin, Rejection};
 use super::sourcing::Occasion;
-use super::{Asker, Context, Home, Leader, StreamEntry, Task, Timer};
+use super::{Context, Home, Leader, Requester, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -34,11 +34,11 @@ impl Home {
     pub(super) fn begin_restore(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         config: StreamConfig,
         creation: Creation,
     ) {
-        let Some(account) = context.server.accounts.get(asker.account) else { return };
+        let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { is_restoring: true, ..StreamRecord::new(&name, created, &config) };
         let engine = while_restoring(&config);
@@ -47,22 +47,22 @@ impl Home {
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
         entry.is_restoring = true;
         self.streams.insert(applied.created(), entry);
-        self.receive_archive(context, asker, applied.created(), Owner::Catalog(creation), applied.after);
+        self.receive_archive(context, requester, applied.created(), Owner::Catalog(creation), applied.after);
     }
 
     /// Tells a client where to send the data of an empty stream, when `pending` has committed that.
     pub(super) fn receive_archive(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         owner: Owner,
         pending: Pending,
     ) {
-        let (account, tag) = (asker.account, self.copies_tag(of));
+        let (account, tag) = (requester.account, self.copies_tag(of));
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.charge.assign_to(account);
-        let restore = Restore::new(context, asker, of, &entry.config, owner, tag);
+        let restore = Restore::new(context, requester, of, &entry.config, owner, tag);
         let Leader { restores, answers, timers, .. } = &mut self.leader;
         if entry.is_replica {
             answers.open_replica(account, &entry.config.name, of);
@@ -170,15 +170,15 @@ impl Home {
         self.serve(context, of, account, Occasion::Found(updated));
         let pending = pending.max(updated);
         let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
-        let asker = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
+        let requester = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
         match self.streams.get_mut(&of).filter(|entry| entry.number.is_some()) {
             Some(entry) => {
-                entry.intake.restorer = Some(asker);
+                entry.intake.restorer = Some(requester);
                 self.read_definitions(context, of);
                 self.consumers_of(of).into_iter().for_each(|key| self.note_definition(context, key, true));
                 self.report_restore(context, of, pending);
             }
-            None => self.stream_info_after(context, asker, of, pending),
+            None => self.stream_info_after(context, requester, of, pending),
         }
         self.reconcile(context, of);
     }

@@ -15,7 +15,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{self, Creation};
 use crate::jetstream::cluster;
 use crate::jetstream::home::answers::Answers;
-use crate::jetstream::home::{Asker, Context, Timer, Timers, post};
+use crate::jetstream::home::{Context, Requester, Timer, Timers, post};
 use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Incarnation, Pending};
 
@@ -44,7 +44,7 @@ pub(in crate::jetstream::home) struct Restores(HashMap<Incarnation, Box<Restore>
 /// A stream that comes in.
 #[derive(Debug)]
 pub(super) struct Restore {
-    asker: Asker,
+    requester: Requester,
     of: Incarnation,
     stream: String,
     owner: Owner,
@@ -100,7 +100,7 @@ impl Restores {
     pub(in crate::jetstream::home) fn find(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
         self.0
             .values()
-            .find(|restore| restore.asker.account == account && restore.stream == name)
+            .find(|restore| restore.requester.account == account && restore.stream == name)
             .map(|restore| restore.of)
     }
 
@@ -113,11 +113,11 @@ impl Restores {
         mut restore: Box<Restore>,
         pending: Pending,
     ) {
-        let Restore { ref asker, of, ref stream, ref inbox, tag, .. } = *restore;
-        let (account, pattern) = (asker.account, inbox.clone().into_bytes());
+        let Restore { ref requester, of, ref stream, ref inbox, tag, .. } = *restore;
+        let (account, pattern) = (requester.account, inbox.clone().into_bytes());
         context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
         answers.announce(context, of, pending, &advisories::restore_begun(context, account, stream));
-        answers.answer(context, of, pending, asker, &Begun { deliver_subject: inbox });
+        answers.answer(context, of, pending, requester, &Begun { deliver_subject: inbox });
         if self.0.len() >= RESTORES_MAX {
             restore.fail("too many are under way");
         }
@@ -178,7 +178,7 @@ impl Restores {
     ) -> Option<Contents> {
         let restore = self.under_way(of);
         for reply in restore.waiting.drain(..) {
-            answers.push(context, of, Pending::NONE, restore.asker.account, &reply, b"");
+            answers.push(context, of, Pending::NONE, restore.requester.account, &reply, b"");
         }
         restore.end.as_ref()?;
         let contents = restore.data.as_mut().ok().and_then(Unpacker::take_contents);
@@ -195,18 +195,18 @@ impl Restores {
         answers: &mut Answers,
         of: Incarnation,
         pending: Pending,
-    ) -> Asker {
-        let Restore { asker, stream, end, bytes, begun, .. } = *self.remove(context, of).expect(UNDER_WAY);
+    ) -> Requester {
+        let Restore { requester, stream, end, bytes, begun, .. } = *self.remove(context, of).expect(UNDER_WAY);
         answers.announce(
             context,
             of,
             pending,
-            &advisories::restore_ended(context, asker.account, &stream, begun, bytes),
+            &advisories::restore_ended(context, requester.account, &stream, begun, bytes),
         );
-        Asker {
+        Requester {
             reply: end.expect("the client has said that this is all"),
             answer_type: END_ANSWER_TYPE.into(),
-            ..asker
+            ..requester
         }
     }
 
@@ -232,7 +232,7 @@ impl Restores {
     /// goes before `why`.
     pub(super) fn give_up(&mut self, context: &mut Context<'_>, answers: &mut Answers, of: Incarnation, why: &str) {
         let restore = self.under_way(of);
-        let account = restore.asker.account;
+        let account = restore.requester.account;
         let why = restore.data.as_ref().err().map_or(why, String::as_str).to_owned();
         let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(&why));
         restore.data = Err(why);
@@ -248,7 +248,7 @@ impl Restores {
             return;
         }
         match restore.owner {
-            Owner::Catalog(creation) => catalog::abandon(context.out, &restore.asker, &restore.stream, creation),
+            Owner::Catalog(creation) => catalog::abandon(context.out, &restore.requester, &restore.stream, creation),
             Owner::Cluster { number } => cluster::abandon(context.out, number),
         }
     }
@@ -256,15 +256,15 @@ impl Restores {
     /// Ends the restore of a stream that is deleted or led no longer, and tells whoever waits. Returns its account, if
     /// there was one.
     pub(super) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
-        let Restore { asker, waiting, end, .. } = *self.remove(context, of)?;
+        let Restore { requester, waiting, end, .. } = *self.remove(context, of)?;
         let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(CANCELLED));
-        waiting.into_iter().chain(end).for_each(|reply| post(context.out, asker.account, &reply, 0, &error));
-        Some(asker.account)
+        waiting.into_iter().chain(end).for_each(|reply| post(context.out, requester.account, &reply, 0, &error));
+        Some(requester.account)
     }
 
     fn remove(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
         let restore = self.0.remove(&of)?;
-        context.out.unsubscribe(restore.asker.account, restore.tag, restore.inbox.as_bytes());
+        context.out.unsubscribe(restore.requester.account, restore.tag, restore.inbox.as_bytes());
         Some(restore)
     }
 
@@ -277,7 +277,7 @@ impl Restore {
     /// A restore into the empty stream `of`, whose data comes to a subscription with this tag.
     pub(super) fn new(
         context: &mut Context<'_>,
-        asker: Asker,
+        requester: Requester,
         of: Incarnation,
         config: &StreamConfig,
         owner: Owner,
@@ -285,8 +285,8 @@ impl Restore {
     ) -> Box<Self> {
         let begun = context.now.time();
         Box::new(Self {
-            data: Ok(Unpacker::new(asker.account, config, begun)),
-            asker,
+            data: Ok(Unpacker::new(requester.account, config, begun)),
+            requester,
             of,
             stream: config.name.clone(),
             owner,

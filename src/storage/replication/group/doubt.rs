@@ -300,7 +300,7 @@ impl Group {
         self.doubt.iter_mut().for_each(|doubt| doubt.ask_at = now);
     }
 
-    /// `matched` is from before the asker's progress was forgotten.
+    /// `matched` is from before the requester's progress was forgotten.
     pub(super) fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, round: u64, matched: u64) {
         let members = self.node.members();
         if round == 0 && self.is_memory(cx) && members.is_voter(from) && !members.is_voter(self.state.me) {
@@ -364,7 +364,7 @@ impl Group {
 
     pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
         let Body::Report {
-            boot: asker,
+            boot: requester,
             round,
             mut last,
             mut committed,
@@ -383,7 +383,7 @@ impl Group {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();
         }
-        let Some(doubt) = self.doubt.as_mut().filter(|_| asker == cx.common.links.boot()) else { return };
+        let Some(doubt) = self.doubt.as_mut().filter(|_| requester == cx.common.links.boot()) else { return };
         doubt.learn_members(self.state.me, members.each_ref());
         doubt.meet(from, boot);
         doubt.term = doubt.term.max(message.term);

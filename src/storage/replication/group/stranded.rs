@@ -1,7 +1,7 @@
 //! Getting past damage in the logs of all replicas, with the entries that are *stranded* behind it.
 //!
 //! A replica in doubt names its last entry in its inquiries. One that has stranded entries which follow that sends those
-//! instead of a report. The asker appends them, and those of its own that follow in turn, and begins another round. So when it
+//! instead of a report. The requester appends them, and those of its own that follow in turn, and begins another round. So when it
 //! believes a round, nobody can make its log longer, and if each entry is sound somewhere, one replica has them all.
 //!
 //! This needs no leader. An entry is appended only behind the one that it has followed in its leader's log, and replaces none,
