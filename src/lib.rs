@@ -123,7 +123,6 @@
 //! | passage | the origin of a message |
 //! | hearing, telling | interest received from and sent to another server |
 //! | door | the login rules of a listener |
-//! | requester, wish | requester, request options |
 
 #![deny(unsafe_code)]
 #![allow(

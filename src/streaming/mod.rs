@@ -24,7 +24,7 @@
 //!   before.
 //! - The *client manager* on the shard of log 0 knows the clients, asks them for signs of life, and tells all instances
 //!   who comes and goes (`clients`, `registry`).
-//! - A client's wish to be closed goes to every home, on the same ways as what the client has sent before it; each home
+//! - A client's request to be closed goes to every home, on the same ways as what the client has sent before it; each home
 //!   passes it on to the client manager, which acts when all have done so. So publishes and acknowledgements before it
 //!   count.
 //! - The subject for acknowledgements of a subscription, `_INBOX.<tag><number>`, belongs to its home. The tag is the

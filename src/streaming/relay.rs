@@ -45,7 +45,7 @@ pub(super) enum RelayMessage<'a> {
     FrameFrom { peer: ServerId, log: LogId, frame: &'a [u8] },
 }
 
-/// A client's wish to be closed.
+/// A client's request to be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Closing<'a> {
     /// The shard that it came to.

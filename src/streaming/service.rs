@@ -63,7 +63,7 @@ pub(crate) struct Streaming {
     /// On one shard.
     clients: Option<ClientManager>,
     traffic: Traffic,
-    /// Wishes of clients to be closed that have come here.
+    /// Requests of clients to be closed that have come here.
     closings: u64,
     /// If the clients are those of another server.
     reach: Option<Reach>,

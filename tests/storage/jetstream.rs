@@ -62,7 +62,7 @@ impl Connection {
         format!("{}{name}", self.own)
     }
 
-    /// Publishes without a wish for an answer.
+    /// Publishes without a request for an answer.
     pub(crate) fn publish_to(&mut self, subject: &str, payload: &[u8]) -> Option<()> {
         self.send(&[format!("PUB {subject} {}\r\n", payload.len()).as_bytes(), payload, b"\r\n"].concat())
     }

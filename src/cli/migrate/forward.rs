@@ -66,7 +66,7 @@ impl Forwarder {
                     continue;
                 }
                 // The origin has traced it, and this command's user may not be allowed to publish where the events go.
-                if headers::wish(&message.headers, false).is_some() {
+                if headers::options(&message.headers, false).is_some() {
                     message.headers = headers::without_destination(&message.headers, message.headers.len()).0;
                 }
                 // Leat would close the connection.

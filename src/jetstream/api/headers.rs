@@ -34,7 +34,7 @@ impl Ttl {
 
 /// What a message replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RollupWish {
+pub(crate) enum RollupHeader {
     Subject,
     All,
 }
@@ -118,11 +118,11 @@ impl<'a> PublishHeaders<'a> {
     }
 
     /// What it replaces, if that makes sense.
-    pub(crate) fn rollup(&self) -> Result<Option<RollupWish>, ApiError> {
+    pub(crate) fn rollup(&self) -> Result<Option<RollupHeader>, ApiError> {
         match self.rollup {
             None => Ok(None),
-            Some(value) if value.eq_ignore_ascii_case(b"sub") => Ok(Some(RollupWish::Subject)),
-            Some(value) if value.eq_ignore_ascii_case(b"all") => Ok(Some(RollupWish::All)),
+            Some(value) if value.eq_ignore_ascii_case(b"sub") => Ok(Some(RollupHeader::Subject)),
+            Some(value) if value.eq_ignore_ascii_case(b"all") => Ok(Some(RollupHeader::All)),
             Some(value) => Err(ApiError::rollup(format!("rollup value invalid: {:?}", String::from_utf8_lossy(value)))),
         }
     }
@@ -271,7 +271,7 @@ mod tests {
         let parsed = PublishHeaders::parse(headers);
         assert_eq!(parsed.id, Some(&b"m 1"[..]));
         assert_eq!(parsed.expected_last_seq, Some(NO_NUMBER));
-        assert_eq!(parsed.rollup(), Ok(Some(RollupWish::Subject)));
+        assert_eq!(parsed.rollup(), Ok(Some(RollupHeader::Subject)));
         assert_eq!(parsed.ttl(), Ok(Some(Ttl::Seconds(60))));
         assert_eq!(header_value(headers, "Other"), Some(&b"1"[..]));
     }

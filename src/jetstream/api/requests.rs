@@ -242,7 +242,7 @@ pub(crate) struct NextRequest {
 }
 
 impl NextRequest {
-    /// What is wrong with wishes that concern priority groups.
+    /// What is wrong with requests that concern priority groups.
     pub(crate) fn priority_error(&self, config: &ConsumerConfig) -> Option<&'static str> {
         let policy = config.priority_policy;
         if policy != PriorityPolicy::None && self.group.is_empty() {

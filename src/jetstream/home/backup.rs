@@ -83,7 +83,7 @@ struct Backup {
 
 /// A request that waits for the commit of what came before it.
 #[derive(Debug)]
-pub(super) struct BackupWish {
+pub(super) struct BackupOptions {
     request: SnapshotRequest,
     barrier: Barrier,
     /// Consumers run ahead of the committed messages. Taken later, they would have acknowledged jobs that are still among
@@ -162,8 +162,8 @@ impl Home {
             Ok((of, request)) => {
                 let progress = context.store.progress_of_consumers(context.now, of);
                 let positions = self.streams[&of].intake.sourcers.positions(context.draft(of).last_seq());
-                let wish = BackupWish { request, barrier: Barrier::default(), progress, positions };
-                self.begin_backup(context, requester, of, Box::new(wish));
+                let options = BackupOptions { request, barrier: Barrier::default(), progress, positions };
+                self.begin_backup(context, requester, of, Box::new(options));
             }
             Err(error) => self.leader.answers.refuse(context, &requester, &error),
         }
@@ -175,15 +175,15 @@ impl Home {
         context: &mut Context<'_>,
         requester: Requester,
         of: Incarnation,
-        mut wish: Box<BackupWish>,
+        mut options: Box<BackupOptions>,
     ) {
         let Some(entry) = self.streams.get(&of) else {
             return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        let Ok(Some(state)) = context.store.state_after(of, &mut wish.barrier) else {
-            return self.leader.tasks.push(Task::Snapshot(requester, of, wish));
+        let Ok(Some(state)) = context.store.state_after(of, &mut options.barrier) else {
+            return self.leader.tasks.push(Task::Snapshot(requester, of, options));
         };
-        let BackupWish { request, progress, positions, .. } = *wish;
+        let BackupOptions { request, progress, positions, .. } = *options;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
         let mut others = self.leader.backups.by_number.values();
         // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.

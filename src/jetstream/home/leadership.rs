@@ -179,7 +179,7 @@ impl Home {
         has_tasks || undecided.contains(&of) || held.has(of) || self.forwarding.is_taking_over(of)
     }
 
-    /// Has another server lead a stream, if that is possible now. The cluster repeats its wish.
+    /// Has another server lead a stream, if that is possible now. The cluster repeats its request.
     pub(super) fn hand_over(&self, context: &mut Context<'_>, number: u64, successor: ServerId) {
         if let Some(of) = self.numbers.get(&number) {
             context.groups.hand_over(context.now, &context.store, *of, successor);

@@ -277,8 +277,8 @@ pub(super) const COPIES: u64 = 1 << 60;
 /// A request that could not be answered at once.
 #[derive(Debug)]
 enum Task {
-    StreamInfo(Requester, Incarnation, Box<streams::InfoWish>),
-    Purge(Requester, Incarnation, Box<streams::PurgeWish>),
+    StreamInfo(Requester, Incarnation, Box<streams::InfoOptions>),
+    Purge(Requester, Incarnation, Box<streams::PurgeOptions>),
     Get(Get),
     /// Its messages are still being looked for.
     Batch(Box<batches::Batch>),
@@ -303,7 +303,7 @@ enum Task {
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
-    Snapshot(Requester, Incarnation, Box<backup::BackupWish>),
+    Snapshot(Requester, Incarnation, Box<backup::BackupOptions>),
     /// More of a stream that comes in can be stored.
     Restore(Incarnation),
     /// The end of a restore waits for this commit. It outlasts a reload that takes the account away.
@@ -667,8 +667,8 @@ impl Home {
     /// Tries a request that has waited.
     fn attempt(&mut self, context: &mut Context<'_>, task: Task) {
         match task {
-            Task::StreamInfo(requester, of, wish) => self.stream_info(context, requester, of, wish),
-            Task::Purge(requester, of, wish) => self.purge(context, requester, of, wish),
+            Task::StreamInfo(requester, of, options) => self.stream_info(context, requester, of, options),
+            Task::Purge(requester, of, options) => self.purge(context, requester, of, options),
             Task::ScanTtls(_, of) => self.scan_ttls(context, of),
             Task::Get(get) => self.get(context, get),
             Task::Batch(batch) => self.batch(context, batch),
@@ -685,7 +685,7 @@ impl Home {
             Task::LetDeliver(key, _) => self.leader.tasks.extend(self.consumers.contains_key(&key).then_some(task)),
             Task::Pull(asked) => self.pull(context, *asked),
             Task::Reset(reset) => self.go_on_resetting(context, reset),
-            Task::Snapshot(requester, of, wish) => self.begin_backup(context, requester, of, wish),
+            Task::Snapshot(requester, of, options) => self.begin_backup(context, requester, of, options),
             Task::Restore(of) => self.go_on_restoring(context, of),
             Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
             Task::Convert(of) => self.go_on_converting(context, of),

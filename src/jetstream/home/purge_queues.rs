@@ -76,7 +76,7 @@ fn stream_of(task: &Task) -> Option<Incarnation> {
 
 /// `None` unless it is a purge that runs alone.
 fn running_of(task: &Task) -> Option<Weak<AtomicBool>> {
-    if let Task::Purge(.., wish) = task { wish.running.as_ref().map(|it| Arc::downgrade(&it.0)) } else { None }
+    if let Task::Purge(.., options) = task { options.running.as_ref().map(|it| Arc::downgrade(&it.0)) } else { None }
 }
 
 impl PurgeQueues {

@@ -83,8 +83,10 @@ impl Task {
     /// `None` if it scans nothing.
     fn lane(&self) -> Option<Lane> {
         match self {
-            Self::StreamInfo(requester, _, wish) => wish.is_listing().then_some(Lane::Listings(requester.account)),
-            Self::Purge(requester, _, wish) => wish.is_scanning().then_some(Lane::Purges(requester.account)),
+            Self::StreamInfo(requester, _, options) => {
+                options.is_listing().then_some(Lane::Listings(requester.account))
+            }
+            Self::Purge(requester, _, options) => options.is_scanning().then_some(Lane::Purges(requester.account)),
             Self::ScanTtls(account, _) => Some(Lane::Ttls(*account)),
             Self::Get(get) => get.lane(),
             Self::Batch(batch) => Some(batch.lane()),

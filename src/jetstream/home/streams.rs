@@ -42,7 +42,7 @@ const NEXT_SEQ_MAX: u64 = (1 << 62) - 1;
 
 /// What is to be told of a stream.
 #[derive(Debug, Default)]
-pub(super) struct InfoWish {
+pub(super) struct InfoOptions {
     request: StreamInfoRequest,
     /// Empty for that of this server.
     client_cluster: Box<[u8]>,
@@ -60,7 +60,7 @@ pub(super) struct InfoWish {
     subjects: SubjectCounts,
 }
 
-impl InfoWish {
+impl InfoOptions {
     pub(super) fn is_listing(&self) -> bool {
         self.lists_subjects() || self.request.deleted_details
     }
@@ -92,7 +92,7 @@ impl InfoWish {
 
 /// What is to be purged: messages that come later stay.
 #[derive(Debug)]
-pub(super) struct PurgeWish {
+pub(super) struct PurgeOptions {
     filter: Vec<u8>,
     below: u64,
     keep: u64,
@@ -102,7 +102,7 @@ pub(super) struct PurgeWish {
     pub(super) running: Option<RunningPurge>,
 }
 
-impl PurgeWish {
+impl PurgeOptions {
     pub(super) fn is_scanning(&self) -> bool {
         has_wildcard(&self.filter) && self.running.as_ref().is_some_and(|running| !running.awaits_disk())
     }
@@ -304,7 +304,7 @@ impl Home {
     /// Answers a request to create or update a stream that is as it was asked for.
     pub(super) fn show(&mut self, context: &mut Context<'_>, requester: Requester, of: Incarnation) {
         let did_create = requester.answer_type == "stream_create_response";
-        self.stream_info(context, requester, of, Box::new(InfoWish { did_create, ..Default::default() }));
+        self.stream_info(context, requester, of, Box::new(InfoOptions { did_create, ..Default::default() }));
     }
 
     fn create_stream(&mut self, context: &mut Context<'_>, requester: Requester, config: StreamConfig) {
@@ -325,8 +325,8 @@ impl Home {
         self.note_growth(of);
         self.configure_sourcing(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
-        let wish = InfoWish { did_create: true, after: pending, ..InfoWish::default() };
-        self.answer_info(context, &requester, of, wish, state);
+        let options = InfoOptions { did_create: true, after: pending, ..InfoOptions::default() };
+        self.answer_info(context, &requester, of, options, state);
     }
 
     /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
@@ -523,7 +523,7 @@ impl Home {
         of: Incarnation,
         pending: Pending,
     ) {
-        self.stream_info(context, requester, of, Box::new(InfoWish { after: pending, ..InfoWish::default() }));
+        self.stream_info(context, requester, of, Box::new(InfoOptions { after: pending, ..InfoOptions::default() }));
     }
 
     /// Tells what there is to know of a stream, when all that came before the request is committed.
@@ -532,20 +532,23 @@ impl Home {
         context: &mut Context<'_>,
         requester: Requester,
         of: Incarnation,
-        mut wish: Box<InfoWish>,
+        mut options: Box<InfoOptions>,
     ) {
-        let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut wish.barrier)) else {
+        let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut options.barrier))
+        else {
             return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        wish.config.get_or_insert_with(|| Arc::clone(&entry.config));
-        wish.after = wish.after.max(self.leader.answers.consumers_pending(requester.account, &requester.stream));
+        options.config.get_or_insert_with(|| Arc::clone(&entry.config));
+        options.after = options.after.max(self.leader.answers.consumers_pending(requester.account, &requester.stream));
         let stream = context.store.stream(of).expect("it has just told its state");
-        wish.state = wish.state.or(state.filter(|_| !wish.lists_subjects() || stream.has_exact_subjects()));
-        let Some(state) = wish.state else { return self.leader.tasks.push(Task::StreamInfo(requester, of, wish)) };
-        if wish.lists_subjects() && wish.list_subjects(stream) == Scanned::Paused {
-            return self.leader.tasks.push(Task::StreamInfo(requester, of, wish));
+        options.state = options.state.or(state.filter(|_| !options.lists_subjects() || stream.has_exact_subjects()));
+        let Some(state) = options.state else {
+            return self.leader.tasks.push(Task::StreamInfo(requester, of, options));
+        };
+        if options.lists_subjects() && options.list_subjects(stream) == Scanned::Paused {
+            return self.leader.tasks.push(Task::StreamInfo(requester, of, options));
         }
-        self.answer_info(context, &requester, of, *wish, state);
+        self.answer_info(context, &requester, of, *options, state);
     }
 
     fn answer_info(
@@ -553,15 +556,15 @@ impl Home {
         context: &mut Context<'_>,
         requester: &Requester,
         of: Incarnation,
-        wish: InfoWish,
+        options: InfoOptions,
         state: State,
     ) {
         let (entry, answer_type) = (&self.streams[&of], &*requester.answer_type);
         let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
-        let page = if wish.matching > 0 { wish.page() } else { Page::default() };
-        state.subjects = wish.subjects.finish();
-        if wish.request.deleted_details {
+        let page = if options.matching > 0 { options.page() } else { Page::default() };
+        state.subjects = options.subjects.finish();
+        if options.request.deleted_details {
             let gaps = context.store.stream(of).into_iter().flat_map(Stream::gaps).take(DELETED_MAX);
             state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
             // A number is much cheaper than a look.
@@ -571,7 +574,7 @@ impl Home {
         let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
         let info = StreamInfo {
             page: is_info.then_some(page),
-            config: &shown(wish.config.as_ref().unwrap_or(&entry.config)),
+            config: &shown(options.config.as_ref().unwrap_or(&entry.config)),
             created: WireTime(Some(entry.shown_created())),
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
@@ -582,13 +585,13 @@ impl Home {
             sources,
             ts: WireTime(Some(context.now.time())),
             alternates: if is_info {
-                server.alternates_of(&entry.account_name, &entry.config.name, &wish.client_cluster)
+                server.alternates_of(&entry.account_name, &entry.config.name, &options.client_cluster)
             } else {
                 Vec::new()
             },
-            did_create: wish.did_create,
+            did_create: options.did_create,
         };
-        self.leader.answers.answer(context, of, wish.after, requester, &info);
+        self.leader.answers.answer(context, of, options.after, requester, &info);
     }
 
     /// Tells the catalog of a stream, as a part of a list.
@@ -642,8 +645,9 @@ impl Home {
         };
         match self.find(requester.account, name.as_bytes()) {
             Some(of) => {
-                let wish = Box::new(InfoWish { request, client_cluster: client_cluster.into(), ..InfoWish::default() });
-                self.begin_task(context, source, body.len(), Task::StreamInfo(requester, of, wish));
+                let options =
+                    Box::new(InfoOptions { request, client_cluster: client_cluster.into(), ..InfoOptions::default() });
+                self.begin_task(context, source, body.len(), Task::StreamInfo(requester, of, options));
             }
             None => self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND),
         }
@@ -682,8 +686,9 @@ impl Home {
         // The numbers of a mirror are those of its origin.
         let may_skip = is_for_all && self.streams[&of].config.mirror.is_none();
         let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
-        let wish = PurgeWish { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
-        self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(wish)));
+        let options =
+            PurgeOptions { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
+        self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(options)));
     }
 
     fn check_purge(&self, of: Incarnation) -> Result<(), ApiError> {
@@ -712,10 +717,10 @@ impl Home {
         context: &mut Context<'_>,
         requester: Requester,
         of: Incarnation,
-        wish: Box<PurgeWish>,
+        options: Box<PurgeOptions>,
     ) {
-        let filter = Some(&*wish.filter).filter(|filter| !filter.is_empty());
-        let purge = Purge { filter, below: Some(wish.below), keep: wish.keep };
+        let filter = Some(&*options.filter).filter(|filter| !filter.is_empty());
+        let purge = Purge { filter, below: Some(options.below), keep: options.keep };
         // The stream may have been sealed or deleted while the purge has waited for a read.
         if let Err(error) = self.check_purge(of) {
             return self.leader.answers.refuse(context, &requester, &error);
@@ -725,7 +730,7 @@ impl Home {
         self.note_growth(of);
         match context.store.apply(context.now, Operation::Purge { of, purge }) {
             Ok(Applied { mut after, result: Outcome::Purged(purged) }) => {
-                if let Some(next) = wish.next_seq.filter(|_| context.draft(of).messages() == 0) {
+                if let Some(next) = options.next_seq.filter(|_| context.draft(of).messages() == 0) {
                     let last = Stamp { seq: next - 1, time: context.now.time() };
                     after = self.skip_to(context, of, last).unwrap_or(after);
                 }
@@ -734,8 +739,8 @@ impl Home {
             }
             Err(Denied::Later) => {
                 // From then on it is tried in each turn, or its search would be given up.
-                wish.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
-                self.leader.tasks.push(Task::Purge(requester, of, wish));
+                options.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
+                self.leader.tasks.push(Task::Purge(requester, of, options));
             }
             Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
                 self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);

@@ -12,7 +12,7 @@ use crate::shard::io::Io;
 use crate::shard::neighbours::delivery::GROUPS_ONLY;
 use crate::shard::routing::latency::is_measured;
 use crate::shard::routing::traced::Verdict;
-use crate::shard::routing::traced::headers::Wish;
+use crate::shard::routing::traced::headers::TraceOptions;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Violation};
@@ -106,9 +106,9 @@ impl Shard {
             self.violation(slot, &Violation::InvalidPublishSubject);
         }
         if publish.header_bytes != 0
-            && let Some(wish) = self.trace_wish(account, &publish.body[..publish.header_bytes])
+            && let Some(options) = self.trace_options(account, &publish.body[..publish.header_bytes])
         {
-            return self.publish_traced(io, slot, publish, block, wish);
+            return self.publish_traced(io, slot, publish, block, options);
         }
         self.publish_permitted(io, slot, publish, block);
     }
@@ -120,10 +120,10 @@ impl Shard {
         slot: ConnSlot,
         publish: &Publish<'_>,
         block: Option<&Bytes>,
-        wish: Wish<'_>,
+        options: TraceOptions<'_>,
     ) {
         let sender = (slot, self.local.conns[slot].account);
-        match self.begin_trace(sender, wish, publish.subject, (publish.body, publish.header_bytes)) {
+        match self.begin_trace(sender, options, publish.subject, (publish.body, publish.header_bytes)) {
             Verdict::Traced => {
                 self.publish_permitted(io, slot, publish, block);
                 self.end_trace(io);

@@ -148,9 +148,9 @@ impl Shard {
     fn read<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut kept: Vec<u8>) -> bool {
         let conn = &mut self.local.conns[slot];
         let is_short = conn.expects_block || self.admission.is_crowded() && conn.neighbour.is_none();
-        let wish = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
+        let options = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
         let mut buffer = std::mem::take(&mut self.read_buffer);
-        let room = kept.len() + wish;
+        let room = kept.len() + options;
         if buffer.len() < room {
             buffer.resize(room.max(READ_BYTES + BLOCK_BYTES_MIN), 0);
         }

@@ -421,7 +421,7 @@ impl Batch {
         self.bytes.extend_from_slice(reply);
     }
 
-    /// Adds the wish that a publisher be read more slowly.
+    /// Adds the request that a publisher be read more slowly.
     pub(crate) fn push_stall(&mut self, origin: Origin, millis: u8) {
         Header::without_account(2, millis, origin).write(&mut self.bytes);
     }

@@ -19,7 +19,7 @@ use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
 use crate::shard::routing::traced::Verdict;
-use crate::shard::routing::traced::headers::{Wish, without_destination};
+use crate::shard::routing::traced::headers::{TraceOptions, without_destination};
 use crate::shard::service::Purpose;
 use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
@@ -195,17 +195,17 @@ impl Shard {
         self.shared.arrivals.note(account, message.reply(), self.now);
         // What a consumer delivers is not traced, and not marked: a mirror would skip it if it grew over its limit.
         let is_delivery = message.reply().starts_with(ACKS);
-        let wish = self.trace_wish(account, &message.body()[..message.header_bytes]);
-        let wish = wish.filter(|wish| !is_delivery || *wish != Wish::Sampled);
+        let options = self.trace_options(account, &message.body()[..message.header_bytes]);
+        let options = options.filter(|options| !is_delivery || *options != TraceOptions::Sampled);
         // What a server sends itself has the headers of a stored message.
-        let Some(wish) = wish.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
+        let Some(options) = options.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
             return self.publish_of_neighbour(io, slot, account, message, passage);
         };
         let verdict = if is_delivery {
             let (body, header_bytes) = without_destination(message.body(), message.header_bytes);
             Verdict::Untraced(body, header_bytes)
         } else {
-            self.begin_trace((slot, account), wish, message.destination(), (message.body(), message.header_bytes))
+            self.begin_trace((slot, account), options, message.destination(), (message.body(), message.header_bytes))
         };
         match verdict {
             Verdict::Traced => {

@@ -126,7 +126,7 @@ impl Intake {
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Relay { from }, bytes: said.len() });
     }
 
-    /// Takes the wish that the service send less in this flow.
+    /// Takes the request that the service send less in this flow.
     pub(crate) fn push_stall(&mut self, flow: u64) {
         let source = Source::of_service(0);
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Stall { flow }, bytes: 0 });

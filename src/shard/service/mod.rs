@@ -5,7 +5,7 @@
 //! rings, behind the messages that caused what they say (*relays*).
 //!
 //! In each turn the shard first hands over what has arrived, in the order of arrival: messages on the service's
-//! subjects, relays, and wishes to send less. Then comes [`Service::turn`]. What these calls put into the [`Outbox`] is
+//! subjects, relays, and requests to send less. Then comes [`Service::turn`]. What these calls put into the [`Outbox`] is
 //! carried out in its order before the turn ends, so that responses, and the deliveries behind them, reach a connection
 //! in the order in which the service gave them, on whichever shard the connection is.
 //!

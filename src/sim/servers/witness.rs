@@ -198,8 +198,8 @@ pub(super) fn kill_successors(world: &mut World) {
         let follows =
             |server: &usize| *server != own && followers.iter().any(|it| it["name"] == world.name_of(*server));
         let successor = world.running().into_iter().find(follows).expect("the witness has one server");
-        let wish = json!({"placement": {"preferred": world.name_of(successor)}});
-        world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &wish));
+        let options = json!({"placement": {"preferred": world.name_of(successor)}});
+        world.insist("a step-down", |world| world.ask(APP, "STREAM.LEADER.STEPDOWN.W", &options));
         world.run_a_while(DETECTION);
         world.crash(successor, Crash::Kill);
         world.run_for(DETECTION);

@@ -251,7 +251,7 @@ fn the_end_of_a_subscription_names_what_is_wrong() {
     assert_eq!(world.unsubscribe(0, "nobody", "foo", "_INBOX.in", false), "stan: unknown clientID");
     let answer = world.request(0, "_STAN.subclose.test-cluster", b"\xff").unwrap();
     assert_eq!(answer, b"\x1a\x21stan: invalid unsubscribe request");
-    // By the inbox for messages, and without a wish for an answer.
+    // By the inbox for messages, and without a request for an answer.
     use prost::Message;
     let request = pb::UnsubscribeRequest {
         client_id: "me".into(),

@@ -56,7 +56,7 @@ pub(super) enum Body {
         index: u64,
         hint: EntryId,
     },
-    /// `read` and `sleep` number a read and a wish to sleep, or are 0.
+    /// `read` and `sleep` number a read and a request to sleep, or are 0.
     Heartbeat {
         commit: EntryId,
         /// The commit index of the leader, which tells a follower that it lags.

@@ -189,8 +189,8 @@ fn the_successor_of_a_frozen_leader_serves_exactly_what_a_worker_waits_for() {
 #[test]
 fn a_node_worker_goes_on_although_a_killed_leader_has_not_read_its_request() {
     let mut cluster = start_with_worker();
-    run_case_with(&mut node_script("jetstream.mjs", "lost_pull", &cluster[0].url()), |wish| {
-        if wish == "freeze" {
+    run_case_with(&mut node_script("jetstream.mjs", "lost_pull", &cluster[0].url()), |options| {
+        if options == "freeze" {
             return cluster.pause(1);
         }
         cluster.kill(1);

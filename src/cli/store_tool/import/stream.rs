@@ -25,7 +25,7 @@ use crate::jetstream::api::config::stream_rules::is_valid_name;
 use crate::jetstream::api::filestore::index::{self, Index};
 use crate::jetstream::api::filestore::records::{Record, checksum, is_stored_subject, key_of};
 use crate::jetstream::api::filestore::sources::Sources;
-use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
+use crate::jetstream::api::headers::{PublishHeaders, RollupHeader};
 use crate::jetstream::api::time::WireTime;
 use crate::storage::log::format::varint::ReadError;
 use crate::wire::headers::header_value;
@@ -241,8 +241,8 @@ impl Stored {
         let rolls_up = self.config.allow_rollup_hdrs && self.config.origins().next().is_none();
         if rolls_up && matches!(self.live, Live::AllBut(..)) {
             self.visit_messages(|_, seq, [subject, headers, _]| match PublishHeaders::parse(headers).rollup() {
-                Ok(Some(RollupWish::Subject)) => tail.roll_up(seq, vec![subject]),
-                Ok(Some(RollupWish::All)) => tail.purge("", seq, 0),
+                Ok(Some(RollupHeader::Subject)) => tail.roll_up(seq, vec![subject]),
+                Ok(Some(RollupHeader::All)) => tail.purge("", seq, 0),
                 Ok(None) | Err(_) => {}
             });
         }

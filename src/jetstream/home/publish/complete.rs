@@ -9,7 +9,7 @@ use super::counters::Counters;
 use super::{Altered, Objection, Publish, WaitingPublish, checks_of, hash};
 use crate::base::subject::{SubjectList, has_wildcard, tokens};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::headers::{PublishHeaders, RollupWish};
+use crate::jetstream::api::headers::{PublishHeaders, RollupHeader};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
 use crate::jetstream::home::{Context, Home, StreamEntry};
 use crate::storage::log::Incarnation;
@@ -204,14 +204,14 @@ fn check_expectations(before: &Checked<'_>, checks: &Checks<'_>, last: u64, step
 fn check_rollup(before: &Checked<'_>, said: &PublishHeaders<'_>, subject: &[u8]) -> Result<(), ApiError> {
     let is_wide = |message: &&Inbound<'_>| message.rollup == Rollup::Subject && has_wildcard(message.subject);
     match said.rollup() {
-        Ok(Some(RollupWish::Subject))
+        Ok(Some(RollupHeader::Subject))
             if has_wildcard(subject) && before.messages.iter().filter(is_wide).count() >= WILDCARD_ROLLUPS_MAX =>
         {
             let text = format!("too many rollups with wildcards in a batch, maximum allowed is {WILDCARD_ROLLUPS_MAX}");
             Err(ApiError::rollup(text))
         }
-        Ok(Some(RollupWish::Subject)) if before.writes(subject) => Err(ApiError::rollup("batch rollup sub invalid")),
-        Ok(Some(RollupWish::All)) if !before.messages.is_empty() => Err(ApiError::rollup("batch rollup all invalid")),
+        Ok(Some(RollupHeader::Subject)) if before.writes(subject) => Err(ApiError::rollup("batch rollup sub invalid")),
+        Ok(Some(RollupHeader::All)) if !before.messages.is_empty() => Err(ApiError::rollup("batch rollup all invalid")),
         _ => Ok(()),
     }
 }

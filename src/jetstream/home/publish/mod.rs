@@ -22,7 +22,7 @@ use crate::base::work::WorkMeter;
 use crate::jetstream::api::answers::publish_failure;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::headers::{self, PublishHeaders, RollupWish, Ttl};
+use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
 use crate::shard::routing::crossing::fast_batch_reply;
 use crate::shard::service::{ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Incarnation, Pending};
@@ -584,8 +584,8 @@ fn checks_of<'a>(said: &PublishHeaders<'a>, subject: &'a [u8]) -> Checks<'a> {
 /// What a message replaces.
 pub(super) fn rollup_of(said: &PublishHeaders<'_>) -> Rollup {
     match said.rollup() {
-        Ok(Some(RollupWish::Subject)) => Rollup::Subject,
-        Ok(Some(RollupWish::All)) => Rollup::Stream,
+        Ok(Some(RollupHeader::Subject)) => Rollup::Subject,
+        Ok(Some(RollupHeader::All)) => Rollup::Stream,
         Ok(None) | Err(_) => Rollup::Nothing,
     }
 }

@@ -27,7 +27,7 @@ static FINDER: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Find
 
 /// What the headers of a message ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Wish<'a> {
+pub(crate) enum TraceOptions<'a> {
     /// A trace to a subject of the sender's choice; `None` if that is not clear.
     To { destination: Option<&'a [u8]>, is_only: bool },
     /// A trace to the subject that the account has for them.
@@ -37,18 +37,19 @@ pub(crate) enum Wish<'a> {
 /// Reads a block of headers of an account that `samples`, or not. `None` for all messages but those that ask for a
 /// trace.
 #[inline]
-pub(crate) fn wish(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
+pub(crate) fn options(headers: &[u8], samples: bool) -> Option<TraceOptions<'_>> {
     (samples || FINDER.find(headers).is_some()).then(|| read(headers, samples))?
 }
 
-/// Whatever has a line with a destination is a wish, also in a malformed block: another server may read that block
+/// Whatever has a line with a destination is a request, also in a malformed block: another server may read that block
 /// differently, and must not find a destination that nobody has checked.
 #[inline(never)]
-fn read(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
+fn read(headers: &[u8], samples: bool) -> Option<TraceOptions<'_>> {
     let destinations = || values(headers, DESTINATION);
     let Some(first) = destinations().next() else {
         let is_sampled = |(name, value): (&[u8], &[u8])| name.eq_ignore_ascii_case(b"traceparent") && is_sampled(value);
-        return (samples && fields(headers).any(is_sampled) && is_well_formed(headers)).then_some(Wish::Sampled);
+        return (samples && fields(headers).any(is_sampled) && is_well_formed(headers))
+            .then_some(TraceOptions::Sampled);
     };
     if destinations().all(|destination| destination == DISABLED) {
         return None;
@@ -56,7 +57,7 @@ fn read(headers: &[u8], samples: bool) -> Option<Wish<'_>> {
     let is_yes = |only: &[u8]| [&b"1"[..], b"true", b"on"].iter().any(|yes| only.eq_ignore_ascii_case(yes));
     let is_only = first != DISABLED && values(headers, ONLY).next().is_some_and(is_yes);
     let is_clear = is_well_formed(headers) && destinations().count() == 1 && values(headers, ORIGIN).next().is_none();
-    Some(Wish::To { destination: is_clear.then_some(first), is_only })
+    Some(TraceOptions::To { destination: is_clear.then_some(first), is_only })
 }
 
 /// Whether all servers find the same fields in a block. In any other, the server before may have overlooked the
@@ -151,8 +152,8 @@ mod tests {
 
     #[test]
     fn what_is_to_be_traced() {
-        let traced = |is_only| Some(Wish::To { destination: Some(b"t.a"), is_only });
-        let unclear = |is_only| Some(Wish::To { destination: None, is_only });
+        let traced = |is_only| Some(TraceOptions::To { destination: Some(b"t.a"), is_only });
+        let unclear = |is_only| Some(TraceOptions::To { destination: None, is_only });
         for (fields, expected) in [
             ("", None),
             ("Nats-Trace-Only: true\r\n", None),
@@ -174,16 +175,16 @@ mod tests {
             ("\r\nNats-Trace-Dest: t.a\r\n", unclear(false)),
             ("Nats-Trace-Dest: t.a\nA: b\r\n", unclear(false)),
             ("Nats-Trace-Dest:\x0ct.a\r\n", unclear(false)),
-            ("TraceParent: 00-1-2-01\r\nNats-Trace-Only: true\r\n", Some(Wish::Sampled)),
+            ("TraceParent: 00-1-2-01\r\nNats-Trace-Only: true\r\n", Some(TraceOptions::Sampled)),
             ("traceparent: 00-1-2-02\r\n", None),
             ("traceparent: 00-1-01\r\n", None),
             ("traceparent: 00-1-2-01\r\nNats-Trace-Dest: t.a\r\n", traced(false)),
             ("traceparent: 00-1-2-01\r\nNats-Trace-Dest: trace disabled\r\n", None),
         ] {
-            assert_eq!(wish(format!("NATS/1.0\r\n{fields}\r\n").as_bytes(), true), expected, "{fields:?}");
+            assert_eq!(options(format!("NATS/1.0\r\n{fields}\r\n").as_bytes(), true), expected, "{fields:?}");
         }
-        assert_eq!(wish(b"NATS/1.0\r\ntraceparent: 00-1-2-01\r\n\r\n", false), None);
-        assert_eq!(wish(b"A: b\r\nNATS/1.0\r\nNats-Trace-Dest: a\r\n\r\n", false), unclear(false));
+        assert_eq!(options(b"NATS/1.0\r\ntraceparent: 00-1-2-01\r\n\r\n", false), None);
+        assert_eq!(options(b"A: b\r\nNATS/1.0\r\nNats-Trace-Dest: a\r\n\r\n", false), unclear(false));
     }
 
     #[test]

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use self::event::{Egress, Ingress, Party, Record, Trace, text};
-use self::headers::{DESTINATION, HOP, ONLY, Wish};
+use self::headers::{DESTINATION, HOP, ONLY, TraceOptions};
 use super::crossing::{ANSWER_PREFIX, Owned};
 use super::deliver::{Publisher, Spread};
 use crate::auth::AccountNo;
@@ -132,7 +132,7 @@ impl Tracer {
     /// traces has stored it. It may have come from another account, and the next server would believe it.
     #[inline]
     pub(crate) fn drop_unchecked(&self, message: &Message<'_>) -> Option<Owned> {
-        headers::wish(&message.body()[..message.header_bytes], false).filter(|_| !self.is_on())?;
+        headers::options(&message.body()[..message.header_bytes], false).filter(|_| !self.is_on())?;
         let (body, header_bytes) = headers::without_destination(message.body(), message.header_bytes);
         Some(Owned::with_body(body, header_bytes, message.reply()))
     }
@@ -239,20 +239,20 @@ impl Local {
 impl Shard {
     /// What a block of headers asks for in an account.
     #[inline]
-    pub(crate) fn trace_wish<'a>(&self, account: AccountNo, headers: &'a [u8]) -> Option<Wish<'a>> {
-        headers::wish(headers, self.accounts[account].samples)
+    pub(crate) fn trace_options<'a>(&self, account: AccountNo, headers: &'a [u8]) -> Option<TraceOptions<'a>> {
+        headers::options(headers, self.accounts[account].samples)
     }
 
-    /// Decides about a message with a `wish` that a client or another server has sent. `body` has `header_bytes`.
+    /// Decides about a message with a `options` that a client or another server has sent. `body` has `header_bytes`.
     #[cold]
     pub(crate) fn begin_trace(
         &mut self,
         sender: (ConnSlot, AccountNo),
-        wish: Wish<'_>,
+        options: TraceOptions<'_>,
         subject: &[u8],
         (body, header_bytes): (&[u8], usize),
     ) -> Verdict {
-        self.begin_trace_of_size(sender, wish, subject, (body, header_bytes), body.len() - 2)
+        self.begin_trace_of_size(sender, options, subject, (body, header_bytes), body.len() - 2)
     }
 
     /// Publishes the event of a client's message whose `size` is above `max_payload`, if the part of the `command` that has come
@@ -261,9 +261,10 @@ impl Shard {
     pub(crate) fn trace_oversized<I: Io>(&mut self, io: &mut I, slot: ConnSlot, command: &[u8], size: usize) {
         let account = self.local.conns[slot].account;
         let Some((subject, block)) = head_of_oversized(command) else { return };
-        let Some(wish) = self.trace_wish(account, block) else { return };
+        let Some(options) = self.trace_options(account, block) else { return };
         let body = [block, b"\r\n"].concat();
-        if let Verdict::Traced = self.begin_trace_of_size((slot, account), wish, subject, (&body, block.len()), size) {
+        if let Verdict::Traced = self.begin_trace_of_size((slot, account), options, subject, (&body, block.len()), size)
+        {
             self.local.tracer.note_violation(&TOO_LARGE);
             self.end_trace(io);
         }
@@ -272,7 +273,7 @@ impl Shard {
     fn begin_trace_of_size(
         &mut self,
         (slot, account): (ConnSlot, AccountNo),
-        wish: Wish<'_>,
+        options: TraceOptions<'_>,
         subject: &[u8],
         (body, header_bytes): (&[u8], usize),
         size: usize,
@@ -282,11 +283,11 @@ impl Shard {
         let max_payload = self.config.max_payload.min(facts.limits.max_payload.unwrap_or(usize::MAX));
         let link = self.local.conns[slot].neighbour.as_ref();
         let is_client = link.is_none();
-        let (destination, is_only) = match wish {
+        let (destination, is_only) = match options {
             // A server that cannot trace has checked no destination, and leaves it on what crosses accounts.
-            Wish::To { .. } if link.is_some_and(|link| !link.card.settings.traces) => (None, false),
-            Wish::To { destination, is_only } => (destination, is_only),
-            Wish::Sampled => {
+            TraceOptions::To { .. } if link.is_some_and(|link| !link.card.settings.traces) => (None, false),
+            TraceOptions::To { destination, is_only } => (destination, is_only),
+            TraceOptions::Sampled => {
                 let settings = facts.crossings.as_ref().and_then(|crossings| crossings.trace.as_ref());
                 // The first server draws for all.
                 let drawn = settings.filter(|settings| !is_client || self.rng.u8(..100) < settings.sampling);
@@ -297,7 +298,7 @@ impl Shard {
             destination.filter(|to| to.len() <= self.config.max_control_line && subject::is_valid_literal(to));
         let Some(destination) = destination.filter(|to| self.may_trace_to(slot, account, to)) else {
             // A client that has chosen a subject which it may not publish to is told, as if it had published there.
-            if let Some(denied) = destination.filter(|_| is_client && wish != Wish::Sampled) {
+            if let Some(denied) = destination.filter(|_| is_client && options != TraceOptions::Sampled) {
                 self.violation(slot, &Violation::Publish(denied));
                 return Verdict::Dropped;
             }

@@ -126,7 +126,7 @@ fn a_log_makes_no_spare_files_of_what_another_has_claimed() {
     busy.set_free_space(free);
     fill(&mut busy);
     for _ in 0..20 {
-        // Each refusal makes it wish for another file.
+        // Each refusal makes it ask for another file.
         fill(&mut other);
         let mut requests = Vec::new();
         other.end_turn(&clock, &mut requests);

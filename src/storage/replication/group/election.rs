@@ -28,7 +28,7 @@ const DOUBLINGS_MAX: u32 = 4;
 pub(super) struct Following {
     /// When the leader's replica has last spoken, or this one was woken.
     heard: Tick,
-    /// The number of the leader's wish to sleep; 0 while awake.
+    /// The number of the leader's request to sleep; 0 while awake.
     sleep: u64,
     /// The commit index in the last heartbeat of the present leader.
     pub(super) leader_commit: Option<u64>,

@@ -37,7 +37,7 @@ pub(super) struct Leading {
     heartbeat_at: Option<Tick>,
     /// The commit index at the last heartbeats, the latest first.
     earlier_commits: [u64; DISTANT_HEARTBEATS],
-    /// The number of the latest wish to sleep, and whether it still stands.
+    /// The number of the latest request to sleep, and whether it still stands.
     sleep: u64,
     wants_sleep: bool,
     is_asleep: bool,
@@ -61,7 +61,7 @@ pub(super) struct Follower {
     pub(super) id: ServerId,
     /// The first heartbeat that it has not answered.
     unanswered_since: Option<Tick>,
-    /// The latest wish to sleep that it has answered.
+    /// The latest request to sleep that it has answered.
     sleep: u64,
     pub(super) transfer: Option<Box<Sending>>,
     /// The [removals](Group::removals) that the last transfer began with, unless that has succeeded.

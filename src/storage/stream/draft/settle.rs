@@ -220,7 +220,7 @@ impl Decider<'_> {
             return Settled::Again;
         }
         if self.draft.queue.len() > 0 && self.draft.latest.is_none() {
-            // That is applied at once, and the stream must not change between the wish for a block and its details.
+            // That is applied at once, and the stream must not change between the request for a block and its details.
             return Settled::AfterCommit;
         }
         if self.draft.owed.is_empty() {

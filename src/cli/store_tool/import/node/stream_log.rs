@@ -15,7 +15,7 @@ use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::Time;
 use crate::cli::store_tool::import::tail::{Message, Tail};
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::headers::{PublishHeaders, RollupWish, without_field};
+use crate::jetstream::api::headers::{PublishHeaders, RollupHeader, without_field};
 use crate::storage::log::format::varint::{ReadError, Reader};
 use crate::wire::s2;
 
@@ -224,9 +224,9 @@ impl<'a> StreamLog<'a> {
 
     /// The subjects whose earlier messages a message removes.
     fn rolled_up<'b>(&self, said: &PublishHeaders<'b>, subject: &'b [u8]) -> Vec<&'b [u8]> {
-        let own = said.rollup().ok().flatten().map(|wish| match wish {
-            RollupWish::Subject => subject,
-            RollupWish::All => &[],
+        let own = said.rollup().ok().flatten().map(|options| match options {
+            RollupHeader::Subject => subject,
+            RollupHeader::All => &[],
         });
         let schedule = said.scheduler.filter(|_| said.schedule_next == Some(b"purge"));
         own.into_iter().chain(schedule).filter(|_| self.config.allow_rollup_hdrs).collect()
