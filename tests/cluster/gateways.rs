@@ -36,10 +36,10 @@ fn with_two_clusters(test: impl Fn([Site; 2], [Site; 2]) + Sync) {
 #[test]
 fn messages_requests_and_queue_groups_cross_two_clusters() {
     with_two_clusters(|east, west| {
-        for (home, abroad) in [(&east, &west), (&west, &east)] {
+        for (home, remote) in [(&east, &west), (&west, &east)] {
             for (here, there) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
                 let [mut sender, mut near, mut far] =
-                    [&home[here], &home[1 - here], &abroad[there]].map(|site| site.server.client());
+                    [&home[here], &home[1 - here], &remote[there]].map(|site| site.server.client());
                 let subject = format!("s.{}", fastrand::u64(..));
                 ask_with_new_inboxes(&mut sender, &mut far, &format!("{subject}.ask"));
 

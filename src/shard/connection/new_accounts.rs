@@ -129,7 +129,7 @@ impl Shard {
     /// The routes and gateways that want a subject, and may lead to Leat's JetStream.
     fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> Vec<Arc<Card>> {
         let destinations = self.accounts[account].destinations(subject);
-        let cards = destinations.abroad.iter().flat_map(|abroad| &abroad.plain).map(|holder| &holder.card);
+        let cards = destinations.remote.iter().flat_map(|remote| &remote.plain).map(|holder| &holder.card);
         let may_have_streams = |card: &&Arc<Card>| match &card.settings.role {
             Role::Route(route) => route.has_streams,
             Role::OutboundGateway { has_purposes, .. } => *has_purposes,

@@ -73,7 +73,7 @@ pub(crate) struct MessageFlags {
     /// It answers a request that was passed on to another account, and that the receiving shard remembers.
     pub(crate) answer: bool,
     /// It is for other servers: in place of queue groups it has an itinerary (`neighbours/delivery.rs`).
-    pub(crate) abroad: bool,
+    pub(crate) remote: bool,
     /// Where it has been.
     pub(crate) trail: Trail,
 }
@@ -151,7 +151,7 @@ impl MessageFlags {
             plain: bits & PLAIN != 0,
             no_takers: if bits & WANTS_503 != 0 { NoTakersReply::FromOne } else { NoTakersReply::Unwanted },
             answer: bits & ANSWER != 0,
-            abroad: bits & ABROAD != 0,
+            remote: bits & REMOTE != 0,
             trail: Trail::default(),
         }
     }
@@ -214,7 +214,7 @@ const ANSWER: u8 = 8;
 const PASSED_ON: u8 = 16;
 const HAS_SHARE: u8 = 32;
 const ADDRESSED: u8 = 64;
-const ABROAD: u8 = 128;
+const REMOTE: u8 = 128;
 const TRAIL_BYTES: usize = 9;
 const SHARE_BYTES: usize = 12;
 /// Most shards in a row whose members have left while a message was on its way to them.
@@ -320,7 +320,7 @@ impl Batch {
         bits |= if flags.no_takers == NoTakersReply::FromOne { WANTS_503 } else { 0 };
         bits |= if share.is_some() { HAS_SHARE } else { 0 };
         bits |= if flags.answer { ANSWER } else { 0 };
-        bits |= if flags.abroad { ABROAD } else { 0 };
+        bits |= if flags.remote { REMOTE } else { 0 };
         let was_passed_on = flags.trail != Trail::default();
         bits |= if was_passed_on { PASSED_ON } else { 0 };
         let is_addressed = !message.to.is_empty();

@@ -14,7 +14,7 @@ use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
-use crate::shard::routing::account::abroad::Abroad;
+use crate::shard::routing::account::remote::RemoteInterest;
 use crate::shard::routing::deliver::{Publisher, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
@@ -44,16 +44,16 @@ impl Shard {
     /// Sends a message to the neighbours that want it and may have it, and to those that were `chosen` for queue
     /// groups. `false` if there are none. The caller commits batches that have grown large.
     #[inline]
-    pub(crate) fn publish_abroad(
+    pub(crate) fn publish_remote(
         &mut self,
-        abroad: &Abroad,
+        remote: &RemoteInterest,
         chosen: &[Recipient<'_>],
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> bool {
-        let reached = abroad.plain.iter().filter(|holder| passage.may_reach(holder));
+        let reached = remote.plain.iter().filter(|holder| passage.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.card, None));
         if chosen.is_empty() {
             return self.send_to_neighbours(account, publisher, message, passage, plain);
@@ -68,13 +68,13 @@ impl Shard {
     #[inline]
     pub(crate) fn send_back(
         &mut self,
-        abroad: &Abroad,
+        remote: &RemoteInterest,
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> bool {
-        let way = abroad.way_back.as_ref().filter(|_| passage.id == 0 && !passage.is_imported);
+        let way = remote.way_back.as_ref().filter(|_| passage.id == 0 && !passage.is_imported);
         let Some((card, Stake::Answer { prefix })) = way.map(|way| (&*way.card, &way.stake)) else { return false };
         let subject = [prefix, message.destination()].concat();
         self.send_to_neighbours(account, publisher, &message.redirected(&subject), passage, [(card, None)].into_iter())
@@ -124,7 +124,7 @@ impl Shard {
             queues.clear();
         }
         for (pos, names) in &itineraries {
-            let flags = MessageFlags { abroad: true, ..MessageFlags::default() };
+            let flags = MessageFlags { remote: true, ..MessageFlags::default() };
             self.feed(publisher, (*pos).into());
             self.siblings.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
         }

@@ -299,8 +299,8 @@ impl Shard {
         } else if is_for_cluster {
             let own = Passage { from: Side::Own, queues: None, ..*passage };
             self.publish_from(io, account, publisher, &message.redirected(subject), &own);
-        } else if let Some(abroad) = &self.accounts[account].destinations(message.destination()).abroad {
-            let hubs = abroad.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
+        } else if let Some(remote) = &self.accounts[account].destinations(message.destination()).remote {
+            let hubs = remote.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
             self.send_to_neighbours(account, publisher, message, passage, hubs.map(|holder| (&*holder.card, None)));
         }
         self.commit_large(io, self.siblings.all());

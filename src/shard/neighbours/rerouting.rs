@@ -73,9 +73,9 @@ impl Shard {
         message: &Message<'_>,
         &Passage { origin, reply_prefix, .. }: &Passage<'_>,
     ) -> bool {
-        let Some(abroad) = &destinations.abroad else { return false };
-        let group = abroad.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
-        let chosen = group.and_then(|group| group.choose_heir(&abroad.plain, origin, &mut self.rng));
+        let Some(remote) = &destinations.remote else { return false };
+        let group = remote.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
+        let chosen = group.and_then(|group| group.choose_heir(&remote.plain, origin, &mut self.rng));
         self.tell_neighbours();
         let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
         self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
@@ -92,7 +92,7 @@ impl Shard {
         message: &Message<'_>,
         passage: &Passage<'_>,
     ) -> bool {
-        let Some(group) = destinations.abroad.as_ref().and_then(|abroad| abroad.group(name)) else { return false };
+        let Some(group) = destinations.remote.as_ref().and_then(|remote| remote.group(name)) else { return false };
         let Passage { origin, reply_prefix, .. } = *passage;
         let onward = Passage { origin, reply_prefix, is_for_groups_only: true, ..Passage::OWN };
         let chosen = group.choose(passage, &mut self.rng);

@@ -17,7 +17,7 @@ use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
 use crate::shard::Shard;
 use crate::shard::connection::new_accounts::MENTION;
-use crate::shard::routing::account::abroad::{JournalEntry, Journalled};
+use crate::shard::routing::account::remote::{JournalEntry, Journalled};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;

@@ -4,9 +4,9 @@
 //! whole [`Destinations`]. Those are memoised per literal subject. A SUB or UNSUB of a literal subject touches only
 //! that subject's entry; one with wildcards moves the account's generation on, which voids all entries lazily.
 
-pub(crate) mod abroad;
 mod filtered_members;
 mod interest_index;
+pub(crate) mod remote;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -30,9 +30,9 @@ use crate::shard::service::Joined;
 use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
 use crate::shard::neighbours::card::{Holder, Passage, Stake};
-use abroad::{Abroad, JournalEntry, Journalled};
 use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
+use remote::{JournalEntry, Journalled, RemoteInterest};
 
 /// A receiver of the messages of a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -56,7 +56,7 @@ pub(crate) struct Destinations {
     /// One entry per queue group name.
     pub(crate) queues: SmallVec<[QueueMembers; 1]>,
     /// Other servers; `None` if nobody there wants it.
-    pub(crate) abroad: Option<Box<Abroad>>,
+    pub(crate) remote: Option<Box<RemoteInterest>>,
     /// The rules that allowed a publish here last: the next one under the same rules needs no other look-up.
     permitted: Cell<Option<PermissionsId>>,
 }
@@ -70,18 +70,18 @@ impl Destinations {
 
     /// Whether nobody wants messages of the subject.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.is_wanted_here() && self.abroad.is_none()
+        !self.is_wanted_here() && self.remote.is_none()
     }
 
     /// Whether anybody wants them beside some plain subscriptions of this shard.
     pub(crate) fn is_wanted_beside(&self, these: &[SubSlot]) -> bool {
-        let is_wanted_elsewhere = !self.siblings.is_empty() || self.abroad.is_some();
+        let is_wanted_elsewhere = !self.siblings.is_empty() || self.remote.is_some();
         is_wanted_elsewhere || !self.queues.is_empty() || self.plain.iter().any(|slot| !these.contains(slot))
     }
 
     /// Whether other servers want them, and nobody on this one does.
-    pub(crate) fn is_only_abroad(&self) -> bool {
-        !self.is_wanted_here() && self.abroad.is_some()
+    pub(crate) fn is_only_remote(&self) -> bool {
+        !self.is_wanted_here() && self.remote.is_some()
     }
 
     pub(crate) fn is_wanted_here(&self) -> bool {
@@ -90,8 +90,11 @@ impl Destinations {
 
     /// The same with nobody but its queue groups.
     pub(crate) fn groups_only(&self) -> Self {
-        let abroad = self.abroad.as_ref().map(|abroad| Abroad { groups: abroad.groups.clone(), ..Abroad::default() });
-        Self { queues: self.queues.clone(), abroad: abroad.map(Box::new), ..Self::default() }
+        let remote = self
+            .remote
+            .as_ref()
+            .map(|remote| RemoteInterest { groups: remote.groups.clone(), ..RemoteInterest::default() });
+        Self { queues: self.queues.clone(), remote: remote.map(Box::new), ..Self::default() }
     }
 
     /// The members of a group on this server, if it has any.
@@ -312,14 +315,14 @@ impl Account {
         let groups = self.matches.queues.iter().filter(|queue| group.is_empty() || *queue.name == *group);
         let is_here = |target: &Target| !matches!(target, Target::Neighbour { .. });
         if plain.chain(groups.flat_map(|queue| &queue.members)).any(is_here)
-            || self.matches_abroad(subject).is_some_and(|abroad| abroad.wants(group, passage))
+            || self.remote_matches(subject).is_some_and(|remote| remote.wants(group, passage))
         {
             return true;
         }
         // A cluster in optimistic mode does not report plain subscriptions.
         let is_assumed = |holder: &Arc<Holder>| matches!(holder.stake, Stake::Assumed) && passage.may_reach(holder);
         group.is_empty()
-            && self.destinations(subject).abroad.as_ref().is_some_and(|abroad| abroad.plain.iter().any(is_assumed))
+            && self.destinations(subject).remote.as_ref().is_some_and(|remote| remote.plain.iter().any(is_assumed))
     }
 
     /// Where a message on `subject` goes.
@@ -397,7 +400,7 @@ impl Account {
         self.index.matches(subject, &mut self.matches);
         let mut destinations = Destinations {
             generation: self.generation,
-            abroad: self.matches_abroad(subject),
+            remote: self.remote_matches(subject),
             ..Destinations::default()
         };
         for target in &self.matches.plain {

@@ -53,7 +53,7 @@ impl Shard {
         let number = self.local.conns[slot].account;
         let account = &self.accounts[number];
         let known = account.last_destinations(burst.subject()).filter(|it| !account.crosses && it.is_open_to(rules));
-        let Some(destinations) = known.filter(|it| it.queues.is_empty() && it.abroad.is_none()).cloned() else {
+        let Some(destinations) = known.filter(|it| it.queues.is_empty() && it.remote.is_none()).cloned() else {
             return false;
         };
         let publisher = self.publisher(slot);

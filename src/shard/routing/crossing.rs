@@ -366,7 +366,7 @@ struct Leg {
 #[derive(Default)]
 struct Groups<'a> {
     here: SmallVec<[&'a [u8]; 2]>,
-    abroad: SmallVec<[Recipient<'a>; 2]>,
+    remote: SmallVec<[Recipient<'a>; 2]>,
     /// Those without members on this server, or where the message may go from here.
     deserted: Vec<&'a [u8]>,
 }
@@ -482,8 +482,8 @@ impl Shard {
         let mut spread = Spread::default();
         for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
             let (message, passage) = (message.redirected(&leg.subject), Passage { is_imported: n > 0, ..*passage });
-            if let Some(abroad) = &leg.destinations.abroad
-                && self.send_back(abroad, leg.account, publisher, &message, &passage)
+            if let Some(remote) = &leg.destinations.remote
+                && self.send_back(remote, leg.account, publisher, &message, &passage)
             {
                 return Spread { taken: 1, sent: 0 };
             }
@@ -509,8 +509,8 @@ impl Shard {
         status: Status,
     ) -> Spread {
         let mut taken = 0;
-        if let Some(abroad) = &destinations.abroad {
-            taken += usize::from(self.publish_abroad(abroad, &groups.abroad, *account, publisher, message, passage));
+        if let Some(remote) = &destinations.remote {
+            taken += usize::from(self.publish_remote(remote, &groups.remote, *account, publisher, message, passage));
             for name in &groups.deserted {
                 self.pass_on((*account, destinations), name, publisher, message, passage);
             }
@@ -538,8 +538,8 @@ impl Shard {
     ) -> SmallVec<[Groups<'a>; 2]> {
         let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
         let here = legs.iter().flat_map(|leg| &leg.destinations.queues).map(|queue| &*queue.name);
-        let abroad = legs.iter().flat_map(|leg| &leg.destinations.abroad).flat_map(|abroad| &abroad.groups);
-        let mut names: SmallVec<[&[u8]; 4]> = here.chain(abroad.map(|group| &*group.name)).collect();
+        let remote = legs.iter().flat_map(|leg| &leg.destinations.remote).flat_map(|remote| &remote.groups);
+        let mut names: SmallVec<[&[u8]; 4]> = here.chain(remote.map(|group| &*group.name)).collect();
         names.sort_unstable();
         names.dedup();
         for name in names.into_iter().filter(|name| passage.is_for(name)) {
@@ -550,19 +550,19 @@ impl Shard {
                 Some((n, queue.local.len() as u32 + queue.sibling_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
-            let rivals = legs[0].destinations.abroad.as_ref().and_then(|abroad| abroad.group(name));
+            let rivals = legs[0].destinations.remote.as_ref().and_then(|remote| remote.group(name));
             let rivals = rivals.map_or(0, |group| self.rivals(group, publisher, message, passage));
             let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
             if let Some(n) = pick(members, self.rng.u64(..all.max(1))) {
                 assigned[n].here.push(name);
                 continue;
             }
-            let abroad = legs.iter().enumerate().find_map(|(n, leg)| {
+            let remote = legs.iter().enumerate().find_map(|(n, leg)| {
                 let passage = Passage { is_imported: n > 0, ..*passage };
-                Some((n, leg.destinations.abroad.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
+                Some((n, leg.destinations.remote.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
             });
-            if let Some((n, recipient)) = abroad {
-                assigned[n].abroad.push(recipient);
+            if let Some((n, recipient)) = remote {
+                assigned[n].remote.push(recipient);
             } else if passage.queues.is_some()
                 && legs.iter().all(|leg| {
                     leg.destinations.queue(name).is_none() && !self.accounts[leg.account].withholds(&leg.subject, name)
@@ -710,7 +710,7 @@ impl Shard {
     ) -> Option<ServiceCrossing> {
         let service = self.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
         let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
-            self.accounts[service.to].destinations(subject).abroad.is_some()
+            self.accounts[service.to].destinations(subject).remote.is_some()
         } else {
             // The other end of a leafnode connection has a system account of its own.
             let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::account::abroad::{Abroad, GroupAbroad};
+use super::account::remote::{RemoteGroup, RemoteInterest};
 use super::account::{Destinations, QueueMembers};
 use crate::auth::{AccountNo, PermissionsId};
 use crate::base::subject::is_same;
@@ -192,10 +192,15 @@ impl Shard {
             block = Bytes::copy_from_slice(message.body());
             message.tail = Tail::Shared { arguments, body: &block };
         }
-        match &destinations.abroad {
-            Some(abroad) => {
-                self.publish_along_abroad(io, (account, destinations, abroad), publisher, &message, passage, wants_503)
-            }
+        match &destinations.remote {
+            Some(remote) => self.publish_here_and_remote(
+                io,
+                (account, destinations, remote),
+                publisher,
+                &message,
+                passage,
+                wants_503,
+            ),
             None => self.publish_here(
                 io,
                 (account, destinations),
@@ -243,21 +248,21 @@ impl Shard {
 
     /// [`Shard::publish_along`] where other servers want the subject too.
     #[inline(never)]
-    fn publish_along_abroad<I: Io>(
+    fn publish_here_and_remote<I: Io>(
         &mut self,
         io: &mut I,
-        (account, destinations, abroad): (AccountNo, &Destinations, &Abroad),
+        (account, destinations, remote): (AccountNo, &Destinations, &RemoteInterest),
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,
         wants_503: bool,
     ) -> Spread {
-        if self.send_back(abroad, account, publisher, message, passage) {
+        if self.send_back(remote, account, publisher, message, passage) {
             return Spread { taken: 1, sent: 0 };
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
         let mut left_here: Option<SmallVec<[&[u8]; 4]>> = None;
-        for group in abroad.groups.iter().filter(|group| passage.is_for(&group.name)) {
+        for group in remote.groups.iter().filter(|group| passage.is_for(&group.name)) {
             let here = destinations.queue(&group.name);
             let takers = here.filter(|queue| self.local.may_take(queue, message, publisher));
             if let Some(queue) = takers {
@@ -281,7 +286,7 @@ impl Shard {
                 self.pass_on_refused((account, destinations), &group.name, publisher, message, passage);
             }
         }
-        let is_taken = self.publish_abroad(abroad, &chosen, account, publisher, message, passage);
+        let is_taken = self.publish_remote(remote, &chosen, account, publisher, message, passage);
         let (queues, wants_503) = (left_here.as_deref().or(passage.queues), wants_503 && !is_taken);
         let mut spread =
             self.publish_here(io, (account, destinations), publisher, message, (queues, passage), wants_503);
@@ -293,7 +298,7 @@ impl Shard {
     /// How many members of a queue group on other servers have the same chance of a message as each one here.
     pub(crate) fn rivals(
         &self,
-        group: &GroupAbroad,
+        group: &RemoteGroup,
         publisher: &Publisher,
         message: &Message<'_>,
         passage: &Passage<'_>,

@@ -69,7 +69,7 @@ impl Shard {
     ) {
         let here = (origin.shard == self.siblings.shard()).then_some(origin.conn);
         let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.echoes(slot, origin.cid)) };
-        if flags.abroad {
+        if flags.remote {
             return self.follow_itinerary(account, &publisher, queues, message);
         }
         if flags.answer {

@@ -503,8 +503,8 @@ impl Shard {
     ) {
         // Another account or another server may have what this service has not.
         let is_imported = imports_service(&self.config.access, account, subject);
-        if reply.is_empty() || is_imported || self.accounts[account].destinations(subject).abroad.is_some() {
-        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account].destinations(reply).is_only_abroad() {
+        if reply.is_empty() || is_imported || self.accounts[account].destinations(subject).remote.is_some() {
+        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account].destinations(reply).is_only_remote() {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
@@ -531,7 +531,7 @@ impl Shard {
         let of_account = &mut self.accounts[account];
         let destinations = of_account.destinations(message.destination());
         let is_only_here =
-            !of_account.crosses && destinations.abroad.as_ref().is_none_or(|abroad| abroad.group(group).is_none());
+            !of_account.crosses && destinations.remote.as_ref().is_none_or(|remote| remote.group(group).is_none());
         let Some(queue) = destinations.queue(group).filter(|_| is_only_here) else {
             let passage = Passage { queues: Some(&[group]), is_for_groups_only: true, ..Passage::OWN };
             return self.publish_for(io, account, &publisher, message, &passage);

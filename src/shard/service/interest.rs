@@ -29,7 +29,7 @@ impl Listeners<'_> {
         let destinations = self.accounts[account].destinations(subject);
         let is_here =
             if group.is_empty() { destinations.is_wanted_here() } else { destinations.queue(group).is_some() };
-        is_here || destinations.abroad.as_ref().is_some_and(|abroad| abroad.wants(group, passage))
+        is_here || destinations.remote.as_ref().is_some_and(|remote| remote.wants(group, passage))
     }
 
     fn has_literal(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {

@@ -16,23 +16,23 @@ use crate::shard::slots::SubSlot;
 
 /// Other servers that want the messages of a subject.
 #[derive(Debug, Default)]
-pub(crate) struct Abroad {
+pub(crate) struct RemoteInterest {
     /// Where somebody has subscribed without queue group. Those of one connection stand side by side.
     pub(crate) plain: SmallVec<[Arc<Holder>; 2]>,
-    pub(crate) groups: Vec<GroupAbroad>,
+    pub(crate) groups: Vec<RemoteGroup>,
     /// The subject is one for answers to another cluster.
     pub(crate) way_back: Option<Arc<Holder>>,
 }
 
 /// A queue group with members on other servers.
 #[derive(Clone, Debug)]
-pub(crate) struct GroupAbroad {
+pub(crate) struct RemoteGroup {
     pub(crate) name: Arc<[u8]>,
     /// Each with its number of members.
     holders: SmallVec<[(Arc<Holder>, u32); 2]>,
 }
 
-impl Abroad {
+impl RemoteInterest {
     /// Whether a message reaches a member of a queue group there, or anybody if the name is empty.
     pub(crate) fn wants(&self, name: &[u8], passage: &Passage<'_>) -> bool {
         let plain = self.plain.iter().chain(&self.way_back).filter(|_| name.is_empty());
@@ -42,12 +42,12 @@ impl Abroad {
             .any(|holder| passage.may_reach(holder))
     }
 
-    pub(crate) fn group(&self, name: &[u8]) -> Option<&GroupAbroad> {
+    pub(crate) fn group(&self, name: &[u8]) -> Option<&RemoteGroup> {
         self.groups.iter().find(|group| *group.name == *name)
     }
 }
 
-impl GroupAbroad {
+impl RemoteGroup {
     /// Chooses among the nearest members that a message may reach, with equal chances for each.
     pub(crate) fn choose(&self, passage: &Passage<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
         self.choose_among(|holder| passage.may_reach(holder), rng)
@@ -190,7 +190,7 @@ impl Account {
     }
 
     /// The other servers among the matches of `subject`, as far as it may go to them.
-    pub(super) fn matches_abroad(&self, subject: &[u8]) -> Option<Box<Abroad>> {
+    pub(super) fn remote_matches(&self, subject: &[u8]) -> Option<Box<RemoteInterest>> {
         if self.holders.is_empty() {
             return None;
         }
@@ -199,22 +199,22 @@ impl Account {
             let holder = &self.holders[holder].0;
             holder.card.exports.lets_message(without_prefix(subject), queue).then(|| (holder.clone(), *weight))
         };
-        let mut abroad = Abroad::default();
+        let mut remote = RemoteInterest::default();
         for (holder, _) in self.matches.plain.iter().filter_map(|target| allowed(target, None)) {
             match holder.stake {
-                Stake::Answer { .. } => abroad.way_back = Some(holder),
-                Stake::Interest { .. } | Stake::Assumed => abroad.plain.push(holder),
+                Stake::Answer { .. } => remote.way_back = Some(holder),
+                Stake::Interest { .. } | Stake::Assumed => remote.plain.push(holder),
             }
         }
-        abroad.plain.sort_unstable_by_key(|holder| (holder.card.address, holder.number));
-        abroad.plain.dedup_by_key(|holder| holder.number);
+        remote.plain.sort_unstable_by_key(|holder| (holder.card.address, holder.number));
+        remote.plain.dedup_by_key(|holder| holder.number);
         for group in &self.matches.queues {
             let holders: SmallVec<_> =
                 group.members.iter().filter_map(|target| allowed(target, Some(&group.name))).collect();
             if !holders.is_empty() {
-                abroad.groups.push(GroupAbroad { name: group.name.clone(), holders });
+                remote.groups.push(RemoteGroup { name: group.name.clone(), holders });
             }
         }
-        (!abroad.plain.is_empty() || !abroad.groups.is_empty() || abroad.way_back.is_some()).then(|| Box::new(abroad))
+        (!remote.plain.is_empty() || !remote.groups.is_empty() || remote.way_back.is_some()).then(|| Box::new(remote))
     }
 }
