@@ -119,7 +119,6 @@
 //! | in doubt | of a replica: it may have forgotten votes or entries |
 //! | superseded, set aside | of a replica: its group has another history; it is kept and not served |
 //! | card | the descriptor of a neighbour that all shards share |
-//! | passage | the origin of a message |
 //! | hearing, telling | interest received from and sent to another server |
 //! | door | the login rules of a listener |
 

@@ -170,7 +170,7 @@ impl Holder {
 
 /// The way that a message has come, which decides where it may go.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Passage<'a> {
+pub(crate) struct Provenance<'a> {
     pub(crate) from: Side,
     /// Id of the connection to the server that has sent it; 0 if none has.
     pub(crate) id: u64,
@@ -190,9 +190,9 @@ pub(crate) struct Passage<'a> {
     pub(crate) is_routed_by_nats_server: bool,
 }
 
-impl Passage<'_> {
+impl Provenance<'_> {
     /// Of a message that was published here.
-    pub(crate) const OWN: Passage<'static> = Passage {
+    pub(crate) const OWN: Provenance<'static> = Provenance {
         from: Side::Own,
         id: 0,
         origin: b"",

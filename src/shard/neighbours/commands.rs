@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::card::{Card, Passage, Side};
+use super::card::{Card, Provenance, Side};
 use super::delivery::GROUPS_ONLY;
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
@@ -63,13 +63,13 @@ impl Shard {
         if card.side == Side::Spoke && self.may_be_paused(account) {
             return 0;
         }
-        let passage = passage_from(&card);
+        let provenance = provenance_of(&card);
         let mut at = 0;
         while let Some((canonical, used)) = parse_canonical(&bytes[at..], &beginning, dialect)
             && !may_be_reserved(canonical.reply())
         {
             at += used;
-            self.publish_of_neighbour(io, slot, account, &Message::from(&canonical), &passage);
+            self.publish_of_neighbour(io, slot, account, &Message::from(&canonical), &provenance);
             self.flush_if_large(io);
         }
         at
@@ -170,15 +170,15 @@ impl Shard {
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
         self.neighbours.pulls.count(card.address.id(), account, &message);
         let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
-        let mut passage =
-            Passage { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..passage_from(&card) };
+        let mut provenance =
+            Provenance { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..provenance_of(&card) };
         if !routed.origin.is_empty() {
-            passage.origin = routed.origin;
+            provenance.origin = routed.origin;
         }
         if message.header_bytes == 0 {
-            self.publish_of_neighbour(io, slot, account, &message, &passage);
+            self.publish_of_neighbour(io, slot, account, &message, &provenance);
         } else {
-            self.publish_with_headers(io, slot, account, &message, &passage);
+            self.publish_with_headers(io, slot, account, &message, &provenance);
         }
         self.rebuilt = rebuilt;
     }
@@ -190,7 +190,7 @@ impl Shard {
         slot: ConnSlot,
         account: AccountNo,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) {
         self.shared.arrivals.note(account, message.reply(), self.now);
         // What a consumer delivers is not traced, and not marked: a mirror would skip it if it grew over its limit.
@@ -199,7 +199,7 @@ impl Shard {
         let options = options.filter(|options| !is_delivery || *options != TraceOptions::Sampled);
         // What a server sends itself has the headers of a stored message.
         let Some(options) = options.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
-            return self.publish_of_neighbour(io, slot, account, message, passage);
+            return self.publish_of_neighbour(io, slot, account, message, provenance);
         };
         let verdict = if is_delivery {
             let (body, header_bytes) = without_destination(message.body(), message.header_bytes);
@@ -209,12 +209,18 @@ impl Shard {
         };
         match verdict {
             Verdict::Traced => {
-                self.publish_of_neighbour(io, slot, account, message, passage);
+                self.publish_of_neighbour(io, slot, account, message, provenance);
                 self.end_trace(io);
             }
             Verdict::Untraced(body, header_bytes) => {
                 let untraced = Owned::with_body(body, header_bytes, message.reply());
-                self.publish_of_neighbour(io, slot, account, &untraced.message(message.subject, message.to), passage);
+                self.publish_of_neighbour(
+                    io,
+                    slot,
+                    account,
+                    &untraced.message(message.subject, message.to),
+                    provenance,
+                );
             }
             Verdict::Dropped => {}
         }
@@ -227,22 +233,22 @@ impl Shard {
         slot: ConnSlot,
         account: AccountNo,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) {
         self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
         let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
-        self.ledger.carry(passage.from, account, flow);
+        self.ledger.carry(provenance.from, account, flow);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
-        let origin = Origin { shard: self.siblings.shard(), conn, cid: passage.id };
+        let origin = Origin { shard: self.siblings.shard(), conn, cid: provenance.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.
-        let is_leaf = passage.from.is_leaf();
-        if is_leaf && !self.may_come_from(slot, subject, passage) {
+        let is_leaf = provenance.from.is_leaf();
+        if is_leaf && !self.may_come_from(slot, subject, provenance) {
             return;
         }
-        if !passage.origin.is_empty() && depends_on_cluster(subject) && self.local.hosts_service {
-            self.neighbours.replies.note_origin(account, message.reply(), passage.origin, self.now);
+        if !provenance.origin.is_empty() && depends_on_cluster(subject) && self.local.hosts_service {
+            self.neighbours.replies.note_origin(account, message.reply(), provenance.origin, self.now);
         }
         let is_answer = subject.len() != message.destination().len();
         let maps = is_leaf && !is_answer && self.accounts[account].maps;
@@ -251,12 +257,13 @@ impl Shard {
             return;
         }
         if is_answer {
-            self.forward_answer(io, account, &publisher, message, passage);
+            self.forward_answer(io, account, &publisher, message, provenance);
         } else if let Some(mapped) = mapped {
-            let passage = Passage { queues: passage.queues.filter(|queues| !queues.is_empty()), ..*passage };
-            self.publish_from(io, account, &publisher, &message.redirected(&mapped), &passage);
+            let provenance =
+                Provenance { queues: provenance.queues.filter(|queues| !queues.is_empty()), ..*provenance };
+            self.publish_from(io, account, &publisher, &message.redirected(&mapped), &provenance);
         } else {
-            self.publish_from(io, account, &publisher, message, passage);
+            self.publish_from(io, account, &publisher, message, provenance);
         }
         self.after_deliveries();
     }
@@ -275,10 +282,10 @@ impl Shard {
         may
     }
 
-    fn may_come_from(&mut self, slot: ConnSlot, subject: &[u8], passage: &Passage<'_>) -> bool {
+    fn may_come_from(&mut self, slot: ConnSlot, subject: &[u8], provenance: &Provenance<'_>) -> bool {
         let imports = &self.local.neighbour(slot).imports;
         let may = imports.lets_message(subject, None)
-            || passage.queues.into_iter().flatten().any(|queue| imports.lets_message(subject, Some(queue)))
+            || provenance.queues.into_iter().flatten().any(|queue| imports.lets_message(subject, Some(queue)))
             || subject.starts_with(ANSWER_PREFIX);
         if !may {
             self.local.tracer.note_violation(&Violation::Publish(subject));
@@ -289,13 +296,13 @@ impl Shard {
 }
 
 /// Of a message for no queue group.
-fn passage_from(card: &Card) -> Passage<'_> {
-    Passage {
+fn provenance_of(card: &Card) -> Provenance<'_> {
+    Provenance {
         from: card.side,
         id: card.address.id(),
         origin: card.leaf_cluster(),
         queues: Some(&[]),
         is_routed_by_nats_server: card.is_route_to_nats_server(),
-        ..Passage::OWN
+        ..Provenance::OWN
     }
 }

@@ -6,7 +6,7 @@
 
 use smallvec::SmallVec;
 
-use super::card::{Address, Card, Passage, Side, Stake};
+use super::card::{Address, Card, Provenance, Side, Stake};
 use super::hearing::is_optimistic;
 use super::log_oversized;
 use super::rerouting::is_refuser;
@@ -51,16 +51,16 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> bool {
-        let reached = remote.plain.iter().filter(|holder| passage.may_reach(holder));
+        let reached = remote.plain.iter().filter(|holder| provenance.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.card, None));
         if chosen.is_empty() {
-            return self.send_to_neighbours(account, publisher, message, passage, plain);
+            return self.send_to_neighbours(account, publisher, message, provenance, plain);
         }
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
         all.sort_by_key(|(card, _)| card.address);
-        self.send_to_neighbours(account, publisher, message, passage, all.into_iter())
+        self.send_to_neighbours(account, publisher, message, provenance, all.into_iter())
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
@@ -72,12 +72,18 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> bool {
-        let way = remote.way_back.as_ref().filter(|_| passage.id == 0 && !passage.is_imported);
+        let way = remote.way_back.as_ref().filter(|_| provenance.id == 0 && !provenance.is_imported);
         let Some((card, Stake::Answer { prefix })) = way.map(|way| (&*way.card, &way.stake)) else { return false };
         let subject = [prefix, message.destination()].concat();
-        self.send_to_neighbours(account, publisher, &message.redirected(&subject), passage, [(card, None)].into_iter())
+        self.send_to_neighbours(
+            account,
+            publisher,
+            &message.redirected(&subject),
+            provenance,
+            [(card, None)].into_iter(),
+        )
     }
 
     /// Sends a message to `recipients`, among which those of one connection follow each other. `false` if there are
@@ -88,13 +94,13 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'a>,
+        provenance: &Provenance<'a>,
         recipients: impl Iterator<Item = Recipient<'a>>,
     ) -> bool {
         if !may_leave(publisher.origin, message) {
             return false;
         }
-        let Passage { origin, reply_prefix, .. } = *passage;
+        let Provenance { origin, reply_prefix, .. } = *provenance;
         let mut recipients = recipients.peekable();
         let has_any = recipients.peek().is_some();
         let mut itineraries: SmallVec<[(SiblingPos, Names<'a>); 2]> = SmallVec::new();
@@ -106,7 +112,7 @@ impl Shard {
             if recipients.peek().is_some_and(|(next, _)| next.address == card.address) {
                 continue;
             }
-            if passage.is_for_groups_only {
+            if provenance.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
             }
             if let Some(pos) = self.siblings.find(card.shard) {

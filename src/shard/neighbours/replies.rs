@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use super::card::{Card, Holder, Passage, Side, Stake};
+use super::card::{Card, Holder, Provenance, Side, Stake};
 use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
@@ -285,23 +285,24 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) {
         let (prefix, subject) = split_prefix(message.destination());
         let is_for_cluster = self.own_prefix().is_some_and(|own| hashes(&own).0 == hashes(prefix).0);
-        let next = match passage.from {
+        let next = match provenance.from {
             Side::Gateway if is_for_cluster => self.route_to(prefix, account),
             Side::Spoke => self.gateway_to(prefix),
             _ => None,
         };
         if let Some(card) = next {
-            self.send_to_neighbours(account, publisher, message, passage, [(&*card, None)].into_iter());
+            self.send_to_neighbours(account, publisher, message, provenance, [(&*card, None)].into_iter());
         } else if is_for_cluster {
-            let own = Passage { from: Side::Own, queues: None, ..*passage };
+            let own = Provenance { from: Side::Own, queues: None, ..*provenance };
             self.publish_from(io, account, publisher, &message.redirected(subject), &own);
         } else if let Some(remote) = &self.accounts[account].destinations(message.destination()).remote {
-            let hubs = remote.plain.iter().filter(|holder| holder.card.side == Side::Hub && passage.may_reach(holder));
-            self.send_to_neighbours(account, publisher, message, passage, hubs.map(|holder| (&*holder.card, None)));
+            let hubs =
+                remote.plain.iter().filter(|holder| holder.card.side == Side::Hub && provenance.may_reach(holder));
+            self.send_to_neighbours(account, publisher, message, provenance, hubs.map(|holder| (&*holder.card, None)));
         }
         self.commit_large(io, self.siblings.all());
     }

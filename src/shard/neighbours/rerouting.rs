@@ -4,10 +4,10 @@
 //! have refused it among its queue groups, each id after [`GROUPS_ONLY`]. nats-server drops these names, and sends a message on
 //! without end if all refuse it. So one that has come from a nats-server does not go to one again.
 //!
-//! The last shard to be asked sends the message on. It learns the [`Passage`] from a *trailer* after the groups of its ring item: a
+//! The last shard to be asked sends the message on. It learns the [`Provenance`] from a *trailer* after the groups of its ring item: a
 //! blank with the side, the origin, the prefix of the reply subject, and the refusers.
 
-use super::card::{Holder, Passage, Side};
+use super::card::{Holder, Provenance, Side};
 use super::delivery::{GROUPS_ONLY, Names};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
@@ -39,7 +39,7 @@ pub(crate) fn trailer_of(names: QueueNames<'_>) -> Names<'_> {
     names.skip_while(|name| is_group(name)).collect()
 }
 
-impl<'a> Passage<'a> {
+impl<'a> Provenance<'a> {
     /// Empty for a message that was published here.
     pub(crate) fn trailer(&self) -> Names<'a> {
         let Some((_, side)) = SIDES.iter().find(|(side, _)| *side == self.from) else { return Names::new() };
@@ -47,9 +47,9 @@ impl<'a> Passage<'a> {
     }
 
     pub(crate) fn from_trailer(trailer: &'a [&'a [u8]], publisher: &Publisher) -> Self {
-        let [side, origin, reply_prefix, refusers @ ..] = trailer else { return Passage::OWN };
+        let [side, origin, reply_prefix, refusers @ ..] = trailer else { return Provenance::OWN };
         let (from, _) = *SIDES.iter().find(|(_, name)| name == side).expect("a shard has written it");
-        Self { from, id: publisher.origin.cid, origin, reply_prefix, queues: Some(refusers), ..Passage::OWN }
+        Self { from, id: publisher.origin.cid, origin, reply_prefix, queues: Some(refusers), ..Provenance::OWN }
     }
 
     fn refusers(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
@@ -71,14 +71,14 @@ impl Shard {
         name: &[u8],
         publisher: &Publisher,
         message: &Message<'_>,
-        &Passage { origin, reply_prefix, .. }: &Passage<'_>,
+        &Provenance { origin, reply_prefix, .. }: &Provenance<'_>,
     ) -> bool {
         let Some(remote) = &destinations.remote else { return false };
         let group = remote.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
         let chosen = group.and_then(|group| group.choose_heir(&remote.plain, origin, &mut self.rng));
         self.tell_neighbours();
-        let passage = Passage { reply_prefix, is_for_groups_only: true, ..Passage::OWN };
-        self.send_to_neighbours(account, publisher, message, &passage, chosen.into_iter())
+        let provenance = Provenance { reply_prefix, is_for_groups_only: true, ..Provenance::OWN };
+        self.send_to_neighbours(account, publisher, message, &provenance, chosen.into_iter())
     }
 
     /// No member of a group on this server may have a message: one on a server that has not refused it gets it. `false` if there
@@ -90,17 +90,17 @@ impl Shard {
         name: &[u8],
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> bool {
         let Some(group) = destinations.remote.as_ref().and_then(|remote| remote.group(name)) else { return false };
-        let Passage { origin, reply_prefix, .. } = *passage;
-        let onward = Passage { origin, reply_prefix, is_for_groups_only: true, ..Passage::OWN };
-        let chosen = group.choose(passage, &mut self.rng);
-        if chosen.is_some() || passage.from != Side::Route {
+        let Provenance { origin, reply_prefix, .. } = *provenance;
+        let onward = Provenance { origin, reply_prefix, is_for_groups_only: true, ..Provenance::OWN };
+        let chosen = group.choose(provenance, &mut self.rng);
+        if chosen.is_some() || provenance.from != Side::Route {
             return self.send_to_neighbours(account, publisher, message, &onward, chosen.into_iter());
         }
         let own = [GROUPS_ONLY, self.config.info.server_id.as_bytes()].concat();
-        let refusers = Names::from_iter(passage.refusers());
+        let refusers = Names::from_iter(provenance.refusers());
         let is_left = |holder: &Holder| {
             let has_refused = match holder.card.side {
                 Side::Route if holder.card.is_route_to_nats_server() => refusers.contains(&NATS_SERVERS),

@@ -29,7 +29,7 @@ use crate::shard::service::Joined;
 
 use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
-use crate::shard::neighbours::card::{Holder, Passage, Stake};
+use crate::shard::neighbours::card::{Holder, Provenance, Stake};
 use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
 use remote::{JournalEntry, Journalled, RemoteInterest};
@@ -308,19 +308,19 @@ impl Account {
     }
 
     /// Whether a message reaches somebody who has subscribed to this very subject, in `group` unless that is empty.
-    pub(crate) fn is_named(&mut self, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
+    pub(crate) fn is_named(&mut self, subject: &[u8], group: &[u8], provenance: &Provenance<'_>) -> bool {
         self.matches.clear();
         self.index.literal_matches(subject, &mut self.matches);
         let plain = self.matches.plain.iter().filter(|_| group.is_empty());
         let groups = self.matches.queues.iter().filter(|queue| group.is_empty() || *queue.name == *group);
         let is_here = |target: &Target| !matches!(target, Target::Neighbour { .. });
         if plain.chain(groups.flat_map(|queue| &queue.members)).any(is_here)
-            || self.remote_matches(subject).is_some_and(|remote| remote.wants(group, passage))
+            || self.remote_matches(subject).is_some_and(|remote| remote.wants(group, provenance))
         {
             return true;
         }
         // A cluster in optimistic mode does not report plain subscriptions.
-        let is_assumed = |holder: &Arc<Holder>| matches!(holder.stake, Stake::Assumed) && passage.may_reach(holder);
+        let is_assumed = |holder: &Arc<Holder>| matches!(holder.stake, Stake::Assumed) && provenance.may_reach(holder);
         group.is_empty()
             && self.destinations(subject).remote.as_ref().is_some_and(|remote| remote.plain.iter().any(is_assumed))
     }

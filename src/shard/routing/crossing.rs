@@ -33,7 +33,7 @@ use crate::config::access::exports::ResponseType;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags};
-use crate::shard::neighbours::card::{Passage, Side};
+use crate::shard::neighbours::card::{Provenance, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::rules::{Rule, broken};
@@ -297,9 +297,9 @@ fn is_zero(number: &u64) -> bool {
 #[derive(Clone, Copy)]
 enum Caller<'a> {
     /// A client of the account that imports the service, and the way that its request counts as having come.
-    Client(&'a Passage<'a>),
+    Client(&'a Provenance<'a>),
     /// Somebody whose request another service has passed on.
-    Passed(&'a RequestInfo, &'a Passage<'a>),
+    Passed(&'a RequestInfo, &'a Provenance<'a>),
     /// Whoever answers a request to `service` of account `of`: where the answer is wanted there is a service again.
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
@@ -394,7 +394,7 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         status: Status,
     ) -> Spread {
         let block;
@@ -422,24 +422,24 @@ impl Shard {
                 }
             }
         }
-        for leg in legs.iter_mut().filter(|_| passage.is_for_groups_only) {
+        for leg in legs.iter_mut().filter(|_| provenance.is_for_groups_only) {
             leg.destinations = Rc::new(leg.destinations.groups_only());
         }
-        let mut spread = self.publish_on(&legs, publisher, &message, passage, status);
-        if !matches!(passage.from, Side::Route | Side::Gateway) && !passage.is_for_groups_only {
+        let mut spread = self.publish_on(&legs, publisher, &message, provenance, status);
+        if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
-            let passage = match *passage {
-                Passage { from: from @ Side::Hub, origin, .. } => {
-                    Passage { from, origin, is_on_each_server: self.cluster.name.is_some(), ..Passage::OWN }
+            let provenance = match *provenance {
+                Provenance { from: from @ Side::Hub, origin, .. } => {
+                    Provenance { from, origin, is_on_each_server: self.cluster.name.is_some(), ..Provenance::OWN }
                 }
-                _ => Passage::OWN,
+                _ => Provenance::OWN,
             };
             spread += self.ask_services(
                 account,
                 publisher,
                 &message,
                 status,
-                Caller::Client(&passage),
+                Caller::Client(&provenance),
                 Chain::new(&RefCell::default()),
             );
         }
@@ -457,11 +457,11 @@ impl Shard {
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         status: Status,
     ) -> Spread {
         let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(&[leg], publisher, message, passage, status)
+        self.publish_on(&[leg], publisher, message, provenance, status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
@@ -475,20 +475,21 @@ impl Shard {
         legs: &[Leg],
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         status: Status,
     ) -> Spread {
-        let groups = self.assign_groups(legs, publisher, message, passage);
+        let groups = self.assign_groups(legs, publisher, message, provenance);
         let mut spread = Spread::default();
         for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
-            let (message, passage) = (message.redirected(&leg.subject), Passage { is_imported: n > 0, ..*passage });
+            let (message, provenance) =
+                (message.redirected(&leg.subject), Provenance { is_imported: n > 0, ..*provenance });
             if let Some(remote) = &leg.destinations.remote
-                && self.send_back(remote, leg.account, publisher, &message, &passage)
+                && self.send_back(remote, leg.account, publisher, &message, &provenance)
             {
                 return Spread { taken: 1, sent: 0 };
             }
             let route = |shard: &mut Self, message: &Message<'_>| {
-                shard.publish_on_leg((leg, groups), publisher, message, &passage, status)
+                shard.publish_on_leg((leg, groups), publisher, message, &provenance, status)
             };
             spread += if n > 0 && self.local.tracer.is_on() {
                 self.trace_export((leg.account, leg.allows_trace), &message, route)
@@ -505,14 +506,14 @@ impl Shard {
         (Leg { account, destinations, .. }, groups): (&Leg, &Groups<'_>),
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         status: Status,
     ) -> Spread {
         let mut taken = 0;
         if let Some(remote) = &destinations.remote {
-            taken += usize::from(self.publish_remote(remote, &groups.remote, *account, publisher, message, passage));
+            taken += usize::from(self.publish_remote(remote, &groups.remote, *account, publisher, message, provenance));
             for name in &groups.deserted {
-                self.pass_on((*account, destinations), name, publisher, message, passage);
+                self.pass_on((*account, destinations), name, publisher, message, provenance);
             }
         }
         taken += self.local.deliver_to_all(&destinations.plain, message, publisher);
@@ -522,7 +523,7 @@ impl Shard {
             message,
             *account,
             status,
-            (Some(&groups.here), passage),
+            (Some(&groups.here), provenance),
         );
         spread.taken += taken;
         spread
@@ -534,7 +535,7 @@ impl Shard {
         legs: &'a [Leg],
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> SmallVec<[Groups<'a>; 2]> {
         let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
         let here = legs.iter().flat_map(|leg| &leg.destinations.queues).map(|queue| &*queue.name);
@@ -542,7 +543,7 @@ impl Shard {
         let mut names: SmallVec<[&[u8]; 4]> = here.chain(remote.map(|group| &*group.name)).collect();
         names.sort_unstable();
         names.dedup();
-        for name in names.into_iter().filter(|name| passage.is_for(name)) {
+        for name in names.into_iter().filter(|name| provenance.is_for(name)) {
             let members = legs.iter().enumerate().filter_map(|(n, leg)| {
                 let message = message.redirected(&leg.subject);
                 let queue =
@@ -551,26 +552,26 @@ impl Shard {
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
             let rivals = legs[0].destinations.remote.as_ref().and_then(|remote| remote.group(name));
-            let rivals = rivals.map_or(0, |group| self.rivals(group, publisher, message, passage));
+            let rivals = rivals.map_or(0, |group| self.rivals(group, publisher, message, provenance));
             let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
             if let Some(n) = pick(members, self.rng.u64(..all.max(1))) {
                 assigned[n].here.push(name);
                 continue;
             }
             let remote = legs.iter().enumerate().find_map(|(n, leg)| {
-                let passage = Passage { is_imported: n > 0, ..*passage };
-                Some((n, leg.destinations.remote.as_ref()?.group(name)?.choose(&passage, &mut self.rng)?))
+                let provenance = Provenance { is_imported: n > 0, ..*provenance };
+                Some((n, leg.destinations.remote.as_ref()?.group(name)?.choose(&provenance, &mut self.rng)?))
             });
             if let Some((n, recipient)) = remote {
                 assigned[n].remote.push(recipient);
-            } else if passage.queues.is_some()
+            } else if provenance.queues.is_some()
                 && legs.iter().all(|leg| {
                     leg.destinations.queue(name).is_none() && !self.accounts[leg.account].withholds(&leg.subject, name)
                 })
             {
                 assigned[0].deserted.push(name);
             } else {
-                self.pass_on_refused((legs[0].account, &legs[0].destinations), name, publisher, message, passage);
+                self.pass_on_refused((legs[0].account, &legs[0].destinations), name, publisher, message, provenance);
             }
         }
         assigned
@@ -599,9 +600,9 @@ impl Shard {
             .is_empty()
             .then(|| self.built_in_service(account, publisher, message.destination(), caller))
             .flatten();
-        let passage = match caller {
-            Caller::Client(passage) | Caller::Passed(_, passage) => passage,
-            Caller::Answer { .. } => &Passage::OWN,
+        let provenance = match caller {
+            Caller::Client(provenance) | Caller::Passed(_, provenance) => provenance,
+            Caller::Answer { .. } => &Provenance::OWN,
         };
         for service in imported.iter().copied().chain(&built_in).filter(|service| chain.may_go_on(service.to)) {
             let requester = match caller {
@@ -662,8 +663,8 @@ impl Shard {
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |shard: &mut Self, request: &Message<'_>| {
                 shard.send_return_path(service.to, request);
-                let mut asked = shard.publish_in(service.to, publisher, request, passage, status);
-                let caller = Caller::Passed(&requester, passage);
+                let mut asked = shard.publish_in(service.to, publisher, request, provenance, status);
+                let caller = Caller::Passed(&requester, provenance);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
                 asked += shard.ask_services(service.to, publisher, request, status, caller, chain);
                 asked
@@ -910,7 +911,7 @@ impl Shard {
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(asking, publisher, &answer, &Passage::OWN, Status::Unwanted);
+        let mut spread = self.publish_in(asking, publisher, &answer, &Provenance::OWN, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             // A service may have named the subject for events as the reply subject of a request of its own.
             if self.awaited.address(&reply).is_none_or(|(_, next)| next & FOR_EVENTS <= id & FOR_EVENTS) {

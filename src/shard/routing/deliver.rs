@@ -13,7 +13,7 @@ use crate::shard::connection::permission::Permission;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags, NoTakersReply, Origin, Trail};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
-use crate::shard::neighbours::card::{Passage, Side};
+use crate::shard::neighbours::card::{Provenance, Side};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::Purpose;
@@ -91,7 +91,7 @@ impl std::ops::AddAssign for Spread {
 }
 
 /// The queue groups that get a message on this server, `None` for all, and the way that it has come.
-pub(crate) type Served<'a> = (Option<&'a [&'a [u8]]>, &'a Passage<'a>);
+pub(crate) type Served<'a> = (Option<&'a [&'a [u8]]>, &'a Provenance<'a>);
 
 /// The publisher of a message, as deliveries need it.
 #[derive(Clone, Copy)]
@@ -130,7 +130,7 @@ impl Shard {
             }
         };
         let wants_503 = options.no_responders && message.reply_bytes != 0;
-        let spread = self.publish_along(io, (account, &destinations), &publisher, message, &Passage::OWN, wants_503);
+        let spread = self.publish_along(io, (account, &destinations), &publisher, message, &Provenance::OWN, wants_503);
         if spread.is_nowhere() && wants_503 {
             self.no_responders(account, conn_slot, message.subject, message.reply());
         }
@@ -160,14 +160,14 @@ impl Shard {
         number: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> Spread {
         let account = &mut self.accounts[number];
-        if account.crosses || passage.is_for_groups_only || passage.is_for_whole_cluster() {
-            return self.publish_across(io, number, publisher, message, passage, Status::Unwanted);
+        if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
+            return self.publish_across(io, number, publisher, message, provenance, Status::Unwanted);
         }
         let destinations = account.destinations(message.destination());
-        self.publish_along(io, (number, &destinations), publisher, message, passage, false)
+        self.publish_along(io, (number, &destinations), publisher, message, provenance, false)
     }
 
     /// Sends a message to all its destinations, in an account that shares nothing with others.
@@ -178,7 +178,7 @@ impl Shard {
         (account, destinations): (AccountNo, &Destinations),
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         wants_503: bool,
     ) -> Spread {
         let block;
@@ -198,7 +198,7 @@ impl Shard {
                 (account, destinations, remote),
                 publisher,
                 &message,
-                passage,
+                provenance,
                 wants_503,
             ),
             None => self.publish_here(
@@ -206,7 +206,7 @@ impl Shard {
                 (account, destinations),
                 publisher,
                 &message,
-                (passage.queues, passage),
+                (provenance.queues, provenance),
                 wants_503,
             ),
         }
@@ -254,20 +254,20 @@ impl Shard {
         (account, destinations, remote): (AccountNo, &Destinations, &RemoteInterest),
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
         wants_503: bool,
     ) -> Spread {
-        if self.send_back(remote, account, publisher, message, passage) {
+        if self.send_back(remote, account, publisher, message, provenance) {
             return Spread { taken: 1, sent: 0 };
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
         let mut left_here: Option<SmallVec<[&[u8]; 4]>> = None;
-        for group in remote.groups.iter().filter(|group| passage.is_for(&group.name)) {
+        for group in remote.groups.iter().filter(|group| provenance.is_for(&group.name)) {
             let here = destinations.queue(&group.name);
             let takers = here.filter(|queue| self.local.may_take(queue, message, publisher));
             if let Some(queue) = takers {
                 let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
-                let rivals = self.rivals(group, publisher, message, passage);
+                let rivals = self.rivals(group, publisher, message, provenance);
                 if rivals == 0 || self.rng.u64(..own + rivals) < own {
                     continue;
                 }
@@ -275,21 +275,21 @@ impl Shard {
             // Members of this shard that refuse it show in a trace. Another shard would pass it on a second time.
             if takers.is_some() || here.is_some_and(|queue| queue.sibling_weight > 0) {
                 let all =
-                    || destinations.queues.iter().map(|it| &*it.name).filter(|name| passage.is_for(name)).collect();
+                    || destinations.queues.iter().map(|it| &*it.name).filter(|name| provenance.is_for(name)).collect();
                 left_here.get_or_insert_with(all).retain(|name| **name != *group.name);
             }
-            if let Some(recipient) = group.choose(passage, &mut self.rng) {
+            if let Some(recipient) = group.choose(provenance, &mut self.rng) {
                 chosen.push(recipient);
-            } else if here.is_none() && passage.queues.is_some() {
-                self.pass_on((account, destinations), &group.name, publisher, message, passage);
+            } else if here.is_none() && provenance.queues.is_some() {
+                self.pass_on((account, destinations), &group.name, publisher, message, provenance);
             } else {
-                self.pass_on_refused((account, destinations), &group.name, publisher, message, passage);
+                self.pass_on_refused((account, destinations), &group.name, publisher, message, provenance);
             }
         }
-        let is_taken = self.publish_remote(remote, &chosen, account, publisher, message, passage);
-        let (queues, wants_503) = (left_here.as_deref().or(passage.queues), wants_503 && !is_taken);
+        let is_taken = self.publish_remote(remote, &chosen, account, publisher, message, provenance);
+        let (queues, wants_503) = (left_here.as_deref().or(provenance.queues), wants_503 && !is_taken);
         let mut spread =
-            self.publish_here(io, (account, destinations), publisher, message, (queues, passage), wants_503);
+            self.publish_here(io, (account, destinations), publisher, message, (queues, provenance), wants_503);
         spread.taken += usize::from(is_taken);
         self.commit_large(io, self.siblings.all());
         spread
@@ -301,11 +301,11 @@ impl Shard {
         group: &RemoteGroup,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> u64 {
         let is_own =
-            passage.from == Side::Own && !self.config.prefers_local_members && may_leave(publisher.origin, message);
-        if is_own || passage.is_for_whole_cluster() { group.members_in_cluster() } else { 0 }
+            provenance.from == Side::Own && !self.config.prefers_local_members && may_leave(publisher.origin, message);
+        if is_own || provenance.is_for_whole_cluster() { group.members_in_cluster() } else { 0 }
     }
 
     /// As [`Shard::publish`], for a message that may go to other accounts, and has been counted.
@@ -325,7 +325,7 @@ impl Shard {
         let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
         let inquiry = wants_503.then(|| self.inquiries.open(publisher.origin, account, message));
         let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
-        let spread = self.publish_across(io, account, publisher, message, &Passage::OWN, status);
+        let spread = self.publish_across(io, account, publisher, message, &Provenance::OWN, status);
         if let Some(inquiry) = inquiry
             && (spread.taken > 0 || spread.sent == 0)
         {
@@ -396,7 +396,7 @@ impl Shard {
         message: &Message<'_>,
         account: AccountNo,
         status: Status,
-        (groups, passage): Served<'_>,
+        (groups, provenance): Served<'_>,
     ) -> (Spread, SiblingMask) {
         // Groups whose chosen member is elsewhere, with its shard. `refused_here` has those of which a member here was
         // chosen, but all members here refuse.
@@ -434,7 +434,7 @@ impl Shard {
             Status::Unwanted => NoTakersReply::Unwanted,
         };
         self.feed(publisher, mask);
-        let trailer = passage.trailer();
+        let trailer = provenance.trailer();
         for pos in together.iter() {
             let flags = MessageFlags { plain: destinations.siblings.has(pos), no_takers, ..MessageFlags::default() };
             let names = assigned

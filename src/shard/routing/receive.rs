@@ -12,7 +12,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::SiblingPos;
-use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::card::Provenance;
 use crate::shard::neighbours::rerouting::{is_group, trailer_of};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
@@ -112,8 +112,8 @@ impl Shard {
         for name in queues.take_while(|name| is_group(name)) {
             let Some(group) = destinations.queue(name) else {
                 let trailer = trailer_of(queues);
-                let passage = Passage::from_trailer(&trailer, publisher);
-                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &passage));
+                let provenance = Provenance::from_trailer(&trailer, publisher);
+                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &provenance));
                 continue;
             };
             let members = &group.local;
@@ -136,13 +136,13 @@ impl Shard {
                 Some(pos) => onward.push((group, trail, pos)),
                 None => {
                     let trailer = trailer_of(queues);
-                    let passage = Passage::from_trailer(&trailer, publisher);
+                    let provenance = Provenance::from_trailer(&trailer, publisher);
                     taken += usize::from(self.pass_on_refused(
                         (account, destinations),
                         &group.name,
                         publisher,
                         message,
-                        &passage,
+                        &provenance,
                     ));
                 }
             }

@@ -31,7 +31,7 @@ use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
-use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::card::Provenance;
 use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
@@ -510,7 +510,7 @@ impl Shard {
             let tail = Tail::Joined(&tail);
             let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
             let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
-            self.publish_for(io, account, &publisher, &status, &Passage::OWN);
+            self.publish_for(io, account, &publisher, &status, &Provenance::OWN);
         } else if source.shard == self.id() {
             if self.local.conns.get(source.conn).is_some_and(|conn| conn.cid == source.cid) {
                 self.no_responders(account, source.conn, subject, reply);
@@ -526,15 +526,15 @@ impl Shard {
         let origin = Source { shard: self.id(), conn: purpose.slot(), cid: flow };
         let publisher = Publisher { origin, here: None, echo: true };
         if group.is_empty() {
-            return self.publish_for(io, account, &publisher, message, &Passage::OWN);
+            return self.publish_for(io, account, &publisher, message, &Provenance::OWN);
         }
         let of_account = &mut self.accounts[account];
         let destinations = of_account.destinations(message.destination());
         let is_only_here =
             !of_account.crosses && destinations.remote.as_ref().is_none_or(|remote| remote.group(group).is_none());
         let Some(queue) = destinations.queue(group).filter(|_| is_only_here) else {
-            let passage = Passage { queues: Some(&[group]), is_for_groups_only: true, ..Passage::OWN };
-            return self.publish_for(io, account, &publisher, message, &passage);
+            let provenance = Provenance { queues: Some(&[group]), is_for_groups_only: true, ..Provenance::OWN };
+            return self.publish_for(io, account, &publisher, message, &provenance);
         };
         let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
         self.after_deliveries();
@@ -548,9 +548,9 @@ impl Shard {
         number: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
-        passage: &Passage<'_>,
+        provenance: &Provenance<'_>,
     ) -> bool {
-        let spread = self.publish_from(io, number, publisher, message, passage);
+        let spread = self.publish_from(io, number, publisher, message, provenance);
         self.after_deliveries();
         self.flush_if_large(io);
         !spread.is_nowhere()

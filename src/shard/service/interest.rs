@@ -7,7 +7,7 @@ use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
-use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::card::Provenance;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 
@@ -22,24 +22,24 @@ pub(super) struct Listeners<'a> {
 }
 
 /// Of a message that a stream import has carried. Routes and gateways get it in the exporting account instead.
-const IMPORTED: Passage<'static> = Passage { is_imported: true, ..Passage::OWN };
+const IMPORTED: Provenance<'static> = Provenance { is_imported: true, ..Provenance::OWN };
 
 impl Listeners<'_> {
-    fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
+    fn has_any(&mut self, account: AccountNo, subject: &[u8], group: &[u8], provenance: &Provenance<'_>) -> bool {
         let destinations = self.accounts[account].destinations(subject);
         let is_here =
             if group.is_empty() { destinations.is_wanted_here() } else { destinations.queue(group).is_some() };
-        is_here || destinations.remote.as_ref().is_some_and(|remote| remote.wants(group, passage))
+        is_here || destinations.remote.as_ref().is_some_and(|remote| remote.wants(group, provenance))
     }
 
-    fn has_literal(&mut self, account: AccountNo, subject: &[u8], group: &[u8], passage: &Passage<'_>) -> bool {
-        self.accounts[account].is_named(subject, group, passage)
+    fn has_literal(&mut self, account: AccountNo, subject: &[u8], group: &[u8], provenance: &Provenance<'_>) -> bool {
+        self.accounts[account].is_named(subject, group, provenance)
     }
 }
 
 impl Interest for Listeners<'_> {
     fn is_wanted(&mut self, account: AccountNo, subject: &[u8]) -> bool {
-        if self.has_any(account, subject, b"", &Passage::OWN) {
+        if self.has_any(account, subject, b"", &Provenance::OWN) {
             return true;
         }
         if !self.accounts[account].crosses {
@@ -52,7 +52,7 @@ impl Interest for Listeners<'_> {
     }
 
     fn is_named(&mut self, account: AccountNo, subject: &[u8], group: &[u8]) -> bool {
-        self.has_literal(account, subject, group, &Passage::OWN)
+        self.has_literal(account, subject, group, &Provenance::OWN)
             || stream_imports(self.access, account, subject).any(|stream| {
                 // An import of this one subject names it for all its subscribers, as on nats-server.
                 let has = if stream.import.is_literal() { Self::has_any } else { Self::has_literal };

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
-use crate::shard::neighbours::card::{Holder, Passage, Side, Stake};
+use crate::shard::neighbours::card::{Holder, Provenance, Side, Stake};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
@@ -34,12 +34,12 @@ pub(crate) struct RemoteGroup {
 
 impl RemoteInterest {
     /// Whether a message reaches a member of a queue group there, or anybody if the name is empty.
-    pub(crate) fn wants(&self, name: &[u8], passage: &Passage<'_>) -> bool {
+    pub(crate) fn wants(&self, name: &[u8], provenance: &Provenance<'_>) -> bool {
         let plain = self.plain.iter().chain(&self.way_back).filter(|_| name.is_empty());
         let groups = self.groups.iter().filter(|group| name.is_empty() || *group.name == *name);
         plain
             .chain(groups.flat_map(|group| &group.holders).map(|(holder, _)| holder))
-            .any(|holder| passage.may_reach(holder))
+            .any(|holder| provenance.may_reach(holder))
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<&RemoteGroup> {
@@ -49,8 +49,8 @@ impl RemoteInterest {
 
 impl RemoteGroup {
     /// Chooses among the nearest members that a message may reach, with equal chances for each.
-    pub(crate) fn choose(&self, passage: &Passage<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
-        self.choose_among(|holder| passage.may_reach(holder), rng)
+    pub(crate) fn choose(&self, provenance: &Provenance<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
+        self.choose_among(|holder| provenance.may_reach(holder), rng)
     }
 
     /// The same for a message that is passed on: in any direction but to other clusters, and to the leafnodes of its

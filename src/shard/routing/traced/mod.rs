@@ -27,7 +27,7 @@ use crate::base::clock::timestamp;
 use crate::base::subject;
 use crate::shard::connection::conn::Conn;
 use crate::shard::io::Io;
-use crate::shard::neighbours::card::Passage;
+use crate::shard::neighbours::card::Provenance;
 use crate::shard::service::{Purpose, ServiceMessage, ShownSubject, Source};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
@@ -496,7 +496,7 @@ impl Shard {
             let event = Owned::with_body([headers, payload, b"\r\n"].concat(), headers.len(), b"");
             let origin = Source { shard: self.id(), conn: Purpose::Publication.slot(), cid: 0 };
             let publisher = Publisher { origin, here: None, echo: true };
-            self.publish_for(io, account, &publisher, &event.message(subject, b""), &Passage::OWN);
+            self.publish_for(io, account, &publisher, &event.message(subject, b""), &Provenance::OWN);
         }
     }
 }
