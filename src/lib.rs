@@ -120,7 +120,6 @@
 //! | superseded, set aside | of a replica: its group has another history; it is kept and not served |
 //! | card | the descriptor of a neighbour that all shards share |
 //! | hearing, telling | interest received from and sent to another server |
-//! | door | the login rules of a listener |
 
 #![deny(unsafe_code)]
 #![allow(

@@ -72,9 +72,9 @@ pub struct AccessTable {
     pub(super) users: HashMap<String, Arc<User>>,
     pub(super) nkeys: HashMap<String, Arc<User>>,
     /// Credentials for the listener for clients.
-    clients: Door,
+    clients: LoginPolicy,
     /// Credentials for the listener for WebSocket.
-    websocket: Door,
+    websocket: LoginPolicy,
     pub(super) leafnodes: LeafnodeAccess,
     pub(super) pins: Pins,
     pub(super) proxies: Proxies,
@@ -88,7 +88,7 @@ pub struct AccessTable {
 
 /// The credentials that one listener accepts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Door {
+pub(super) struct LoginPolicy {
     /// Credentials that all clients share, where there are no users.
     pub(super) shared: Option<Arc<SharedSecret>>,
     /// Where certificates say who a client is.
@@ -197,8 +197,8 @@ impl AccessTable {
             system: None,
             users: HashMap::new(),
             nkeys: HashMap::new(),
-            clients: Door::default(),
-            websocket: Door::default(),
+            clients: LoginPolicy::default(),
+            websocket: LoginPolicy::default(),
             leafnodes: LeafnodeAccess::default(),
             pins: Pins::default(),
             proxies: Proxies::default(),
@@ -248,7 +248,7 @@ impl AccessTable {
         table.renew_accounts(options, &described);
         table.trust = trust.map(Arc::new);
         table.add_callouts(access);
-        (table.clients, table.websocket) = table.doors(options);
+        (table.clients, table.websocket) = table.login_policies(options);
         table.admit_leafnodes(options);
         table.pins = Pins::new(options);
         table.proxies = Proxies::new(access);
@@ -256,26 +256,26 @@ impl AccessTable {
         table
     }
 
-    /// The doors for clients and for WebSocket. The listener for WebSocket asks for what all clients are asked for,
+    /// The login policies for clients and for WebSocket. The listener for WebSocket asks for what all clients are asked for,
     /// unless it has credentials or a user for those without them; certificates name users where its own TLS says so.
-    fn doors(&self, options: &Options) -> (Door, Door) {
+    fn login_policies(&self, options: &Options) -> (LoginPolicy, LoginPolicy) {
         let user = |name: &Option<String>| name.as_ref().and_then(|name| self.user_or_nkey(name)).cloned();
         let shared = SharedSecret::of(&options.auth_token, &options.user, &options.pass);
         let is_open = shared.is_none() && options.access.has_only_system_account();
-        let clients = Door {
+        let clients = LoginPolicy {
             shared,
             by_subject: self.by_subject(options.tls.as_ref()),
             no_auth_user: if is_open { Some(Arc::new(User::anybody())) } else { user(&options.access.no_auth_user) },
         };
         let Some(listener) = &options.websocket else { return (clients.clone(), clients) };
         let asked = &listener.authorization;
-        let own = Door {
+        let own = LoginPolicy {
             shared: SharedSecret::of(&asked.token, &asked.user, &asked.pass),
             no_auth_user: user(&listener.no_auth_user),
             by_subject: None,
         };
         let websocket = if listener.has_own_credentials() { own } else { clients.clone() };
-        (clients, Door { by_subject: self.by_subject(listener.tls.as_ref()), ..websocket })
+        (clients, LoginPolicy { by_subject: self.by_subject(listener.tls.as_ref()), ..websocket })
     }
 
     /// What a `no_auth_user` names.
@@ -297,11 +297,11 @@ impl AccessTable {
         Some(named)
     }
 
-    pub(super) fn door(&self, kind: ConnectionType) -> &Door {
+    pub(super) fn login_policy(&self, kind: ConnectionType) -> &LoginPolicy {
         match kind {
             ConnectionType::Websocket => &self.websocket,
-            ConnectionType::Leafnode => &self.leafnodes.door,
-            ConnectionType::LeafnodeWs => &self.leafnodes.websocket_door,
+            ConnectionType::Leafnode => &self.leafnodes.login_policy,
+            ConnectionType::LeafnodeWs => &self.leafnodes.websocket_policy,
             _ => &self.clients,
         }
     }
@@ -311,11 +311,11 @@ impl AccessTable {
     /// `no_auth_user` anyway.
     pub(super) fn accepts_by_name(&self, user: &Arc<User>, kind: ConnectionType) -> bool {
         let Identity::Password { password, .. } = &user.identity else { return true };
-        let door = self.door(kind);
+        let login_policy = self.login_policy(kind);
         let needs_certificate = password.as_ref().is_none_or(|password| password.expose().is_empty())
             && self.mapping_kinds.iter().any(|kind| user.may_use(*kind));
-        let is_default = door.no_auth_user.as_ref().is_some_and(|default| Arc::ptr_eq(default, user));
-        door.by_subject.is_none() && (!needs_certificate || is_default)
+        let is_default = login_policy.no_auth_user.as_ref().is_some_and(|default| Arc::ptr_eq(default, user));
+        login_policy.by_subject.is_none() && (!needs_certificate || is_default)
     }
 
     /// The number of an account, a new one if it is not known.
@@ -491,13 +491,13 @@ impl AccessTable {
     #[must_use]
     pub(crate) fn is_required(&self, kind: ConnectionType) -> bool {
         let is_delegated = self.trust.is_some() || self.callouts.is_configured();
-        self.door(kind).shared.is_some() || self.knows_users(kind) || is_delegated
+        self.login_policy(kind).shared.is_some() || self.knows_users(kind) || is_delegated
     }
 
     /// Whether the configuration names a user for clients without credentials.
     #[must_use]
     pub(crate) fn has_no_auth_user(&self, kind: ConnectionType) -> bool {
-        self.door(kind).no_auth_user.as_ref().is_some_and(|user| !user.is_anybody())
+        self.login_policy(kind).no_auth_user.as_ref().is_some_and(|user| !user.is_anybody())
     }
 
     /// Who a client is that begins without CONNECT; `None` if it may not.
@@ -512,10 +512,10 @@ impl AccessTable {
     }
 
     fn default_grant(&self, kind: ConnectionType) -> Option<Grant> {
-        match &self.door(kind).no_auth_user {
+        match &self.login_policy(kind).no_auth_user {
             _ if self.trust.is_some() => None,
             // A certificate is judged with CONNECT.
-            Some(_) if self.door(kind).by_subject.is_some() => None,
+            Some(_) if self.login_policy(kind).by_subject.is_some() => None,
             Some(user) if !user.may_use(kind) => None,
             Some(user) => Some(Grant::without_credentials(user)),
             None if self.is_required(kind) => None,
@@ -531,7 +531,7 @@ impl AccessTable {
 
     /// Whether clients have to be users. Where only the system account is configured, they have to even if it has none.
     pub(super) fn knows_users(&self, kind: ConnectionType) -> bool {
-        !self.users.is_empty() || !self.nkeys.is_empty() || self.door(kind).no_auth_user.is_some()
+        !self.users.is_empty() || !self.nkeys.is_empty() || self.login_policy(kind).no_auth_user.is_some()
     }
 }
 

@@ -94,7 +94,7 @@ impl AccessTable {
                 None => self.check_user(connect, client),
             };
         }
-        let Some(shared) = &self.door(client.kind).shared else {
+        let Some(shared) = &self.login_policy(client.kind).shared else {
             return LoginVerdict::Granted(Grant::open(Reason::Open(Unasked::of(connect))));
         };
         let grant = Grant::open(Reason::Shared(shared.clone()));
@@ -113,7 +113,7 @@ impl AccessTable {
     /// The first name of a certificate that is a user's says who the client is: e-mail addresses, DNS names, URIs, and
     /// then the subject, best in the order in which the user is written.
     pub(super) fn user_of_certificate(&self, client: &Client<'_>) -> Option<&Arc<User>> {
-        let (by_subject, names) = (self.door(client.kind).by_subject.as_ref()?, client.certificate()?);
+        let (by_subject, names) = (self.login_policy(client.kind).by_subject.as_ref()?, client.certificate()?);
         let alternative = names.emails.iter().chain(&names.dns).chain(&names.uris);
         let same_parts = names.subject.key().and_then(|key| by_subject.get(&key)).into_iter().flatten();
         let (exact, reordered): (Vec<_>, Vec<_>) = same_parts.partition(|(subject, _)| *subject == names.subject);
@@ -124,7 +124,7 @@ impl AccessTable {
 
     /// Whether certificates say who the clients of a listener are.
     pub(super) fn maps_certificates(&self, kind: ConnectionType) -> bool {
-        self.door(kind).by_subject.is_some() && self.knows_users(kind)
+        self.login_policy(kind).by_subject.is_some() && self.knows_users(kind)
     }
 
     fn check_nkey(&self, nkey: &str, connect: &Connect, client: &Client<'_>) -> LoginVerdict {
@@ -142,7 +142,7 @@ impl AccessTable {
         if name.is_empty()
             && connect.pass.is_none()
             && connect.auth_token.is_none()
-            && let Some(user) = &self.door(client.kind).no_auth_user
+            && let Some(user) = &self.login_policy(client.kind).no_auth_user
         {
             let is_allowed = user.may_use(client.kind);
             return if is_allowed {

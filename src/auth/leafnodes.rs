@@ -2,7 +2,7 @@
 //!
 //! If the `leafnodes` block names users, only those get in. Otherwise a leafnode logs in as a client does.
 
-use super::access_table::{AccessTable, AccountNo, Door};
+use super::access_table::{AccessTable, AccountNo, LoginPolicy};
 use super::grant::{Grant, Reason};
 use super::judge::{Client, LoginVerdict};
 use super::review::Review;
@@ -16,14 +16,14 @@ use crate::wire::tls::TlsFacts;
 pub(super) struct LeafnodeAccess {
     /// A table of nothing but the users of the `leafnodes` block, if there are any.
     own_users: Option<Box<AccessTable>>,
-    pub(super) door: Door,
-    pub(super) websocket_door: Door,
+    pub(super) login_policy: LoginPolicy,
+    pub(super) websocket_policy: LoginPolicy,
     /// The account of leafnodes where nobody has to log in.
     open_account: Option<AccountNo>,
 }
 
 impl AccessTable {
-    /// For a table that has its accounts, its users and the door for clients.
+    /// For a table that has its accounts, its users and the login policy for clients.
     pub(super) fn admit_leafnodes(&mut self, options: &Options) {
         let number = |name: &Option<String>| self.account_named(name.as_deref().unwrap_or(DEFAULT_ACCOUNT).as_bytes());
         let authorization = &options.leafnodes.authorization;
@@ -34,22 +34,25 @@ impl AccessTable {
                     .into_iter()
                     .for_each(|account| table.add_users(account, std::slice::from_ref(user), None));
             }
-            table.leafnodes = table.leafnode_doors(options);
+            table.leafnodes = table.leafnode_policies(options);
             // The user for WebSockets without credentials is a client's, whoever has the same name here.
-            table.leafnodes.websocket_door.no_auth_user = None;
+            table.leafnodes.websocket_policy.no_auth_user = None;
             Box::new(table)
         });
         let open_account = number(&authorization.account).filter(|_| own_users.is_none());
-        self.leafnodes = LeafnodeAccess { own_users, open_account, ..self.leafnode_doors(options) };
+        self.leafnodes = LeafnodeAccess { own_users, open_account, ..self.leafnode_policies(options) };
     }
 
-    fn leafnode_doors(&self, options: &Options) -> LeafnodeAccess {
+    fn leafnode_policies(&self, options: &Options) -> LeafnodeAccess {
         let by_subject = self.by_subject(options.leafnodes.link.tls.as_ref());
-        let door = Door { by_subject, ..self.door(ConnectionType::Standard).clone() };
+        let login_policy = LoginPolicy { by_subject, ..self.login_policy(ConnectionType::Standard).clone() };
         let stranger =
             options.websocket.as_ref().and_then(|listener| self.user_or_nkey(listener.no_auth_user.as_ref()?));
-        let websocket_door = Door { no_auth_user: stranger.or(door.no_auth_user.as_ref()).cloned(), ..door.clone() };
-        LeafnodeAccess { door, websocket_door, ..LeafnodeAccess::default() }
+        let websocket_policy = LoginPolicy {
+            no_auth_user: stranger.or(login_policy.no_auth_user.as_ref()).cloned(),
+            ..login_policy.clone()
+        };
+        LeafnodeAccess { login_policy, websocket_policy, ..LeafnodeAccess::default() }
     }
 
     /// As [`AccessTable::check`].
@@ -85,7 +88,7 @@ impl AccessTable {
 
     /// The listener for WebSocket need not ask for certificates, and users that these name often have no password.
     fn lacks_certificate(&self, kind: ConnectionType, tls: Option<&TlsFacts>) -> bool {
-        self.door(kind).by_subject.is_some() && tls.is_none_or(|tls| tls.peer_names.is_none())
+        self.login_policy(kind).by_subject.is_some() && tls.is_none_or(|tls| tls.peer_names.is_none())
     }
 
     /// Puts a leafnode that was asked for nothing into the account for those, if there is one.

@@ -76,9 +76,9 @@ impl AccessTable {
                 None => self.without_connect(kind).map_or(Review::Denied, stays),
             },
             Reason::Open(_) => stays(Grant::open(basis.reason.clone())),
-            Reason::NoCredentials if self.door(kind).no_auth_user.is_none() => Review::Gone,
+            Reason::NoCredentials if self.login_policy(kind).no_auth_user.is_none() => Review::Gone,
             Reason::NoCredentials => self.without_connect(kind).map_or(Review::Gone, stays),
-            Reason::Shared(known) if self.door(kind).shared.as_ref() == Some(known) => {
+            Reason::Shared(known) if self.login_policy(kind).shared.as_ref() == Some(known) => {
                 stays(Grant::open(basis.reason.clone()))
             }
             Reason::Shared(known) => match &**known {
@@ -123,7 +123,7 @@ impl AccessTable {
                     (SharedSecret::Token(token), Some(given)) => is_known(token, given),
                     _ => false,
                 };
-                let shared = self.door(kind).shared.as_ref().filter(|shared| knows(shared));
+                let shared = self.login_policy(kind).shared.as_ref().filter(|shared| knows(shared));
                 shared.map_or(Review::Denied, |shared| Review::Stays(Grant::open(Reason::Shared(shared.clone()))))
             }
         }

@@ -198,7 +198,7 @@ impl AccessTable {
             let name = self.user_of_certificate(client).map(|user| user.name());
             name.inspect(|name| connect.user = Some((*name).to_owned()))
         } else {
-            if let Some(user) = &self.door(client.kind).no_auth_user
+            if let Some(user) = &self.login_policy(client.kind).no_auth_user
                 && grant.is_some_and(|grant| matches!(grant.basis.reason, Reason::NoCredentials))
             {
                 connect.user = Some(user.name().to_owned());
