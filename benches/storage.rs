@@ -25,7 +25,7 @@ use leat::base::clock::Clock;
 use leat::io::disk::engine::Engine;
 use storage::bare::{Prototype, fio};
 use storage::memory::allocated;
-use storage::work::{Face, Flood, SMALL, create, publish_all, replay};
+use storage::work::{Flood, Protocol, SMALL, create, publish_all, replay};
 
 /// An argument by which this program starts itself as the process that is killed.
 const VICTIM: &str = "--victim";
@@ -82,22 +82,22 @@ impl Bench {
             let name = format!("flushed appends, {waiting} waiting");
             let Some(path) = self.place(&name) else { continue };
             let (mut engine, _) = Engine::open(&path.join("store"), Default::default()).unwrap();
-            let mut face = Face::default();
+            let mut protocol = Protocol::default();
             let mut prototype = Prototype::new(&path.join("prototype"), self.in_small(128 << 20, 4 << 20)).unwrap();
             let round = self.in_small(Duration::from_millis(800), Duration::from_millis(20));
             let (mut ours, mut bare) = (Vec::new(), Vec::new());
             for _ in 0..self.in_small(7, 1) {
                 let of = create(&mut engine, None);
-                ours.push(publish_all(&mut engine, &mut face, of, &SMALL, waiting, round));
+                ours.push(publish_all(&mut engine, &mut protocol, of, &SMALL, waiting, round));
                 // Its segments serve the next one, as those of a stream with limits do in the long run.
-                engine.store_mut().delete_stream(&Clock::start(), of, &mut face).unwrap();
-                engine.run(&mut face, |engine, _| engine.store().log().is_at_rest()).unwrap();
+                engine.store_mut().delete_stream(&Clock::start(), of, &mut protocol).unwrap();
+                engine.run(&mut protocol, |engine, _| engine.store().log().is_at_rest()).unwrap();
                 bare.push(prototype.run(waiting, round).unwrap());
             }
             let (ours, bare) = (median(ours), median(bare));
             let figures = format!("{ours:>10.0} /s  {bare:>10.0} /s bare  ratio {:.2} (goal {goal})", ours / bare);
             self.print(&name, &figures);
-            engine.stop(&mut face).unwrap();
+            engine.stop(&mut protocol).unwrap();
             std::fs::remove_dir_all(path).unwrap();
         }
     }
@@ -111,12 +111,12 @@ impl Bench {
         for _ in 0..self.in_small(3, 1) {
             let store = path.join("store");
             let (mut engine, _) = Engine::open(&store, Default::default()).unwrap();
-            let mut face = Face::default();
+            let mut protocol = Protocol::default();
             let of = create(&mut engine, None);
             let begin = Instant::now();
-            face.publish_count(&mut engine, of, &payload, 256, count);
+            protocol.publish_count(&mut engine, of, &payload, 256, count);
             ours.push(count as f64 * payload.len() as f64 / begin.elapsed().as_secs_f64() / 1e6);
-            engine.stop(&mut face).unwrap();
+            engine.stop(&mut protocol).unwrap();
             std::fs::remove_dir_all(&store).unwrap();
             raw.extend(self.measures.then(|| fio(&path, "write", "1M")).flatten());
         }
@@ -139,14 +139,14 @@ impl Bench {
         let name = "flush latency beside 200 MB/s";
         let Some(path) = self.place(name) else { return };
         let (mut engine, _) = Engine::open(&path.join("store"), Default::default()).unwrap();
-        let mut face = Face::default();
+        let mut protocol = Protocol::default();
         let single = create(&mut engine, None);
         let flooded = create(&mut engine, Some(256 << 20));
         let time = self.in_small(Duration::from_secs(3), Duration::from_millis(50));
         let mut rows = Vec::new();
         for rate in [0, 200_000_000, 0, 200_000_000] {
             let mut flood = Flood::new(flooded, rate);
-            let histogram = flood.beside(&mut engine, &mut face, single, time);
+            let histogram = flood.beside(&mut engine, &mut protocol, single, time);
             let at = |quantile| histogram.value_at_quantile(quantile) as f64 / 1e3;
             let rate = flood.sent() as f64 / time.as_secs_f64() / 1e6;
             let name = format!("flush latency beside {rate:.0} MB/s");
@@ -158,7 +158,7 @@ impl Bench {
         }
         let ratio = (rows[1] + rows[3]) / (rows[0] + rows[2]);
         self.print(name, &format!("p99 is {ratio:.1} times that of idle (goal 5)"));
-        engine.stop(&mut face).unwrap();
+        engine.stop(&mut protocol).unwrap();
         std::fs::remove_dir_all(path).unwrap();
     }
 
@@ -173,8 +173,8 @@ impl Bench {
             let (seconds, engine, memory) = open(&store);
             self.print(&name, &format!("{seconds:.3} s after kill -9 (goal 0.5), {disk:.0} MB on disk (goal 800)"));
             self.print(&name, &format!("{:.1} MiB of memory (goal {goal})", memory as f64 / 1048576.0));
-            let mut face = Face::default();
-            engine.stop(&mut face).unwrap();
+            let mut protocol = Protocol::default();
+            engine.stop(&mut protocol).unwrap();
             let (seconds, engine, memory) = open(&store);
             self.print(&name, &format!("{seconds:.3} s after a clean stop (goal 0.2)"));
             self.print(&name, &format!("{:.1} MiB of memory (goal {goal})", memory as f64 / 1048576.0));
@@ -188,11 +188,11 @@ impl Bench {
         let Some(path) = self.place(name) else { return };
         let store = path.join("store");
         let (mut engine, _) = Engine::open(&store, Default::default()).unwrap();
-        let mut face = Face::default();
+        let mut protocol = Protocol::default();
         let (payload, count) = (vec![7; 64 << 10], self.in_small(12_000, 40));
         let of = create(&mut engine, None);
-        face.publish_count(&mut engine, of, &payload, 256, count);
-        engine.stop(&mut face).unwrap();
+        protocol.publish_count(&mut engine, of, &payload, 256, count);
+        engine.stop(&mut protocol).unwrap();
         self.replay(&store, count, payload.len());
         std::fs::remove_dir_all(path).unwrap();
     }
@@ -233,13 +233,13 @@ impl Bench {
 /// Fills a store and goes on until it is killed.
 fn victim(path: &Path, count: u64, subjects: u64) {
     let (mut engine, _) = Engine::open(path, Default::default()).unwrap();
-    let mut face = Face::with_subjects(subjects);
+    let mut protocol = Protocol::with_subjects(subjects);
     let of = create(&mut engine, None);
     let begin = Instant::now();
-    face.publish_count(&mut engine, of, &SMALL, 4096, count);
+    protocol.publish_count(&mut engine, of, &SMALL, 4096, count);
     eprintln!("filled at {:.2} M messages/s", count as f64 / begin.elapsed().as_secs_f64() / 1e6);
     println!("filled");
-    engine.run(&mut face, |_, _| false).unwrap();
+    engine.run(&mut protocol, |_, _| false).unwrap();
 }
 
 /// Opens a store; how long that took, and the memory that it took.

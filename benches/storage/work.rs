@@ -16,7 +16,7 @@ const SUBJECT: &str = "orders.created";
 
 /// Publishes, and counts what comes back.
 #[derive(Default)]
-pub(crate) struct Face {
+pub(crate) struct Protocol {
     /// Messages whose acknowledgement waits.
     waiting: Waiting<u64>,
     acknowledged: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Face {
     subjects: u64,
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(&mut self, _: ConsumerKey, _: Target, message: &Message<'_>, _: &Delivery) {
         self.delivered += 1;
         self.payload_bytes += message.payload.len() as u64;
@@ -48,7 +48,7 @@ pub(crate) fn create(engine: &mut Engine, max_bytes: Option<u64>) -> Incarnation
     engine.store_mut().create_stream(&Clock::start(), Config { max_bytes, ..Default::default() }, b"").0
 }
 
-impl Face {
+impl Protocol {
     /// One that publishes on so many subjects, in turn.
     pub(crate) fn with_subjects(subjects: u64) -> Self {
         Self { subjects, ..Self::default() }
@@ -101,37 +101,37 @@ impl Face {
 /// Messages acknowledged per second while so many wait.
 pub(crate) fn publish_all(
     engine: &mut Engine,
-    face: &mut Face,
+    protocol: &mut Protocol,
     of: Incarnation,
     payload: &[u8],
     waiting: u64,
     time: Duration,
 ) -> f64 {
-    let (begin, before) = (Instant::now(), face.acknowledged);
+    let (begin, before) = (Instant::now(), protocol.acknowledged);
     while begin.elapsed() < time {
-        let more = waiting.saturating_sub(face.waiting.len() as u64);
-        face.publish(engine, of, payload, more);
-        face.step(engine);
+        let more = waiting.saturating_sub(protocol.waiting.len() as u64);
+        protocol.publish(engine, of, payload, more);
+        protocol.step(engine);
     }
-    let rate = (face.acknowledged - before) as f64 / begin.elapsed().as_secs_f64();
-    while !face.waiting.is_empty() {
-        face.step(engine);
+    let rate = (protocol.acknowledged - before) as f64 / begin.elapsed().as_secs_f64();
+    while !protocol.waiting.is_empty() {
+        protocol.step(engine);
     }
     rate
 }
 
 /// How long it takes to read everything, and checks that it is everything.
 pub(crate) fn replay(engine: &mut Engine, count: u64, payload: usize) -> Duration {
-    let mut face = Face::default();
+    let mut protocol = Protocol::default();
     let of = engine.store().streams().next().expect("it has a stream");
     let config = consumer::Config { ack: AckPolicy::None, memory: true, ..Default::default() };
     let begin = Instant::now();
     let (key, _) =
         engine.store_mut().create_consumer(&Clock::start(), of, config, Origin::at(1), b"").unwrap().unwrap();
     engine.store_mut().join(&Clock::start(), key, u32::MAX).unwrap();
-    engine.run(&mut face, |_, face| face.delivered >= count).unwrap();
+    engine.run(&mut protocol, |_, protocol| protocol.delivered >= count).unwrap();
     let time = begin.elapsed();
-    assert_eq!((face.delivered, face.payload_bytes), (count, count * payload as u64));
+    assert_eq!((protocol.delivered, protocol.payload_bytes), (count, count * payload as u64));
     time
 }
 
@@ -157,7 +157,7 @@ impl Flood {
     pub(crate) fn beside(
         &mut self,
         engine: &mut Engine,
-        face: &mut Face,
+        protocol: &mut Protocol,
         of: Incarnation,
         time: Duration,
     ) -> Histogram<u64> {
@@ -187,7 +187,7 @@ impl Flood {
             engine.wait(next, pause).unwrap();
         }
         // What is on its way is not counted.
-        engine.run(face, |engine, _| engine.store().log().is_at_rest()).unwrap();
+        engine.run(protocol, |engine, _| engine.store().log().is_at_rest()).unwrap();
         histogram
     }
 }

@@ -17,12 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Listens to a store.
 #[derive(Default)]
-pub(crate) struct Face {
+pub(crate) struct Protocol {
     pub(crate) proof: Option<Durable>,
     pub(crate) notices: Vec<Notice>,
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(
         &mut self,
         _: ConsumerKey,
@@ -101,27 +101,36 @@ pub(crate) fn publish(
 }
 
 /// Takes turns until there is an answer.
-pub(crate) fn ask<T>(engine: &mut Engine, face: &mut Face, mut question: impl FnMut(&mut Engine) -> Option<T>) -> T {
+pub(crate) fn ask<T>(
+    engine: &mut Engine,
+    protocol: &mut Protocol,
+    mut question: impl FnMut(&mut Engine) -> Option<T>,
+) -> T {
     let since = Instant::now();
     loop {
         if let Some(answer) = question(engine) {
             return answer;
         }
-        assert!(since.elapsed() < TIMEOUT, "no answer, {:?}", face.notices.last());
-        let next = engine.turn(face).unwrap();
+        assert!(since.elapsed() < TIMEOUT, "no answer, {:?}", protocol.notices.last());
+        let next = engine.turn(protocol).unwrap();
         engine.wait(next, Some(Duration::from_millis(100))).unwrap();
         // What has come is known after a turn.
-        engine.turn(face).unwrap();
+        engine.turn(protocol).unwrap();
     }
 }
 
-pub(crate) fn state(engine: &mut Engine, face: &mut Face, of: Incarnation) -> State {
-    ask(engine, face, |engine| engine.store_mut().state(of).expect("the stream is there"))
+pub(crate) fn state(engine: &mut Engine, protocol: &mut Protocol, of: Incarnation) -> State {
+    ask(engine, protocol, |engine| engine.store_mut().state(of).expect("the stream is there"))
 }
 
 /// A message as it is stored, or `None`: also if it is told that its place cannot be read.
-pub(crate) fn get(engine: &mut Engine, face: &mut Face, of: Incarnation, seq: u64) -> Option<(String, Vec<u8>)> {
-    ask(engine, face, |engine| {
+pub(crate) fn get(
+    engine: &mut Engine,
+    protocol: &mut Protocol,
+    of: Incarnation,
+    seq: u64,
+) -> Option<(String, Vec<u8>)> {
+    ask(engine, protocol, |engine| {
         let mut found = None;
         let got = engine.store_mut().get(of, seq, |message| {
             found = Some((String::from_utf8_lossy(message.subject).into_owned(), message.payload.to_vec()));

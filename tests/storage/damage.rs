@@ -10,7 +10,7 @@ use leat::io::disk::store_directory::StoreDirectory;
 use leat::storage::log::recovery::Repair;
 use leat::storage::log::{Incarnation, Kind, Note};
 
-use super::content::{Face, ask, get, message, open, options, publish, state, streams};
+use super::content::{Protocol, ask, get, message, open, options, publish, state, streams};
 use crate::support::disk;
 
 /// What was in the store when it was whole: the numbers of the messages of each stream.
@@ -26,7 +26,7 @@ struct Whole {
 fn whole(clean: bool) -> Whole {
     let dir = tempfile::tempdir().unwrap();
     let (mut engine, _) = open(&dir.path().join("store"));
-    let mut face = Face::default();
+    let mut protocol = Protocol::default();
     let streams = streams(&mut engine);
     let mut after = None;
     for round in 0..150 {
@@ -40,25 +40,25 @@ fn whole(clean: bool) -> Whole {
         }
         // Batches of their own.
         let pending = after.expect("it was taken").1;
-        ask(&mut engine, &mut face, |_| Some(()));
-        engine.run(&mut face, |_, face| face.proof.is_some_and(|proof| proof.covers(pending))).unwrap();
+        ask(&mut engine, &mut protocol, |_| Some(()));
+        engine.run(&mut protocol, |_, protocol| protocol.proof.is_some_and(|proof| proof.covers(pending))).unwrap();
     }
     let messages = streams.map(|of| {
-        let state = state(&mut engine, &mut face, of);
-        (state.first_seq..=state.last_seq).filter(|seq| get(&mut engine, &mut face, of, *seq).is_some()).collect()
+        let state = state(&mut engine, &mut protocol, of);
+        (state.first_seq..=state.last_seq).filter(|seq| get(&mut engine, &mut protocol, of, *seq).is_some()).collect()
     });
     let published = [0, 1].map(|name| {
-        (1..=state(&mut engine, &mut face, streams[name]).last_seq).map(|seq| message(name, seq)).collect()
+        (1..=state(&mut engine, &mut protocol, streams[name]).last_seq).map(|seq| message(name, seq)).collect()
     });
     match clean {
-        true => engine.stop(&mut face).unwrap(),
+        true => engine.stop(&mut protocol).unwrap(),
         false => {
             // Told on disk, as it is after a moment without work: nothing at the end may pass for a torn tail.
-            ask(&mut engine, &mut face, |engine| engine.store().log().deadline().is_none().then_some(()));
+            ask(&mut engine, &mut protocol, |engine| engine.store().log().deadline().is_none().then_some(()));
             drop(engine);
         }
     }
-    assert!(face.notices.is_empty());
+    assert!(protocol.notices.is_empty());
     Whole { dir, streams, messages, published }
 }
 
@@ -133,7 +133,7 @@ impl Whole {
         };
         told.extend(report.repairs.iter().map(ToString::to_string));
         let mut lost = 0;
-        let mut face = Face::default();
+        let mut protocol = Protocol::default();
         for (name, of) in self.streams.into_iter().enumerate() {
             if engine.store().stream(of).is_none() {
                 lost += self.messages[name].len();
@@ -142,7 +142,7 @@ impl Whole {
             let mut there = Vec::new();
             let last = engine.store().stream(of).unwrap().last_seq();
             for seq in 1..=last.max(*self.messages[name].last().unwrap()) {
-                if let Some(found) = get(&mut engine, &mut face, of, seq) {
+                if let Some(found) = get(&mut engine, &mut protocol, of, seq) {
                     let published = self.published[name].get(seq as usize - 1);
                     assert!(Some(&found) == published, "{context}: message {seq} of stream {name} has changed");
                     there.push(seq);
@@ -159,9 +159,9 @@ impl Whole {
             // It goes on: more can be published, and is flushed.
             let published = publish(&mut engine, of, name);
             let (_, after) = published.unwrap_or_else(|refusal| panic!("{context}: {refusal:?}"));
-            engine.run(&mut face, |_, face| face.proof.is_some_and(|proof| proof.covers(after))).unwrap();
+            engine.run(&mut protocol, |_, protocol| protocol.proof.is_some_and(|proof| proof.covers(after))).unwrap();
         }
-        told.extend(face.notices.iter().map(ToString::to_string));
+        told.extend(protocol.notices.iter().map(ToString::to_string));
         assert!(lost == 0 || !told.is_empty(), "{context}: {lost} messages are gone without a word");
         Found { refused: None, told, lost }
     }

@@ -82,14 +82,14 @@ fn fail_and_heal(dir: &Path, mut switch: Switch) {
         if quiet {
             life.rest();
         }
-        let told = life.face.notices.len();
+        let told = life.protocol.notices.len();
         let before = life.proof();
         switch.fail();
         life.until("the fault is told", |life| {
             publish(life, &mut rng);
             life.told(told, |notice| matches!(notice, Notice::Faulted(_)))
         });
-        let fault = life.face.notices[told..].iter().find(|notice| matches!(notice, Notice::Faulted(_)));
+        let fault = life.protocol.notices[told..].iter().find(|notice| matches!(notice, Notice::Faulted(_)));
         let names_limit = fault.is_some_and(|notice| notice.to_string().contains("ulimit -f"));
         assert_eq!(names_limit, matches!(switch, Switch::Limit), "{context}: {fault:?}");
         assert!(!quiet || life.proof() == before, "{context}: acknowledged after the disk had failed");
@@ -113,7 +113,7 @@ fn fail_and_heal(dir: &Path, mut switch: Switch) {
             life.settle();
             life.read(&mut rng, 100);
         }
-        let others = life.face.notices.iter().find(|notice| !matches!(notice, Notice::Faulted(_) | Notice::Healed));
+        let others = life.protocol.notices.iter().find(|notice| !matches!(notice, Notice::Faulted(_) | Notice::Healed));
         assert_eq!(others, None, "{context}");
         if rng.bool() {
             life = life.reopen(&context);

@@ -42,7 +42,7 @@ fn fill(life: &mut Life, context: &str) {
         }
         false
     });
-    assert!(life.told(0, |notice| *notice == Notice::Space { full: true }), "{context}: {:?}", life.face.notices);
+    assert!(life.told(0, |notice| *notice == Notice::Space { full: true }), "{context}: {:?}", life.protocol.notices);
 }
 
 /// What goes on while messages are refused.

@@ -7,7 +7,7 @@ use std::path::Path;
 use leat::storage::log::recovery::Repair;
 use leat::storage::store::{Notice, Options};
 
-use super::content::{Face, LIMIT, get, message, open_with, state, streams};
+use super::content::{LIMIT, Protocol, get, message, open_with, state, streams};
 
 /// Messages of the first stream that a purge leaves.
 pub(crate) const KEPT: u64 = 500;
@@ -31,15 +31,15 @@ impl Journal {
     /// Opens a store and compares it with what was acknowledged, and notes what has survived beyond that.
     pub(crate) fn verify(&mut self, dir: &Path, options: Options, context: &str) -> Vec<Repair> {
         let (mut engine, report) = open_with(dir, options);
-        let mut face = Face::default();
+        let mut protocol = Protocol::default();
         let streams = streams(&mut engine);
         for (name, of) in streams.into_iter().enumerate() {
-            let state = state(&mut engine, &mut face, of);
+            let state = state(&mut engine, &mut protocol, of);
             let last = self.stored[name].last_key_value().map_or(0, |(seq, _)| *seq);
             assert!(state.last_seq >= last, "{context}: stream {name} ends at {}, not at {last}", state.last_seq);
             let mut there = BTreeSet::new();
             for seq in state.first_seq..=state.last_seq {
-                let Some(found) = get(&mut engine, &mut face, of, seq) else { continue };
+                let Some(found) = get(&mut engine, &mut protocol, of, seq) else { continue };
                 assert!(found == message(name, seq), "{context}: message {seq} of stream {name} has changed");
                 let checksum = crc32fast::hash(&found.1);
                 let journal = *self.stored[name].entry(seq).or_insert(checksum);
@@ -52,7 +52,7 @@ impl Journal {
             assert!(
                 lost.is_empty(),
                 "{context}: stream {name} does not give what it has: {lost:?}, {:?}",
-                face.notices
+                protocol.notices
             );
             assert_eq!(state.messages, there.len() as u64, "{context}: stream {name}");
             assert!(name == 0 || state.messages <= LIMIT, "{context}: {} messages", state.messages);
@@ -72,7 +72,7 @@ impl Journal {
         }
         self.purging = false;
         // A full disk is one at every opening.
-        let others = face.notices.iter().find(|notice| !matches!(notice, Notice::Space { .. }));
+        let others = protocol.notices.iter().find(|notice| !matches!(notice, Notice::Space { .. }));
         assert_eq!(others, None, "{context}");
         assert!(report.senseless == 0 && !report.repairs.iter().any(Repair::is_damage), "{context}: {report:?}");
         report.repairs

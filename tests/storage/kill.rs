@@ -14,7 +14,7 @@ use leat::base::clock::Clock;
 use leat::storage::log::{Pending, Waiting};
 use leat::storage::stream::Purge;
 
-use super::content::{Face, message, open, options, publish, streams};
+use super::content::{Protocol, message, open, options, publish, streams};
 use super::journal::{Journal, KEPT};
 use crate::support::disk::{self, Control};
 use crate::support::this_test;
@@ -32,12 +32,12 @@ fn publish_if_child() {
     let mut journal = std::io::LineWriter::new(journal);
     let mut rng = fastrand::Rng::with_seed(seed.parse().unwrap());
     let (mut engine, _) = open(Path::new(&dir));
-    let mut face = Face::default();
+    let mut protocol = Protocol::default();
     let mut waiting: Waiting<Told> = Waiting::default();
     let streams = streams(&mut engine);
     writeln!(journal, "purging 0 0 0").unwrap();
     let purge = Purge { keep: KEPT, ..Default::default() };
-    let (below, after) = super::content::ask(&mut engine, &mut face, |engine| {
+    let (below, after) = super::content::ask(&mut engine, &mut protocol, |engine| {
         match engine.store_mut().purge(&Clock::start(), streams[0], &purge) {
             Ok(Some(leat::storage::stream::Purged { after, .. })) => {
                 Some((engine.store().draft(streams[0]).unwrap().first_seq(), after))
@@ -65,8 +65,8 @@ fn publish_if_child() {
                 waiting.push(after, Told(format!("store {name} {seq} {checksum}")));
             }
         }
-        let next = engine.turn(&mut face).unwrap();
-        for told in face.proof.iter().flat_map(|proof| waiting.release(proof).collect::<Vec<_>>()) {
+        let next = engine.turn(&mut protocol).unwrap();
+        for told in protocol.proof.iter().flat_map(|proof| waiting.release(proof).collect::<Vec<_>>()) {
             if writeln!(journal, "{}", told.0).is_err() {
                 std::process::exit(0);
             }

@@ -9,7 +9,7 @@ use leat::storage::log::{Durable, Incarnation, Waiting};
 use leat::storage::store::{Notice, Options};
 use leat::storage::stream::{Purge, Purged, RefusalReason};
 
-use super::content::{Face, get, message, open_with, publish, streams};
+use super::content::{Protocol, get, message, open_with, publish, streams};
 use super::journal::{Journal, KEPT};
 
 /// Nothing may take longer, not even on a disk that heals slowly.
@@ -25,7 +25,7 @@ enum Told {
 /// A store that is open.
 pub(crate) struct Life {
     pub(crate) engine: Engine,
-    pub(crate) face: Face,
+    pub(crate) protocol: Protocol,
     pub(crate) streams: [Incarnation; 2],
     pub(crate) journal: Journal,
     waiting: Waiting<Told>,
@@ -37,8 +37,8 @@ impl Life {
     pub(crate) fn open(dir: &Path, options: Options, journal: Journal) -> Self {
         let (mut engine, _) = open_with(dir, options);
         let streams = streams(&mut engine);
-        let (face, waiting) = (Face::default(), Waiting::default());
-        Self { engine, face, streams, journal, waiting, dir: dir.to_owned(), options }
+        let (protocol, waiting) = (Protocol::default(), Waiting::default());
+        Self { engine, protocol, streams, journal, waiting, dir: dir.to_owned(), options }
     }
 
     /// Drops everything that is only in memory, compares what is on disk with the journal, and opens the store again.
@@ -51,8 +51,8 @@ impl Life {
 
     /// One turn, and the acknowledgements that come of it. Without any, it waits for the next turn.
     pub(crate) fn turn(&mut self) {
-        let next = self.engine.turn(&mut self.face).unwrap();
-        let told = self.face.proof.map_or(Vec::new(), |proof| self.waiting.release(&proof).collect());
+        let next = self.engine.turn(&mut self.protocol).unwrap();
+        let told = self.protocol.proof.map_or(Vec::new(), |proof| self.waiting.release(&proof).collect());
         if told.is_empty() {
             self.engine.wait(next, Some(Duration::from_millis(20))).unwrap();
         }
@@ -76,7 +76,7 @@ impl Life {
             assert!(
                 since.elapsed() < TIMEOUT,
                 "{what}: not yet, {waiting} wait; {:?}; {} bytes, {:?}",
-                self.face.notices,
+                self.protocol.notices,
                 log.total_bytes(),
                 log.segments().map(|open| (open.segment.0, open.bytes, open.end, open.live)).collect::<Vec<_>>()
             );
@@ -142,7 +142,7 @@ impl Life {
         for _ in 0..count {
             let name = rng.usize(..2);
             let Some(seq) = self.any(rng, name) else { continue };
-            let found = get(&mut self.engine, &mut self.face, self.streams[name], seq);
+            let found = get(&mut self.engine, &mut self.protocol, self.streams[name], seq);
             // The limit may have removed it meanwhile.
             let stream = self.engine.store().stream(self.streams[name]).unwrap();
             let gone = found.is_none() && (seq < stream.first_seq() || self.journal.removed[name].contains(&seq));
@@ -152,10 +152,10 @@ impl Life {
 
     /// What was told to the operator, from the `from`th on.
     pub(crate) fn told(&self, from: usize, what: impl Fn(&Notice) -> bool) -> bool {
-        self.face.notices[from..].iter().any(what)
+        self.protocol.notices[from..].iter().any(what)
     }
 
     pub(crate) fn proof(&self) -> Option<Durable> {
-        self.face.proof
+        self.protocol.proof
     }
 }

@@ -28,12 +28,12 @@ const MESSAGES: u64 = 300;
 
 /// What a store has to say.
 #[derive(Default)]
-struct Face {
+struct Protocol {
     proof: Option<Durable>,
     notices: Arc<Mutex<Vec<String>>>,
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(&mut self, _: ConsumerKey, _: Target, _: &Message<'_>, _: &Delivery) {}
 
     fn event(&mut self, _: ConsumerKey, _: consumer::Event) {}
@@ -52,7 +52,7 @@ struct Keeper {
     log: LogId,
     store: Store,
     stream: Incarnation,
-    face: Face,
+    protocol: Protocol,
     waiting: Waiting<(Vec<u8>, u64)>,
     requests: Vec<Request>,
 }
@@ -64,8 +64,8 @@ impl Keeper {
             Store::open(&mut LogReader::new(place), &Clock::start(), log, directory.id(), store_options(options));
         let mut store = opened.expect("a new log opens").store;
         let (stream, _) = store.create_stream(&Clock::start(), stream::Config::default(), b"kept");
-        let face = Face { notices, ..Face::default() };
-        Self { log, store, stream, face, waiting: Waiting::default(), requests: Vec::new() }
+        let protocol = Protocol { notices, ..Protocol::default() };
+        Self { log, store, stream, protocol, waiting: Waiting::default(), requests: Vec::new() }
     }
 }
 
@@ -73,7 +73,7 @@ impl Drop for Keeper {
     /// Says how it has ended.
     fn drop(&mut self) {
         let end = if self.store.is_stopped() { "stopped" } else { "cut short" };
-        self.face.notices.lock().expect("nobody panics with it").push(end.into());
+        self.protocol.notices.lock().expect("nobody panics with it").push(end.into());
     }
 }
 
@@ -94,8 +94,8 @@ impl Service for Keeper {
     }
 
     fn turn(&mut self, now: &Clock, _: &mut Surroundings<'_>, out: &mut Outbox) -> Due {
-        let next = self.store.turn(now, &mut self.face, &mut self.requests);
-        if let Some(proof) = self.face.proof.take() {
+        let next = self.store.turn(now, &mut self.protocol, &mut self.requests);
+        if let Some(proof) = self.protocol.proof.take() {
             for (reply, seq) in self.waiting.release(&proof) {
                 out.send(&reply, b"", seq.to_string().as_bytes());
             }
@@ -112,7 +112,7 @@ impl Service for Keeper {
         if let Some(free) = free {
             self.store.set_free_space(free);
         }
-        self.store.completed(now, id, outcome, &mut self.face);
+        self.store.completed(now, id, outcome, &mut self.protocol);
     }
 
     fn stop(&mut self, now: &Clock) {
@@ -124,7 +124,7 @@ impl Service for Keeper {
     }
 
     fn snapshot(&mut self, _: &Clock, _: &Opaque) -> ServiceSnapshot {
-        let notices = self.face.notices.lock().expect("nobody panics with it").clone();
+        let notices = self.protocol.notices.lock().expect("nobody panics with it").clone();
         let faults = notices.into_iter().map(|text| Fault { text, is_disk_failure: true }).collect();
         ServiceSnapshot { faults, ..ServiceSnapshot::default() }
     }
@@ -218,6 +218,6 @@ fn a_service_stores_and_answers() {
         let of = engine.store().streams().next().expect("the stream");
         let last = engine.store().stream(of).map(leat::storage::stream::Stream::last_seq);
         assert_eq!(last, Some(MESSAGES));
-        engine.stop(&mut Face::default()).expect("it stops again");
+        engine.stop(&mut Protocol::default()).expect("it stops again");
     }
 }

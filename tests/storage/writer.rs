@@ -46,13 +46,13 @@ pub(crate) fn segment_path(directory: &Path, slot: u32) -> PathBuf {
     log_path(directory, 0).join(format!("{slot:08}.segment"))
 }
 
-/// What a face would get.
+/// What a protocol would get.
 #[derive(Default)]
-pub(crate) struct Face {
+pub(crate) struct Protocol {
     pub(crate) deliveries: Vec<(ConsumerKey, u64)>,
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(&mut self, consumer: ConsumerKey, _: Target, message: &Message<'_>, _: &Delivery) {
         self.deliveries.push((consumer, message.seq));
     }
@@ -70,7 +70,7 @@ impl Outlet for Face {
 pub(crate) struct Writer {
     path: PathBuf,
     pub(crate) store: Store,
-    pub(crate) face: Face,
+    pub(crate) protocol: Protocol,
     pub(crate) now: Time,
 }
 
@@ -89,7 +89,7 @@ impl Writer {
             ..Options::default()
         };
         let store = Store::create(LogId(log), STORE, options);
-        Self { path: log_path(directory, log), store, face: Face::default(), now: BEGIN }
+        Self { path: log_path(directory, log), store, protocol: Protocol::default(), now: BEGIN }
     }
 
     pub(crate) fn stream(&mut self, meta: &str, config: stream::Config) -> Incarnation {
@@ -130,11 +130,11 @@ impl Writer {
     /// One turn, and what it asks for.
     fn turn(&mut self) -> (bool, Next) {
         let mut requests = Vec::new();
-        let next = self.store.turn(&Clock::at(self.now), &mut self.face, &mut requests);
+        let next = self.store.turn(&Clock::at(self.now), &mut self.protocol, &mut requests);
         let busy = next.again || !requests.is_empty();
         for request in requests {
             let (id, outcome) = self.carry_out(request);
-            self.store.completed(&Clock::at(self.now), id, outcome, &mut self.face);
+            self.store.completed(&Clock::at(self.now), id, outcome, &mut self.protocol);
         }
         (busy, next)
     }

@@ -50,7 +50,7 @@ pub(crate) struct JetStreamFacts {
 }
 
 impl JetStreamFacts {
-    /// `None` if what a face has stored with a stream is not of JetStream.
+    /// `None` if what a protocol has stored with a stream is not of JetStream.
     pub(crate) fn of(meta: &[u8]) -> Option<Self> {
         let KnownStream { account, created, config, .. } = KnownStream::decode(meta)?;
         Some(Self { account, created: time(created), config })
@@ -76,7 +76,7 @@ pub(crate) fn count(number: u64, one: &str) -> String {
     }
 }
 
-/// What a face calls its stream or consumer, as far as that can be told from what it has stored with it: the whole of
+/// What a protocol calls its stream or consumer, as far as that can be told from what it has stored with it: the whole of
 /// it if it is a line of text, or the member `name` of a JSON object, or the name that clients of NATS Streaming and
 /// JetStream know.
 #[must_use]

@@ -49,7 +49,7 @@ pub(crate) struct LogFacts {
     pub(crate) checkpoints: Vec<CheckpointFacts>,
     /// Its streams.
     pub(crate) streams: Vec<StreamFacts>,
-    /// Sets of values that protocol faces remember.
+    /// Sets of values that protocols remember.
     pub(crate) sets: Vec<SetFacts>,
     /// Files without batches.
     pub(crate) spare: Vec<SpareFacts>,
@@ -111,9 +111,9 @@ pub(crate) struct CheckpointFacts {
 pub(crate) struct StreamFacts {
     /// Its number, unique in its log.
     pub(crate) incarnation: u64,
-    /// Its name, if what its face has stored with it tells one.
+    /// Its name, if what its protocol has stored with it tells one.
     pub(crate) name: Option<String>,
-    /// What its face has stored with it.
+    /// What its protocol has stored with it.
     pub(crate) meta: Bytes,
     /// What clients see of it, if it is one of JetStream.
     pub(crate) jetstream: Option<JetStreamFacts>,
@@ -149,7 +149,7 @@ pub(crate) struct ConsumerFacts {
     pub(crate) number: u32,
     /// Its name, as that of a stream.
     pub(crate) name: Option<String>,
-    /// What its face has stored with it.
+    /// What its protocol has stored with it.
     pub(crate) meta: Bytes,
     /// Its configuration.
     pub(crate) config: consumer::Config,

@@ -98,7 +98,7 @@ pub(super) struct History {
     pub(super) values: [u64; SUBJECTS.len()],
     /// The versions that a conditional update has replaced.
     pub(super) replaced: BTreeSet<(usize, u64)>,
-    /// By the serial number that each has as its face's record.
+    /// By the serial number that each has as its protocol's record.
     pub(super) consumers: BTreeMap<u64, ConsumerHistory>,
     /// When the latest write that was acknowledged had come.
     pub(super) written_at: Time,
@@ -275,7 +275,7 @@ impl History {
             self.states.insert(id, (server, state, accounts));
             return;
         };
-        // A leader's record for the face runs ahead.
+        // A leader's record for the protocol runs ahead.
         if known.meta.is_empty() {
             known.meta.clone_from(&state.meta);
         }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 
 use super::MS;
 use super::history::{ConsumerHistory, History, Kind, SUBJECTS, Taken, any_limits, payload, serial_of, tag};
-use super::server::{Delivered, Face};
+use super::server::{Delivered, Protocol};
 use super::world::Shared;
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::{self, Origin, Reply};
@@ -63,7 +63,7 @@ enum Answer {
 pub(super) struct Leader<'a> {
     pub(super) clock: &'a Clock,
     pub(super) store: &'a mut Store,
-    pub(super) face: &'a mut Face,
+    pub(super) protocol: &'a mut Protocol,
     pub(super) tenure: &'a mut Tenure,
     pub(super) history: &'a mut History,
     pub(super) shared: &'a mut Shared,
@@ -338,7 +338,7 @@ impl Leader<'_> {
         let Some(key) = self.shared.rng.choice(Vec::from_iter(self.store.consumers(self.tenure.of))) else { return };
         let (consumer, known) = self.consumer(key).expect("it is listed");
         known.may_be_deleted = true;
-        let after = self.store.delete_consumer(self.clock, key, self.face).expect("it is listed");
+        let after = self.store.delete_consumer(self.clock, key, self.protocol).expect("it is listed");
         self.answer(after, Answer::Deleted { consumer });
     }
 

@@ -66,7 +66,7 @@ pub(super) struct Process {
     /// The entry at which each replica was last compared.
     compared: BTreeMap<usize, EntryId>,
     last_entries: BTreeMap<usize, EntryId>,
-    face: Face,
+    protocol: Protocol,
     pub(super) phase: Phase,
 }
 
@@ -87,13 +87,13 @@ pub(super) struct Delivered {
 
 /// Takes note of what the store tells.
 #[derive(Default)]
-pub(super) struct Face {
+pub(super) struct Protocol {
     /// Each with subject and payload.
     delivered: Vec<(Delivered, Vec<u8>, Vec<u8>)>,
     notices: Vec<Notice>,
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(&mut self, key: ConsumerKey, _: Target, message: &Message<'_>, delivery: &Delivery) {
         let delivered = Delivered { key, seq: message.seq, consumer_seq: delivery.consumer_seq };
         self.delivered.push((delivered, message.subject.to_vec(), message.payload.to_vec()));
@@ -176,7 +176,7 @@ impl Server {
             goals: BTreeMap::new(),
             compared: BTreeMap::new(),
             last_entries: BTreeMap::new(),
-            face: Face::default(),
+            protocol: Protocol::default(),
             phase: Phase::Serving,
         };
         let birth = if std::mem::replace(&mut self.has_run, true) { Birth::Late } else { Birth::Fresh };
@@ -267,9 +267,9 @@ impl Server {
             deadline = deadline.into_iter().chain(waits.then(|| process.clock.tick() + 20 * MS)).min();
         }
         let mut requests = Vec::new();
-        let next = process.store.turn(&process.clock, &mut process.face, &mut requests);
+        let next = process.store.turn(&process.clock, &mut process.protocol, &mut requests);
         again |= next.again | process.take_deliveries(shared, histories);
-        for notice in std::mem::take(&mut process.face.notices) {
+        for notice in std::mem::take(&mut process.protocol.notices) {
             shared.note(format_args!("server {index}: {notice}"));
             let is_damage = matches!(notice, Notice::Damaged { .. } | Notice::CutShort { .. })
                 || matches!(notice, Notice::Replacing { .. }) && !has_failed;
@@ -303,18 +303,18 @@ impl Server {
 impl Process {
     pub(super) fn take_outcomes(&mut self) {
         for (id, outcome) in std::mem::take(&mut self.outcomes) {
-            self.store.completed(&self.clock, id, outcome, &mut self.face);
+            self.store.completed(&self.clock, id, outcome, &mut self.protocol);
         }
     }
 
     /// Creates or deletes this server's replica of a group, and tells it of the roster.
     pub(super) fn reconcile(&mut self, index: usize, group: usize, history: &History, birth: Birth) {
-        let (Self { groups, store, clock, face, .. }, roster) = (&mut *self, &history.roster);
+        let (Self { groups, store, clock, protocol, .. }, roster) = (&mut *self, &history.roster);
         let known = groups.find(history.id);
         if history.is_deleted || !roster.members.contains(&index) {
             if let Some(of) = known {
                 groups.remove(of);
-                store.delete_stream(clock, of, face).expect("a group has its replica");
+                store.delete_stream(clock, of, protocol).expect("a group has its replica");
             }
             self.tenures.remove(&group);
         } else {
@@ -337,8 +337,8 @@ impl Process {
     }
 
     fn leader<'a>(&'a mut self, group: usize, shared: &'a mut Shared, all: &'a mut [History]) -> Option<Leader<'a>> {
-        let Self { clock, store, face, tenures, .. } = self;
-        Some(Leader { clock, store, face, tenure: tenures.get_mut(&group)?, history: &mut all[group], shared })
+        let Self { clock, store, protocol, tenures, .. } = self;
+        Some(Leader { clock, store, protocol, tenure: tenures.get_mut(&group)?, history: &mut all[group], shared })
     }
 
     fn serve(&mut self, shared: &mut Shared, histories: &mut [History]) {
@@ -384,7 +384,7 @@ impl Process {
 
     /// Returns whether there were any.
     fn take_deliveries(&mut self, shared: &mut Shared, histories: &mut [History]) -> bool {
-        let all = std::mem::take(&mut self.face.delivered);
+        let all = std::mem::take(&mut self.protocol.delivered);
         for (delivered, subject, payload) in &all {
             let group = self.tenures.iter().find(|(_, tenure)| tenure.of == delivered.key.stream);
             let group = *group.expect("only a leader delivers").0;

@@ -30,7 +30,7 @@ struct Sent {
 
 /// Takes note of what the store tells.
 #[derive(Default)]
-pub(super) struct Face {
+pub(super) struct Protocol {
     sent: Vec<Sent>,
     /// What was sent and looked at, and has not been answered.
     unanswered: Vec<(ConsumerKey, u64)>,
@@ -39,13 +39,13 @@ pub(super) struct Face {
     pub(super) notices: Vec<Notice>,
 }
 
-impl Face {
+impl Protocol {
     pub(super) fn is_proven(&self, pending: Pending) -> bool {
         pending.is_none() || self.proofs.last().is_some_and(|proof| proof.covers(pending))
     }
 }
 
-impl Outlet for Face {
+impl Outlet for Protocol {
     fn deliver(&mut self, consumer: ConsumerKey, to: Target, message: &Message<'_>, delivery: &Delivery) {
         let (subject, payload) = (message.subject.to_vec(), message.payload.to_vec());
         self.sent.push(Sent { consumer, to, seq: message.seq, subject, payload, delivery: *delivery });
@@ -224,7 +224,7 @@ impl World {
 
     /// Looks at what the store has sent.
     pub(super) fn note_deliveries(&mut self) {
-        for sent in std::mem::take(&mut self.face.sent) {
+        for sent in std::mem::take(&mut self.protocol.sent) {
             let Some(stream) = self.streams.iter_mut().find(|stream| stream.of == sent.consumer.stream) else {
                 continue;
             };
@@ -275,9 +275,9 @@ impl World {
             }
             let open = there.count();
             assert!(!is_new || consumer.max_open.is_none_or(|max| open <= max), "{context}: {open} are open");
-            self.face.unanswered.push((sent.consumer, seq));
+            self.protocol.unanswered.push((sent.consumer, seq));
         }
-        for (key, event) in std::mem::take(&mut self.face.events) {
+        for (key, event) in std::mem::take(&mut self.protocol.events) {
             let consumer::Event::RequestEnded { request, messages_left, .. } = event else { continue };
             let Some(consumer) = self.consumer(key) else { continue };
             let left = consumer.requests.remove(&request);
@@ -292,7 +292,7 @@ impl World {
 
     /// Answers what was delivered, in one way or another.
     pub(super) fn acknowledge(&mut self) {
-        for (key, seq) in std::mem::take(&mut self.face.unanswered) {
+        for (key, seq) in std::mem::take(&mut self.protocol.unanswered) {
             let choice = self.rng.u8(..4);
             if self.shape == Shape::Rich {
                 self.answer(key, seq, choice);
@@ -397,7 +397,8 @@ impl World {
         // The store applies the acknowledgements of a consumer before it ends.
         stream.note_acknowledged();
         let consumer = stream.consumers.remove(nth);
-        let ended = self.store.delete_consumer(&Clock::at(self.now), consumer.key, &mut self.face).expect("is there");
+        let ended =
+            self.store.delete_consumer(&Clock::at(self.now), consumer.key, &mut self.protocol).expect("is there");
         stream.ended.push((consumer, ended));
         stream.interest_ended();
     }
@@ -421,21 +422,21 @@ impl World {
     }
 
     /// What the consumers of a stream know after the store was opened.
-    pub(super) fn restart_consumers(&mut self, index: usize, face: &Face) {
+    pub(super) fn restart_consumers(&mut self, index: usize, protocol: &Protocol) {
         let stream = &mut self.streams[index];
         for (consumer, ended) in stream.ended.drain(..) {
             // It may be there again if that it had ended was not flushed.
             if self.store.consumer(consumer.key).is_some() {
-                assert!(!face.is_proven(ended), "{}: {:?} is there again", self.context, consumer.key);
+                assert!(!protocol.is_proven(ended), "{}: {:?} is there again", self.context, consumer.key);
                 stream.consumers.push(consumer);
             }
         }
         stream.consumers.retain_mut(|consumer| {
             let Some(found) = self.store.consumer(consumer.key) else {
-                assert!(!face.is_proven(consumer.created), "{}: a consumer is gone", self.context);
+                assert!(!protocol.is_proven(consumer.created), "{}: a consumer is gone", self.context);
                 return false;
             };
-            let finals = consumer.acks.drain(..).filter(|(_, after)| face.is_proven(*after));
+            let finals = consumer.acks.drain(..).filter(|(_, after)| protocol.is_proven(*after));
             consumer.final_acks.extend(finals.map(|(seq, _)| seq));
             let forgotten = consumer.final_acks.iter().find(|seq| !found.is_done_with(**seq));
             assert!(forgotten.is_none(), "{}, {:?}: {forgotten:?} is forgotten", self.context, consumer.key);
@@ -491,12 +492,12 @@ impl World {
                 }
             }
             self.step();
-            for (key, seq) in std::mem::take(&mut self.face.unanswered) {
+            for (key, seq) in std::mem::take(&mut self.protocol.unanswered) {
                 self.ack(key, seq, |_| false);
             }
             if self.disk.is_idle() && self.store.log().is_at_rest() {
                 // What was flushed just now is delivered with the next turn.
-                let is_quiet = !self.turn().again && self.disk.is_idle() && self.face.unanswered.is_empty();
+                let is_quiet = !self.turn().again && self.disk.is_idle() && self.protocol.unanswered.is_empty();
                 if is_quiet && self.streams.iter().all(|stream| idle(self, stream.of)) {
                     break;
                 }

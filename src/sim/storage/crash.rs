@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::consumers::Face;
+use super::consumers::Protocol;
 use super::disk::Faults;
 use super::stream::Op;
 use super::world::{EXPIRY_STEP_BITS, ID, STORE, Shape, World};
@@ -51,7 +51,7 @@ impl World {
         report
     }
 
-    /// As a face does after an opening.
+    /// As a protocol does after an opening.
     fn compress_again(&mut self) {
         self.streams.iter().for_each(|stream| self.store.set_compression(stream.of, self.compresses));
     }
@@ -105,22 +105,22 @@ impl World {
         let report = open(self);
         let damage = report.repairs.iter().filter(|repair| repair.is_damage()).collect::<Vec<_>>();
         assert!(damage.is_empty() && report.senseless == 0, "{}: {report:?}", self.context);
-        let face = std::mem::take(&mut self.face);
+        let protocol = std::mem::take(&mut self.protocol);
         self.streams.retain(|stream| {
             let there = self.store.stream(stream.of).is_some();
-            assert!(there || !face.is_proven(stream.created), "{}: a stream is gone", self.context);
+            assert!(there || !protocol.is_proven(stream.created), "{}: a stream is gone", self.context);
             there
         });
         for index in 0..self.streams.len() {
             self.streams[index].created = Pending::NONE;
             self.streams[index].acknowledged.clear();
-            self.restart_consumers(index, &face);
+            self.restart_consumers(index, &protocol);
         }
         for index in 0..self.streams.len() {
             if self.shape == Shape::Plain {
                 self.join_consumers(index);
             }
-            self.compare(index, &face);
+            self.compare(index, &protocol);
             self.check_consumers(index);
             if self.shape == Shape::Rich {
                 self.join_consumers(index);
@@ -130,10 +130,10 @@ impl World {
     }
 
     /// The state is that after some operation at or behind the last proven one.
-    fn compare(&mut self, index: usize, face: &Face) {
+    fn compare(&mut self, index: usize, protocol: &Protocol) {
         let stream = &mut self.streams[index];
         let ops = std::mem::take(&mut stream.ops);
-        let proven = ops.iter().rposition(|(_, after)| after.is_some_and(|after| face.is_proven(after)));
+        let proven = ops.iter().rposition(|(_, after)| after.is_some_and(|after| protocol.is_proven(after)));
         let proven = proven.map_or(0, |last| last + 1);
         // What nobody needs goes only now, perhaps.
         while !self.catch_up(index) {}

@@ -194,7 +194,7 @@ impl Crowd {
             self.check();
             let (key, _) = self.consumers.swap_remove(self.world.rng.usize(..self.consumers.len()));
             let now = self.clock();
-            self.world.store.delete_consumer(&now, key, &mut self.world.face).expect("is there");
+            self.world.store.delete_consumer(&now, key, &mut self.world.protocol).expect("is there");
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::consumers::Face;
+use super::consumers::Protocol;
 use super::disk::Faults;
 use super::stream::Op;
 use super::world::{Shape, World};
@@ -30,8 +30,8 @@ struct Expected {
 }
 
 /// The flush that has proven something, counted from one; `None` if none has.
-fn flush_of(face: &Face, pending: Pending) -> Option<usize> {
-    face.proofs.iter().position(|proof| proof.covers(pending)).map(|index| index + 1)
+fn flush_of(protocol: &Protocol, pending: Pending) -> Option<usize> {
+    protocol.proofs.iter().position(|proof| proof.covers(pending)).map(|index| index + 1)
 }
 
 /// Limits take other messages away when some are lost.
@@ -39,9 +39,9 @@ fn has_limits(model: &Model) -> bool {
     model.config.max_messages.is_some() || model.config.max_per_subject.is_some()
 }
 
-fn expect(base: &Model, ops: &[(Op, Option<Pending>)], face: &Face) -> Expected {
+fn expect(base: &Model, ops: &[(Op, Option<Pending>)], protocol: &Protocol) -> Expected {
     let mut model = base.clone();
-    let proven = ops.iter().rposition(|(_, after)| after.is_some_and(|after| face.is_proven(after)));
+    let proven = ops.iter().rposition(|(_, after)| after.is_some_and(|after| protocol.is_proven(after)));
     let proven = proven.map_or(0, |last| last + 1);
     let (mut stored, mut removed) = (BTreeMap::new(), BTreeMap::new());
     let mut states: Option<(BTreeSet<u64>, BTreeSet<u64>)> = None;
@@ -50,7 +50,7 @@ fn expect(base: &Model, ops: &[(Op, Option<Pending>)], face: &Face) -> Expected 
             let (op, after) = &ops[count - 1];
             let before = model.messages.keys().copied().collect::<BTreeSet<_>>();
             op.apply(&mut model);
-            if let Some(flush) = after.and_then(|after| flush_of(face, after)) {
+            if let Some(flush) = after.and_then(|after| flush_of(protocol, after)) {
                 let gone = before.into_iter().filter(|seq| !model.messages.contains_key(seq));
                 removed.extend(gone.map(|seq| (seq, flush)));
                 if let Op::Publish { .. } = op {
@@ -92,24 +92,24 @@ impl World {
         self.disk.rot(rot);
         let faults = std::mem::take(&mut self.disk.faults);
         let report = self.open();
-        let face = std::mem::take(&mut self.face);
+        let protocol = std::mem::take(&mut self.protocol);
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
         let mut streams = std::mem::take(&mut self.streams);
         // What was lost without a word, and what has survived: by flush.
         let (mut silent, mut survived) = (Vec::new(), 0);
         streams.retain_mut(|stream| {
             let ops = std::mem::take(&mut stream.ops);
-            let mut expected = expect(&stream.base, &ops, &face);
+            let mut expected = expect(&stream.base, &ops, &protocol);
             let own = stream.of;
             let is_damage = |notice: &Notice| matches!(notice, Notice::Damaged { stream, .. } if *stream == own);
-            let has_lost = self.has_lost.contains(&stream.of) || face.notices.iter().any(is_damage);
+            let has_lost = self.has_lost.contains(&stream.of) || protocol.notices.iter().any(is_damage);
             let is_sure = !has_limits(&stream.base) || !has_lost;
             if !is_sure {
                 expected.surely.clear();
             }
             expected.surely.retain(|seq| !self.unreadable.contains(&(own, *seq)));
             let is_new = stream.created != Pending::NONE;
-            let created = if is_new { flush_of(&face, stream.created) } else { Some(0) };
+            let created = if is_new { flush_of(&protocol, stream.created) } else { Some(0) };
             stream.created = Pending::NONE;
             // The model holds for neither an orphan nor a stream whose limits are suspended.
             let is_modelled = |config: &Config| {
@@ -164,7 +164,7 @@ impl World {
                 kept.insert(seq, stored.clone());
             }
             self.turn();
-            let is_told = is_damaged || face.notices.iter().chain(&self.face.notices).any(is_damage);
+            let is_told = is_damaged || protocol.notices.iter().chain(&self.protocol.notices).any(is_damage);
             if is_damaged || !missing.is_empty() {
                 self.has_lost.insert(stream.of);
             }
@@ -202,7 +202,7 @@ impl World {
                 assert!(there.is_none() || there == expected, "{}: {seq} of {of:?}", self.context);
                 if there.is_none() && seq == before + 3 {
                     self.turn();
-                    let (notices, of) = (&self.face.notices, self.store.stream(of));
+                    let (notices, of) = (&self.protocol.notices, self.store.stream(of));
                     let place = of.map(|of| of.locate(seq));
                     panic!("{}: {seq} is not there: {place:?}, {of:?}, {notices:?}, {report:?}", self.context);
                 }

@@ -9,7 +9,7 @@ mod restores;
 
 use std::collections::BTreeMap;
 
-use super::consumers::Face;
+use super::consumers::Protocol;
 use super::disk::Disk;
 use super::world::{ID, STORE};
 use crate::base::clock::{Clock, Tick};
@@ -182,9 +182,9 @@ impl Cluster {
         let (now, mut sent) = (self.clock(), Vec::new());
         for (number, server) in self.servers.iter_mut().enumerate().filter(|(_, it)| it.is_alive && !it.is_frozen) {
             let Server { disk, store, groups, events, inbox, due, delays, .. } = server;
-            let (face, mut frames) = (&mut Face::default(), Sent::default());
+            let (protocol, mut frames) = (&mut Protocol::default(), Sent::default());
             while let Some((request, outcome)) = (!server.is_disk_stalled).then(|| disk.step()).flatten() {
-                store.completed(&now, request, outcome, face);
+                store.completed(&now, request, outcome, protocol);
                 *due = Tick::MIN;
             }
             for (from, frame) in inbox.extract_if(.., |(from, _)| Some(*from) != *delays) {
@@ -198,7 +198,7 @@ impl Cluster {
                 assert!(turn < 1000, "server {number} spins");
                 let mut requests = Vec::new();
                 groups.begin_turn(&now, store);
-                let nexts = [groups.end_turn(&now, store, &mut frames), store.turn(&now, face, &mut requests)];
+                let nexts = [groups.end_turn(&now, store, &mut frames), store.turn(&now, protocol, &mut requests)];
                 events.extend(std::iter::from_fn(|| groups.take_event()));
                 disk.submit(&mut requests);
                 let dues = nexts.map(|next| if next.again { Tick::MIN } else { next.deadline.unwrap_or(Tick::MAX) });

@@ -107,7 +107,7 @@ impl World {
             let next = self.store.turn(&Clock::at(self.now), reader, &mut requests);
             self.disk.submit(&mut requests);
             match self.disk.step() {
-                Some((id, outcome)) => self.store.completed(&Clock::at(self.now), id, outcome, &mut self.face),
+                Some((id, outcome)) => self.store.completed(&Clock::at(self.now), id, outcome, &mut self.protocol),
                 None if is_done(self) => return,
                 None if !next.again => self.now += 100_000_000,
                 None => {}

@@ -51,7 +51,7 @@ impl Case {
 
     fn crash(&mut self) -> Vec<Repair> {
         self.world.disk.crash();
-        self.world.face = Default::default();
+        self.world.protocol = Default::default();
         self.world.open().repairs
     }
 
@@ -273,7 +273,7 @@ fn limits_before_a_damaged_update_remove_nothing() {
     }
 }
 
-/// Faces delete a stream whose restore or import is incomplete, unless its configuration is uncertain.
+/// Protocols delete a stream whose restore or import is incomplete, unless its configuration is uncertain.
 #[test]
 fn a_stream_without_limits_knows_that_its_update_may_be_lost() {
     let mut case = Case::new(Config::default());

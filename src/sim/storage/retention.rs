@@ -91,7 +91,7 @@ fn consumers_with_filters_share_a_stream_by_interest() {
     assert_eq!(messages(&mut world, of), 200, "two have not come to theirs");
     // The subjects have to be read from the disk.
     world.restart(true);
-    world.store.delete_consumer(&Clock::at(world.now), consumers[1], &mut world.face).expect("is there");
+    world.store.delete_consumer(&Clock::at(world.now), consumers[1], &mut world.protocol).expect("is there");
     assert_eq!(messages(&mut world, of), 100);
     world.restart(false);
     assert_eq!(messages(&mut world, of), 100);
@@ -114,7 +114,7 @@ fn consumers_that_come_and_go_hold_up_neither_numbers_nor_removals() {
     let mut leaving = consumers[1];
     let is_told = (0..1000).any(|_| {
         let now = Clock::at(world.now);
-        world.store.delete_consumer(&now, leaving, &mut world.face).expect("is there");
+        world.store.delete_consumer(&now, leaving, &mut world.protocol).expect("is there");
         let config = consumer::Config { filters: vec!["other".to_owned()], ..Default::default() };
         let made = world.store.create_consumer(&now, of, config, Origin::at(1), b"").expect("a valid consumer");
         leaving = made.expect("the stream is there").0;
@@ -144,7 +144,7 @@ fn a_consumer_is_counted_behind_what_nobody_wanted() {
 #[test]
 fn the_last_consumer_ends() {
     let (mut world, of, consumers) = filled(Retention::Interest, &["s.1"]);
-    world.store.delete_consumer(&Clock::at(world.now), consumers[0], &mut world.face).expect("is there");
+    world.store.delete_consumer(&Clock::at(world.now), consumers[0], &mut world.protocol).expect("is there");
     world.settle();
     world.restart(false);
     assert_eq!(messages(&mut world, of), 0);

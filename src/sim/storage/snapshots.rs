@@ -109,7 +109,7 @@ fn a_checkpoint_holds_although_its_stream_is_purged_updated_or_deleted() {
         match case {
             0 => drop(world.store.purge(&now, of, &Purge::default()).unwrap().unwrap()),
             1 => drop(world.store.update_stream(&now, of, Config::default(), b"other").unwrap()),
-            2 => drop(world.store.delete_stream(&now, of, &mut world.face).unwrap()),
+            2 => drop(world.store.delete_stream(&now, of, &mut world.protocol).unwrap()),
             _ => {}
         }
         if case != 2 {
@@ -122,7 +122,7 @@ fn a_checkpoint_holds_although_its_stream_is_purged_updated_or_deleted() {
         }
         // A batch that names the checkpoint.
         let (_, named) = world.store.create_stream(&Clock::at(world.now), Config::default(), b"meta");
-        while !world.face.is_proven(named) {
+        while !world.protocol.is_proven(named) {
             world.step();
         }
         let facts = |world: &World| world.store.stream(of).map(|stream| stream.facts());

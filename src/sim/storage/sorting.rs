@@ -76,7 +76,7 @@ impl Mixed {
                 let message = Inbound { subject: b"s", payload, ..Default::default() };
                 after = Some(self.world.store.publish(&Clock::at(self.world.now), *of, &message).unwrap().after);
             }
-            while !self.world.face.is_proven(after.unwrap()) {
+            while !self.world.protocol.is_proven(after.unwrap()) {
                 self.world.step();
             }
         }
@@ -84,7 +84,7 @@ impl Mixed {
 
     fn remove(&mut self, of: Incarnation, seq: u64) {
         let after = self.world.store.remove(&Clock::at(self.world.now), of, seq).unwrap();
-        while !self.world.face.is_proven(after) {
+        while !self.world.protocol.is_proven(after) {
             self.world.step();
         }
         self.removed.insert((of, seq));
@@ -299,7 +299,7 @@ fn damage_while_it_sorts_and_compresses_is_told() {
         let missing = mixed.missing();
         // What the last read has found is told with the next turn.
         mixed.world.turn();
-        let is_told = mixed.world.face.notices.iter().any(|notice| matches!(notice, Notice::Damaged { .. }));
+        let is_told = mixed.world.protocol.notices.iter().any(|notice| matches!(notice, Notice::Damaged { .. }));
         assert!(missing == 0 || is_told, "seed {seed}: {missing} messages are lost in silence");
     }
 }

@@ -52,9 +52,9 @@ impl Filler {
     }
 
     fn delete(&mut self, of: Incarnation) {
-        let World { store, now, face, .. } = &mut self.world;
-        let deleted = store.delete_stream(&Clock::at(*now), of, face).expect("is there");
-        while !self.world.face.is_proven(deleted) {
+        let World { store, now, protocol, .. } = &mut self.world;
+        let deleted = store.delete_stream(&Clock::at(*now), of, protocol).expect("is there");
+        while !self.world.protocol.is_proven(deleted) {
             self.world.step();
         }
     }
@@ -130,12 +130,12 @@ impl Filler {
     }
 
     fn assert_flushed(&mut self, pending: Pending) {
-        assert!(self.soon(|it| it.world.face.is_proven(pending)), "not flushed: {:?}", self.world.store.log());
+        assert!(self.soon(|it| it.world.protocol.is_proven(pending)), "not flushed: {:?}", self.world.store.log());
     }
 
     fn assert_recovers_by_deletion(&mut self) {
-        let World { store, now, face, .. } = &mut self.world;
-        let deleted = store.delete_stream(&Clock::at(*now), self.of, face).expect("is there");
+        let World { store, now, protocol, .. } = &mut self.world;
+        let deleted = store.delete_stream(&Clock::at(*now), self.of, protocol).expect("is there");
         self.of = store.create_stream(&Clock::at(*now), Config::default(), b"").0;
         self.assert_flushed(deleted);
         self.fill();
@@ -290,7 +290,7 @@ fn a_purge_frees_a_disk_full_of_keys_whatever_kills_follow() {
         let (keys, now) = (filler.messages(), Clock::at(filler.world.now));
         let purged =
             filler.world.store.purge(&now, other, &Purge::default()).expect("has room").expect("reads nothing");
-        while !filler.world.face.is_proven(purged.after) {
+        while !filler.world.protocol.is_proven(purged.after) {
             filler.world.step();
         }
         for _ in 0..12 {

@@ -186,7 +186,7 @@ fn erases(seed: u64, crash_after_steps: Option<u32>) {
         world.turn();
     }
     if let Some(steps) = crash_after_steps {
-        while !world.face.is_proven(erased) {
+        while !world.protocol.is_proven(erased) {
             world.step();
         }
         for _ in 0..steps {
@@ -292,7 +292,7 @@ fn a_device_that_fails_is_told() {
                 got => return got,
             }
         }
-        panic!("no answer: {:?}", world.face.notices)
+        panic!("no answer: {:?}", world.protocol.notices)
     };
     world.disk.faults.reads = 1000;
     for _ in 0..3 {
@@ -300,7 +300,7 @@ fn a_device_that_fails_is_told() {
     }
     world.settle();
     // However often it is asked for, the device is tried once a second.
-    assert!(matches!(world.face.notices[..], [Notice::ReadFailed { .. }]), "{:?}", world.face.notices);
+    assert!(matches!(world.protocol.notices[..], [Notice::ReadFailed { .. }]), "{:?}", world.protocol.notices);
     world.disk.faults.reads = 0;
     world.now += 1_000_000_000;
     world.settle();
@@ -460,7 +460,7 @@ fn a_hold_outlasts_removal_and_cleaning() {
 }
 
 /// An entry that takes several batches is there whole or not at all: a large message, a rollup of more messages than one
-/// record can name, and a value of the face.
+/// record can name, and a value of the protocol.
 #[test]
 fn large_entries_count_whole() {
     const OLD: u64 = 40_000;

@@ -3,7 +3,7 @@
 //! A store with three replicas flushes a last commit, which the test then changes on the disk. The records are Raft states,
 //! since those may hold any bytes.
 
-use super::consumers::Face;
+use super::consumers::Protocol;
 use super::disk::Disk;
 use super::world::{ID, STORE};
 use crate::base::clock::Clock;
@@ -47,16 +47,16 @@ impl Case {
 
     /// No time passes, so no later batch proves it.
     fn commit(&mut self, states: &[(usize, &[u8])]) {
-        let (now, face) = (&Clock::at(1), &mut Face::default());
+        let (now, protocol) = (&Clock::at(1), &mut Protocol::default());
         for (replica, state) in states {
             self.store.save_replica_state(now, self.replicas[*replica], state);
         }
         loop {
             let mut requests = Vec::new();
-            let next = self.store.turn(now, face, &mut requests);
+            let next = self.store.turn(now, protocol, &mut requests);
             self.disk.submit(&mut requests);
             match self.disk.step() {
-                Some((id, outcome)) => self.store.completed(now, id, outcome, face),
+                Some((id, outcome)) => self.store.completed(now, id, outcome, protocol),
                 None if next.again => {}
                 None => return,
             }
@@ -161,12 +161,13 @@ fn doubt_reaches_the_later_batches_of_the_commit() {
 #[test]
 fn the_first_commit_of_a_segment_is_no_exception() {
     let mut case = Case::new(1 << 20);
-    let (now, face, noted, mut requests) = (&Clock::at(1), &mut Face::default(), case.disk.note().unwrap(), Vec::new());
+    let (now, protocol, noted, mut requests) =
+        (&Clock::at(1), &mut Protocol::default(), case.disk.note().unwrap(), Vec::new());
     case.store.save_replica_state(now, case.replicas[0], &[LAST, &noise(3 * BLOCK_BYTES)].concat());
-    case.store.turn(now, face, &mut requests);
+    case.store.turn(now, protocol, &mut requests);
     // A commit that fails is written again at the beginning of the next segment.
     let [Request::Commit { id, .. }] = requests[..] else { panic!("nothing else is to be done") };
-    case.store.completed(now, id, Outcome::Failed(DiskFault::Io(libc::EIO)), face);
+    case.store.completed(now, id, Outcome::Failed(DiskFault::Io(libc::EIO)), protocol);
     case.commit(&[]);
     let doubts = |change: fn(&mut [u8])| {
         let mut disk = case.disk.clone();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use super::consumers::Face;
+use super::consumers::Protocol;
 use super::disk::{Disk, Faults};
 use super::stream::{Op, Sent, StreamUnderTest};
 use crate::base::clock::{Clock, Tick};
@@ -37,7 +37,7 @@ pub(super) struct World {
     pub(super) options: Options,
     pub(super) disk: Disk,
     pub(super) store: Store,
-    pub(super) face: Face,
+    pub(super) protocol: Protocol,
     pub(super) now: Time,
     pub(super) streams: Vec<StreamUnderTest>,
     /// Cleaning compresses them: with each second seed.
@@ -86,7 +86,7 @@ impl World {
             options,
             disk,
             store: Store::create(ID, STORE, options),
-            face: Face::default(),
+            protocol: Protocol::default(),
             now: 1_000,
             streams: Vec::new(),
             compresses: seed % 2 == 1,
@@ -349,7 +349,7 @@ impl World {
     /// A turn of the store, and what it has delivered.
     pub(super) fn turn(&mut self) -> Next {
         let mut requests = Vec::new();
-        let next = self.store.turn(&Clock::at(self.now), &mut self.face, &mut requests);
+        let next = self.store.turn(&Clock::at(self.now), &mut self.protocol, &mut requests);
         self.disk.submit(&mut requests);
         let is_allowed = self.disk.allows_compression || self.store.log().written().saved == 0;
         assert!(is_allowed, "{}: a compressed run in the earlier format", self.context);
@@ -364,7 +364,7 @@ impl World {
         }
         let next = self.turn();
         if let Some((id, outcome)) = self.disk.step() {
-            self.store.completed(&Clock::at(self.now), id, outcome, &mut self.face);
+            self.store.completed(&Clock::at(self.now), id, outcome, &mut self.protocol);
         } else if !next.again
             && let Some(deadline) = next.deadline
         {
@@ -377,7 +377,7 @@ impl World {
             let Next { again, deadline } = self.turn();
             self.acknowledge();
             if let Some((id, outcome)) = self.disk.step() {
-                self.store.completed(&Clock::at(self.now), id, outcome, &mut self.face);
+                self.store.completed(&Clock::at(self.now), id, outcome, &mut self.protocol);
             } else if !again {
                 match deadline {
                     // Consumers wait for acknowledgements that never come.

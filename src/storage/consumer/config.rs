@@ -138,7 +138,7 @@ impl Default for Config {
 /// | `New` | its last + 1 |
 /// | `Last` | the newest matching message, else last + 1 |
 /// | `LastPerSubject` | `each`: the newest message of every matching subject, ascending; then last + 1 |
-/// | `Sequence(n)` | n, raised to the first; beyond the last, what the face demands: n itself or last + 1 |
+/// | `Sequence(n)` | n, raised to the first; beyond the last, what the protocol demands: n itself or last + 1 |
 /// | `Time(t)` | the first message stored at t or later, else last + 1. An age is a time before now. |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

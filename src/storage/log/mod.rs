@@ -93,7 +93,7 @@
 //!   birth segment and transaction are the same, else it opens a new run, so that each stream's records keep their
 //!   order. Removals say after which message they come, so they have a latest run of their own and break no run of
 //!   messages. Streams among each other have no order within a batch.
-//! * **Entries.** What one decision has brought about counts whole or not at all: messages, removals, values of a face.
+//! * **Entries.** What one decision has brought about counts whole or not at all: messages, removals, values of a protocol.
 //!   It lies in one batch, or is one transaction.
 //! * **Size.** A run of [`RUN_BYTES`] takes no more records: a single message is found by reading and verifying about
 //!   as much, and a damaged byte spoils no more. Messages above [`RECORD_BYTES_MAX`] come in parts, cut from the

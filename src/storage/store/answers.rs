@@ -1,7 +1,7 @@
-//! Answers of a protocol face that wait for a commit, in one queue per stream.
+//! Answers of a protocol that wait for a commit, in one queue per stream.
 //!
 //! The answers about one stream leave in order, and wait for none about another stream. Only streams with waiting
-//! answers have a queue. An answer is a head of the face's choice and a text, which is copied into the queue's buffer.
+//! answers have a queue. An answer is a head of the protocol's choice and a text, which is copied into the queue's buffer.
 
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;

@@ -14,7 +14,7 @@ use crate::storage::stream::{
 const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE };
 
 impl Store {
-    /// Creates a stream. `meta` is the face's own: names, options; it comes back when the store is opened.
+    /// Creates a stream. `meta` is the protocol's own: names, options; it comes back when the store is opened.
     pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
         let of = self.log.new_incarnation();
         let pending = self.append_meta(now, of, &config, meta);
@@ -103,7 +103,7 @@ impl Store {
         self.append(now, of, Messages::One(message), None).map_err(|refusal| refusal.refused)
     }
 
-    /// Stores messages in one entry with `values` of the face, which are set only if the messages are stored.
+    /// Stores messages in one entry with `values` of the protocol, which are set only if the messages are stored.
     ///
     /// # Errors
     /// The first refusal, and the message it is for.
@@ -120,7 +120,7 @@ impl Store {
         let is_in_memory = matches!(recorder.destination, Destination::Memory(..));
         assert!(values.is_none() || !is_in_memory, "values would outlast a stream in memory");
         let record = values.map(|values| (values.set(), values.record()));
-        recorder.values = record.map(|(of, content)| Control { of, kind: Kind::Face, content });
+        recorder.values = record.map(|(of, content)| Control { of, kind: Kind::Protocol, content });
         let (outcome, messages) = match messages {
             Messages::One(one) => {
                 (draft.on(stream).admit(now, one, &mut recorder).map_err(refusal), std::slice::from_ref(one))

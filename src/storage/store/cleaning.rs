@@ -178,7 +178,7 @@ impl Store {
     /// Says whether cleaning compresses the messages of a stream. What is compressed already stays so: it could need
     /// many times its space.
     ///
-    /// This is not recorded, as earlier versions would take a configuration with it for damaged. The face has it in its
+    /// This is not recorded, as earlier versions would take a configuration with it for damaged. The protocol has it in its
     /// own, and says it again after each opening.
     pub(crate) fn set_compression(&mut self, of: Incarnation, compresses: bool) {
         let Some(slot) = self.streams.get_mut(&of) else { return };

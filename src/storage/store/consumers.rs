@@ -6,7 +6,7 @@ use crate::storage::consumer::progress::Progress;
 use crate::storage::log::{Kind, Urgency};
 
 impl Store {
-    /// Creates a consumer that begins at `origin` (see [`consumer::Start`]). `meta` is the face's own.
+    /// Creates a consumer that begins at `origin` (see [`consumer::Start`]). `meta` is the protocol's own.
     ///
     /// # Errors
     /// The configuration is not valid; `Ok(None)` if there is no such stream.
@@ -134,7 +134,7 @@ impl Store {
         slot.map_or(Pending::NONE, |entry| entry.made)
     }
 
-    /// What the face has stored with the consumer.
+    /// What the protocol has stored with the consumer.
     #[must_use]
     pub(crate) fn consumer_meta(&self, key: ConsumerKey) -> Option<&[u8]> {
         self.streams.get(&key.stream)?.consumers.get(&key.number).map(|slot| &slot.meta[..])
@@ -188,7 +188,7 @@ impl Store {
             && self.draft(of).is_some_and(|draft| draft.config().retention == stream::Retention::Interest)
     }
 
-    /// Changes a consumer's configuration and what the face has stored with it.
+    /// Changes a consumer's configuration and what the protocol has stored with it.
     ///
     /// # Errors
     /// The configuration is not valid, or changes what cannot change; `Ok(None)` if there is no such consumer.

@@ -1,4 +1,4 @@
-//! What protocol faces remember: values by key, durable like everything else.
+//! What protocols remember: values by key, durable like everything else.
 //!
 //! The leader of a replicated stream has a set with the stream's own number, whose changes go through its group.
 
@@ -56,7 +56,7 @@ fn record_of(key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
 }
 
 impl Store {
-    /// A new set of values by key. The face finds it again by what it puts in.
+    /// A new set of values by key. The protocol finds it again by what it puts in.
     pub fn create_set(&mut self) -> Incarnation {
         let of = self.log.new_incarnation();
         self.key_values.sets.insert(of, BTreeMap::new());
@@ -113,7 +113,7 @@ impl Store {
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
         apply(self.set_mut(of).ok_or(NotFound)?, record, &mut |_| ()).expect("the record was made here");
-        Ok(self.record_control(now, of, Kind::Face, record, urgency))
+        Ok(self.record_control(now, of, Kind::Protocol, record, urgency))
     }
 
     /// Sets values that were recorded with an entry of a stream.

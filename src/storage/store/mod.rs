@@ -1,12 +1,12 @@
-//! The engines of one log together: streams, their consumers, what protocol faces remember, and the log they share.
+//! The engines of one log together: streams, their consumers, what protocols remember, and the log they share.
 //!
-//! This is all that a protocol face sees of storage and delivery. A face creates streams and consumers, publishes, and
+//! This is all that a protocol sees of storage and delivery. A protocol creates streams and consumers, publishes, and
 //! acknowledges; messages, events and failures come back through its [`Outlet`]. Nothing here names a protocol, and
 //! nothing does I/O: requests for the log's files come out of [`Store::turn`] and their outcomes go into
 //! [`Store::completed`].
 //!
 //! ```text
-//!      face: publish, acknowledge, join ...            Outlet: deliver, event, notice
+//!      protocol: publish, acknowledge, join ...            Outlet: deliver, event, notice
 //!                     |                                            ^
 //!   +-----------------v--------------------------------------------+------+
 //!   | Store    streams: admission, limits, index    consumers: cursors,   |
@@ -21,7 +21,7 @@
 //!
 //! **Changes** of a stream are decided, recorded, committed and applied (`changing.rs`; [`stream`] describes the steps).
 //! Whatever changes something returns a [`Pending`]. An answer that depends on it goes into a
-//! [`Waiting`](crate::storage::log::Waiting) of the face and leaves it with the proof that [`Outlet::flushed`] brings.
+//! [`Waiting`](crate::storage::log::Waiting) of the protocol and leaves it with the proof that [`Outlet::flushed`] brings.
 //!
 //! **Reads and deliveries** see committed state only, so they need no such care (`reads/views.rs`). Consumers themselves
 //! run ahead of their records: what a crash takes back is delivered again.
@@ -164,7 +164,7 @@ pub enum Takes {
 /// So many consumers of a stream are opened, woken or closed in one turn.
 pub(crate) const CONSUMERS_PER_TURN: usize = 256;
 
-/// Where a store's results go: a protocol face, or several.
+/// Where a store's results go: a protocol, or several.
 pub trait Outlet {
     /// Whether it has had enough for one turn: further consumers are the first of the next one.
     fn is_full(&self) -> bool {
@@ -259,7 +259,7 @@ struct StreamSlot {
     got: u64,
     /// See [`Store::set_account`].
     account: u32,
-    /// [`Stream::index_bytes`], as the face has heard of them.
+    /// [`Stream::index_bytes`], as the protocol has heard of them.
     noted_index_bytes: usize,
     /// `None` for a stream without a group.
     replica: Option<Box<Replica>>,
@@ -507,7 +507,7 @@ impl Store {
         self.streams.get(&of).map(|slot| &slot.stream)
     }
 
-    /// What the face has stored with the stream.
+    /// What the protocol has stored with the stream.
     #[must_use]
     pub fn stream_meta(&self, of: Incarnation) -> Option<&[u8]> {
         self.streams.get(&of).map(|slot| &slot.meta[..])
@@ -598,7 +598,7 @@ fn head(number: u32, form: u8) -> Vec<u8> {
     content
 }
 
-/// A stream's configuration and the face's own, as on disk.
+/// A stream's configuration and the protocol's own, as on disk.
 fn encode_meta(config: &stream::Config, meta: &[u8]) -> Vec<u8> {
     let config = serde_json::to_vec(config).unwrap_or_default();
     let mut content = Vec::new();

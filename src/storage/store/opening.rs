@@ -1,7 +1,7 @@
 //! Opening a store: its streams, consumers and sets from what the log holds.
 //!
 //! No message goes because a configuration cannot be read. Records of a stream that nothing has created make an
-//! *orphan*: a stream without limits and without a face, which cleaning and checkpoints keep like any other.
+//! *orphan*: a stream without limits and without a protocol, which cleaning and checkpoints keep like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -173,7 +173,7 @@ impl Store {
             }
             // Time has passed, and limits that need reads may not have been reached.
             if access == Access::ReadWrite {
-                // Not before the first turn: a face may have higher limits for the stream by now.
+                // Not before the first turn: a protocol may have higher limits for the stream by now.
                 opened.wake_stream(of);
             } else {
                 opened.settle(now, of);
@@ -379,7 +379,7 @@ impl Opening {
                 let StreamSlot { stream, consumers, next_consumer, doubtful, .. } = slot.as_mut();
                 ConsumerReplay { stream, consumers, next_consumer, doubtful }.replay(record, None)?;
             }
-            Kind::Face => self.key_values.replay(of, record)?,
+            Kind::Protocol => self.key_values.replay(of, record)?,
             _ => {}
         }
         Some(())
@@ -459,7 +459,7 @@ impl Visitor for Opening {
         self.replicas.gap(&mut self.streams);
         self.behind_gap.extend(self.streams.keys());
         // Any stream may have been updated in what is lost. That matters without limits too: an update completes a restore
-        // or an import, and faces delete what is certainly incomplete.
+        // or an import, and protocols delete what is certainly incomplete.
         for slot in self.streams.values_mut().filter(|slot| slot.replica.is_none()) {
             slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }

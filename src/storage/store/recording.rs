@@ -17,7 +17,7 @@ pub(super) struct StreamRecorder<'a> {
     pub(super) destination: Destination<'a>,
     pub(super) now: &'a Clock,
     pub(super) of: Incarnation,
-    /// Values of a face that belong to the next entry.
+    /// Values of a protocol that belong to the next entry.
     pub(super) values: Option<Control<'a>>,
     pub(super) marked: &'a mut Vec<(Incarnation, Marked)>,
     pub(super) scratch: &'a mut Vec<u8>,

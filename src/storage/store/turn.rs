@@ -147,7 +147,7 @@ impl Store {
         }
     }
 
-    /// Indexes change with a commit, later than the request that the face has charged for.
+    /// Indexes change with a commit, later than the request that the protocol has charged for.
     fn note_indexes(&mut self, of: Incarnation) {
         const STEP_BYTES: usize = 16 << 10;
         let Some(slot) = self.streams.get_mut(&of) else { return };
@@ -158,7 +158,7 @@ impl Store {
         }
     }
 
-    /// The face is to hear that a stream has another size.
+    /// The protocol is to hear that a stream has another size.
     pub(super) fn note_resized(&mut self, of: Incarnation) {
         if self.shrunk.last() != Some(&of) {
             self.shrunk.push(of);

@@ -14,7 +14,7 @@ pub const SUBJECT_BYTES_MAX: usize = 32 * 1024;
 /// A message that asks to be stored.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Inbound<'a> {
-    /// The subject, already transformed where the face does such things.
+    /// The subject, already transformed where the protocol does such things.
     pub subject: &'a [u8],
     /// The reply subject; empty if there is none.
     pub reply: &'a [u8],

@@ -34,8 +34,8 @@ pub enum Kind {
     Removal = 4,
     /// Changes of a consumer of the stream, or its configuration.
     Consumer = 5,
-    /// State of a protocol face.
-    Face = 6,
+    /// State of a protocol.
+    Protocol = 6,
     /// A part of the snapshot of an incarnation.
     Snapshot = 7,
     /// The end of a checkpoint: where its snapshots are.
@@ -59,7 +59,7 @@ impl Kind {
             3 => Self::StreamEnd,
             4 => Self::Removal,
             5 => Self::Consumer,
-            6 => Self::Face,
+            6 => Self::Protocol,
             7 => Self::Snapshot,
             8 => Self::CheckpointEnd,
             9 => Self::Seal,

@@ -223,12 +223,12 @@ fn mend(bytes: &mut [u8]) {
     bytes[68..72].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// A batch of stream 1's message 1, a face's state, and stream 1's message 2.
+/// A batch of stream 1's message 1, a protocol's state, and stream 1's message 2.
 fn three_runs() -> AlignedBuf {
     let mut builder = BatchBuilder::default();
     let mut buffer = AlignedBuf::new();
     builder.message(stream(1), 1, &message(1, b"one"));
-    builder.control(Some(stream(1)), Kind::Face, b"later");
+    builder.control(Some(stream(1)), Kind::Protocol, b"later");
     builder.message(stream(1), 1, &message(2, b"two"));
     builder.seal(&head(), &mut buffer);
     buffer

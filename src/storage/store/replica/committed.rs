@@ -1,4 +1,4 @@
-//! What a replica has beside its messages, as far as that is committed: the face's record, consumers and values.
+//! What a replica has beside its messages, as far as that is committed: the protocol's record, consumers and values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +72,7 @@ impl Committed {
                 self.consumer_bytes += consumers.get_mut(&number).map_or(0, |slot| count_bytes(slot));
                 self.consumer_bytes -= before;
             }
-            Kind::Face => key_values::apply(values, content, &mut |key| {
+            Kind::Protocol => key_values::apply(values, content, &mut |key| {
                 changed.as_mut().map(|changed| changed.insert(key.to_vec()));
             })?,
             Kind::RaftMark => match stream.owes_less_than(content) {

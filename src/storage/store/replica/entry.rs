@@ -172,7 +172,7 @@ impl<'a> Control<'a> {
         match self.kind {
             Kind::StreamMeta => decode_meta(self.content).is_some_and(|(config, _)| config.validate().is_ok()),
             Kind::Seal => Summary::decode(self.content).is_some(),
-            Kind::Removal | Kind::Consumer | Kind::Face | Kind::Mark | Kind::RaftMark => true,
+            Kind::Removal | Kind::Consumer | Kind::Protocol | Kind::Mark | Kind::RaftMark => true,
             _ => false,
         }
     }
@@ -263,7 +263,7 @@ mod tests {
             |seq, subject| Message { seq, time: 70 + seq as i64, subject, payload: b"x", ..Message::default() };
         let messages = [message(4, b"a"), message(5, b"a"), Message { id: Some(9), headers: b"h", ..message(8, b"b") }];
         let mut builder = BodyBuilder::default();
-        builder.control(Kind::Face, b"first");
+        builder.control(Kind::Protocol, b"first");
         messages.iter().for_each(|message| _ = builder.message(message));
         builder.control(Kind::Consumer, b"last");
         (builder.finish(), messages)
@@ -276,7 +276,7 @@ mod tests {
         let body = Body::of(&data);
         assert_eq!(Vec::from_iter(body.messages().map(|record| record.message)), messages);
         let controls = Vec::from_iter(body.controls().map(|control| (control.after, control.kind, control.content)));
-        assert_eq!(controls, [(0, Kind::Face, &b"first"[..]), (3, Kind::Consumer, b"last")]);
+        assert_eq!(controls, [(0, Kind::Protocol, &b"first"[..]), (3, Kind::Consumer, b"last")]);
     }
 
     proptest! {

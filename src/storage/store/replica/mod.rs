@@ -1,7 +1,7 @@
 //! Replicas: streams whose records go through a Raft group. The store knows terms and indexes; who leads and what is
 //! committed it is told by [`crate::storage::replication`].
 //!
-//! **The leader decides, and its records are replicated.** On the leader a face uses the stream as any other. What would
+//! **The leader decides, and its records are replicated.** On the leader a protocol uses the stream as any other. What would
 //! be appended to the log gathers in an *entry* instead (`leading.rs`, `entry.rs`): messages, removals, records of
 //! consumers, configurations, values. Each replica writes an entry once, as one transaction of ordinary runs, so these
 //! runs are the group's log and the stream at once (`records.rs`).
@@ -173,7 +173,7 @@ fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
 impl Replica {
     /// Whether an entry that is not applied changes one of its values.
     pub(crate) fn has_unapplied_values(&self) -> bool {
-        self.unapplied().flat_map(|entry| Body::of(&entry.data).controls()).any(|it| it.kind == Kind::Face)
+        self.unapplied().flat_map(|entry| Body::of(&entry.data).controls()).any(|it| it.kind == Kind::Protocol)
     }
 
     fn new(config: &stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
@@ -563,7 +563,7 @@ impl Store {
         self.discard(replica.unapplied);
     }
 
-    /// Has the face tell the operator something of a group, with the name of its stream.
+    /// Has the protocol tell the operator something of a group, with the name of its stream.
     pub(crate) fn notify(&mut self, notice: Notice) {
         self.notices.push(notice);
     }
@@ -574,14 +574,14 @@ impl Store {
         pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
     }
 
-    /// The consumers of a replica as far as they are committed, each with what the face has stored with it. They count
+    /// The consumers of a replica as far as they are committed, each with what the protocol has stored with it. They count
     /// no pending messages.
     pub fn committed_consumers(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &Consumer)> {
         let slots = self.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
         slots.map(|slot| (&slot.meta[..], &slot.consumer))
     }
 
-    /// The numbers of those from one on, each with what the face has stored.
+    /// The numbers of those from one on, each with what the protocol has stored.
     pub(crate) fn committed_consumers_from(&self, of: Incarnation, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
         let slots = self.replica(of).into_iter().flat_map(move |replica| replica.committed.consumers.range(from..));
         slots.map(|(number, slot)| (*number, &slot.meta[..]))

@@ -4,7 +4,7 @@
 //!
 //! | form | content |
 //! |---|---|
-//! | 1 creation | Raft state with its length; configuration and the face's record, as in a `StreamMeta` |
+//! | 1 creation | Raft state with its length; configuration and the protocol's record, as in a `StreamMeta` |
 //! | 2 state | Raft state; empty if the replica is set aside |
 //! | 3 entry | id, term of the entry before, the data up to its messages, which are the rest of the transaction |
 //! | 4 commit | id: the entries up to this one are applied |
