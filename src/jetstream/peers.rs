@@ -1,7 +1,7 @@
 //! What JetStream hears of other servers, and of its Raft groups.
 
 use super::JetStream;
-use super::cluster::{self, Cluster, Desk};
+use super::cluster::{self, Cluster, MetaContext};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::shard::service::{Outbox, Roster};
@@ -15,10 +15,13 @@ impl JetStream {
         now: &Clock,
         logs: &mut [SharedLog],
         out: &mut Outbox,
-        work: impl FnOnce(&mut Cluster, &mut Desk<'_>) -> T,
+        work: impl FnOnce(&mut Cluster, &mut MetaContext<'_>) -> T,
     ) -> Option<T> {
         let cluster = self.cluster.as_mut()?;
-        Some(work(cluster, &mut Desk { now, server: &self.server, places: &self.places, log: &mut logs[0], out }))
+        Some(work(
+            cluster,
+            &mut MetaContext { now, server: &self.server, places: &self.places, log: &mut logs[0], out },
+        ))
     }
 
     /// Something has happened to a replica of the log at `place` in `logs`.
@@ -31,7 +34,7 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         if place != 0
-            || self.with_cluster(now, logs, out, |cluster, desk| cluster.group_event(desk, event)) != Some(true)
+            || self.with_cluster(now, logs, out, |cluster, context| cluster.group_event(context, event)) != Some(true)
         {
             self.stream_event(now, logs, place, event, out);
         }
@@ -47,7 +50,7 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         if !self.handover_frame(now, logs, from, frame, out)
-            && self.with_cluster(now, logs, out, |cluster, desk| cluster.frame(desk, from, frame)).is_none()
+            && self.with_cluster(now, logs, out, |cluster, context| cluster.frame(context, from, frame)).is_none()
         {
             cluster::pass_on(from, frame, out);
         }
@@ -62,7 +65,7 @@ impl JetStream {
         is_up: bool,
         out: &mut Outbox,
     ) {
-        self.with_cluster(now, logs, out, |cluster, desk| cluster.link_changed(desk, peer, is_up));
+        self.with_cluster(now, logs, out, |cluster, context| cluster.link_changed(context, peer, is_up));
         if !is_up {
             self.link_lost(now, logs, peer, out);
         }
@@ -70,6 +73,6 @@ impl JetStream {
 
     /// The servers with which this one can replicate have changed.
     pub(crate) fn roster_changed(&mut self, now: &Clock, logs: &mut [SharedLog], roster: &Roster, out: &mut Outbox) {
-        self.with_cluster(now, logs, out, |cluster, desk| cluster.roster_changed(desk, roster));
+        self.with_cluster(now, logs, out, |cluster, context| cluster.roster_changed(context, roster));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use super::directory::Directory;
 use super::peers::Peers;
 use super::replicas::Replicas;
-use super::{Assignment, Desk};
+use super::{Assignment, MetaContext};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 
@@ -34,12 +34,12 @@ impl Balance {
     /// Hands over what is due, and returns when there is more.
     pub(super) fn turn(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         peers: &Peers,
         replicas: &Replicas,
     ) -> Option<Tick> {
-        if self.due.take_if(|due| *due <= desk.now.tick()).is_none() {
+        if self.due.take_if(|due| *due <= context.now.tick()).is_none() {
             return self.due;
         }
         if self.planned.is_empty() {
@@ -47,9 +47,9 @@ impl Balance {
         }
         for number in self.planned.split_off(self.planned.len().saturating_sub(BATCH)) {
             if let Some((assignment, first)) = directory.assignment(number).and_then(|it| Some((it, first_of(it)?))) {
-                desk.hand_over(assignment, first);
+                context.hand_over(assignment, first);
             }
-            self.due = Some(desk.now.tick() + if self.planned.is_empty() { DELAY_NS } else { INTERVAL_NS });
+            self.due = Some(context.now.tick() + if self.planned.is_empty() { DELAY_NS } else { INTERVAL_NS });
         }
         self.due
     }

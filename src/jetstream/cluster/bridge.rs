@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::expiring::Expiring;
 use super::messages::{Hello, Message};
 use super::peers::Peers;
-use super::{Cluster, Desk, Fingerprint, HomeReport, report};
+use super::{Cluster, Fingerprint, HomeReport, MetaContext, report};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -179,16 +179,17 @@ impl Cluster {
     /// The servers that get a request only from this one.
     pub(super) fn bridge_targets(
         &self,
-        desk: &Desk<'_>,
+        context: &MetaContext<'_>,
         source: Source,
         call: &Call<'_>,
         passed: Passed<'_>,
     ) -> Option<Targets> {
-        let (peers, accounts) = (&self.peers, &desk.server.accounts);
-        let has_entered_here = !desk.server.fences.is_route(source) && source != Source::forwarded(source.shard, None);
+        let (peers, accounts) = (&self.peers, &context.server.accounts);
+        let has_entered_here =
+            !context.server.fences.is_route(source) && source != Source::forwarded(source.shard, None);
         let account = &*accounts
             .get(passed.account)
-            .filter(|_| has_entered_here && !desk.server.membership.edges.is_empty())?
+            .filter(|_| has_entered_here && !context.server.membership.edges.is_empty())?
             .name;
         peers.hello(peers.me).filter(|own| own.remotes.is_none() || lacks_remote(own, account))?;
         // An imported request also travels in the account of its client.
@@ -212,17 +213,17 @@ impl Cluster {
     /// Sends a request to other parts, unless it is refused.
     pub(super) fn bridge(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         Targets { answerer, mut all }: Targets,
         requester: &Requester,
         passed: Passed<'_>,
     ) -> Result<(), ApiError> {
-        let Some(account) = desk.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
+        let Some(account) = context.server.accounts.get(passed.account).map(|it| it.name.to_string()) else {
             return Ok(());
         };
         let refusal = |id: ServerId| {
             let lacks_account = self.peers.hello(id).is_none_or(|it| !it.accounts.contains(&account));
-            barred(desk.server, requester, passed.headers)
+            barred(context.server, requester, passed.headers)
                 .or(lacks_account.then_some(errors::NOT_ENABLED_FOR_ACCOUNT))
                 .or((self.peers.queued_bytes(id, &account) >= REQUEST_QUEUE_BYTES).then_some(errors::TOO_MANY_REQUESTS))
         };
@@ -231,24 +232,24 @@ impl Cluster {
         let (subject, reply) = (passed.subject.to_vec(), reply_address::by_way_of(self.boot, passed.reply));
         let payload = String::from_utf8_lossy(passed.payload).into_owned();
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
-        let cluster = cluster.unwrap_or(&desk.server.membership.cluster_name).to_owned();
+        let cluster = cluster.unwrap_or(&context.server.membership.cluster_name).to_owned();
         let request = BridgeMessage::Request { account: account.clone(), subject, reply, cluster, payload };
         all.into_iter()
-            .for_each(|to| self.peers.advance_queue(to, account.clone(), Some(request.clone()), 0, desk.out));
+            .for_each(|to| self.peers.advance_queue(to, account.clone(), Some(request.clone()), 0, context.out));
         Ok(())
     }
 
-    pub(super) fn take_bridged(&mut self, desk: &mut Desk<'_>, from: ServerId, message: BridgeMessage) {
+    pub(super) fn take_bridged(&mut self, context: &mut MetaContext<'_>, from: ServerId, message: BridgeMessage) {
         if let BridgeMessage::Request { account, .. } | BridgeMessage::Answer { account, .. } = &message {
             let received = BridgeMessage::Received { account: account.clone(), bytes: message.bytes() };
-            self.peers.send(from, &Message::Bridge(received), desk.out);
+            self.peers.send(from, &Message::Bridge(received), context.out);
         }
         match message {
             BridgeMessage::Request { account: name, subject, reply, cluster, payload } => {
                 let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
-                let Some((account, call)) = desk.server.accounts.number_of(&name).zip(call) else { return };
-                let key = call.at_home_of().map(|stream| place_key(&desk.server.options, &name, stream.as_bytes()));
-                let shard = key.map_or(CATALOG, |key| desk.places.of_key(key).0);
+                let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
+                let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
+                let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
                 let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
                 let request = RelayMessage::Request(Passed {
                     account,
@@ -259,14 +260,16 @@ impl Cluster {
                     headers: b"",
                     payload,
                 });
-                desk.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
+                context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Received { account, bytes } => {
-                self.peers.advance_queue(from, account, None, bytes, desk.out);
+                self.peers.advance_queue(from, account, None, bytes, context.out);
             }
             BridgeMessage::Answer { account, reply, answer } => {
-                if let Some(account) = desk.server.accounts.number_of(&account).filter(|_| self.peers.is_online(from)) {
-                    post(desk.out, account, &reply, 0, answer.as_bytes());
+                if let Some(account) =
+                    context.server.accounts.number_of(&account).filter(|_| self.peers.is_online(from))
+                {
+                    post(context.out, account, &reply, 0, answer.as_bytes());
                 }
             }
         }
@@ -274,10 +277,10 @@ impl Cluster {
 
     pub(super) fn return_answer(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         BridgedAnswer { boot, account, reply, answer }: BridgedAnswer,
     ) {
-        let Some(account) = desk.server.accounts.get(account).map(|it| it.name.to_string()) else { return };
+        let Some(account) = context.server.accounts.get(account).map(|it| it.name.to_string()) else { return };
         let Some((to, _)) = self.peers.hellos().find(|(_, it)| it.boot == boot) else { return };
         let answer = match self.peers.queued_bytes(to, &account) / ANSWER_QUEUE_BYTES {
             2.. => return,
@@ -291,19 +294,19 @@ impl Cluster {
             account.clone(),
             Some(BridgeMessage::Answer { account, reply, answer }),
             0,
-            desk.out,
+            context.out,
         );
     }
 
     /// Has the resolver find accounts that an edge has loaded. Without a remote, nothing else would.
     pub(super) fn load_accounts_of<'a>(
         &self,
-        desk: &Desk<'_>,
+        context: &MetaContext<'_>,
         edge: ServerId,
         names: impl Iterator<Item = &'a String>,
     ) {
         if !self.is_observer && self.peers.is_observer(edge) {
-            names.for_each(|name| _ = desk.server.accounts.with_streams(name));
+            names.for_each(|name| _ = context.server.accounts.with_streams(name));
         }
     }
 }

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::messages::Message;
-use super::{Cluster, Desk, Mode};
+use super::{Cluster, MetaContext, Mode};
 use crate::base::clock::{Steering, Tick};
 use crate::base::server_id::ServerId;
 use crate::storage::replication::calendar::{Reading, TOLERANCE_NS};
@@ -18,36 +18,42 @@ pub(super) enum TimeMessage {
 }
 
 impl Cluster {
-    pub(super) fn ask_time(&self, desk: &mut Desk<'_>, server: ServerId) {
-        self.peers.send(server, &Message::Time(TimeMessage::Ask { asked_at: desk.now.tick().nanos() }), desk.out);
+    pub(super) fn ask_time(&self, context: &mut MetaContext<'_>, server: ServerId) {
+        self.peers.send(server, &Message::Time(TimeMessage::Ask { asked_at: context.now.tick().nanos() }), context.out);
     }
 
-    pub(super) fn take_time(&mut self, desk: &mut Desk<'_>, from: ServerId, message: TimeMessage) {
+    pub(super) fn take_time(&mut self, context: &mut MetaContext<'_>, from: ServerId, message: TimeMessage) {
         match message {
             _ if from == self.peers.me => {}
             TimeMessage::Ask { asked_at } => {
-                let answer = TimeMessage::Answer { asked_at, reading: self.calendar.read(desk.now) };
-                self.peers.send(from, &Message::Time(answer), desk.out);
+                let answer = TimeMessage::Answer { asked_at, reading: self.calendar.read(context.now) };
+                self.peers.send(from, &Message::Time(answer), context.out);
             }
             TimeMessage::Answer { asked_at, reading } => {
-                self.calendar.hear(desk.now, from, Tick::from_nanos(asked_at), reading);
+                self.calendar.hear(context.now, from, Tick::from_nanos(asked_at), reading);
                 // A quicker answer says more.
-                if desk.now.tick().nanos().abs_diff(asked_at) > TOLERANCE_NS {
-                    self.ask_time(desk, from);
+                if context.now.tick().nanos().abs_diff(asked_at) > TOLERANCE_NS {
+                    self.ask_time(context, from);
                 }
             }
             TimeMessage::WasSet => {
                 self.calendar.retain(|server| server != from);
-                self.ask_time(desk, from);
+                self.ask_time(context, from);
             }
         }
     }
 
     /// What the shards are to go by, among so many servers. Outside of a cluster that is the machine's calendar.
-    pub(super) fn review_calendar(&mut self, desk: &mut Desk<'_>, mode: Mode, servers: usize) -> Option<Steering> {
-        if self.calendar.notice_setting(desk.now) {
-            self.peers.broadcast(&Message::Time(TimeMessage::WasSet), desk.out);
-            self.peers.broadcast(&Message::Time(TimeMessage::Ask { asked_at: desk.now.tick().nanos() }), desk.out);
+    pub(super) fn review_calendar(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        mode: Mode,
+        servers: usize,
+    ) -> Option<Steering> {
+        if self.calendar.notice_setting(context.now) {
+            self.peers.broadcast(&Message::Time(TimeMessage::WasSet), context.out);
+            self.peers
+                .broadcast(&Message::Time(TimeMessage::Ask { asked_at: context.now.tick().nanos() }), context.out);
         }
         self.calendar
             .retain(|server| !self.peers.is_foreign(server) && (self.is_observer || !self.peers.is_observer(server)));

@@ -9,7 +9,7 @@
 //! single replicas after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
 //! joins as a new one.
 
-use super::{Cluster, Desk};
+use super::{Cluster, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::rules::{Rule, broken};
@@ -44,27 +44,27 @@ impl Confirmation {
 
 impl Cluster {
     /// The server whose store this one runs on, if that is another.
-    pub(super) fn other_owner(&self, desk: &Desk<'_>) -> Option<ServerId> {
-        desk.log.groups.owner(self.replica?).filter(|owner| *owner != self.peers.me)
+    pub(super) fn other_owner(&self, context: &MetaContext<'_>) -> Option<ServerId> {
+        context.log.groups.owner(self.replica?).filter(|owner| *owner != self.peers.me)
     }
 
     /// Forgets that the directory was replaced once all replicas have been held against the new one. Returns when that may be.
-    pub(super) fn end_suspicion(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+    pub(super) fn end_suspicion(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
         let is_settled =
             self.replicas.has_been_current() && self.replicas.missing.is_empty() && !self.replicas.has_overtakings();
-        let now = desk.now.tick();
+        let now = context.now.tick();
         let end = self.suspicion_end.unwrap_or(now + SUSPICION_NS);
         self.suspicion_end = (self.membership.has_replaced_directory && is_settled).then_some(end);
         if self.suspicion_end.take_if(|end| *end <= now).is_some() {
-            desk.log.set_directory_replaced(desk.now, false);
+            context.log.set_directory_replaced(context.now, false);
             self.is_stirred = true;
         }
         self.suspicion_end
     }
 
     /// Returns when the wait may end.
-    pub(super) fn await_confirmation(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
-        let (now, owner) = (desk.now.tick(), self.other_owner(desk));
+    pub(super) fn await_confirmation(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        let (now, owner) = (context.now.tick(), self.other_owner(context));
         if self.confirmation == Confirmation::Unrequested {
             self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS, members: 1 };
         }
@@ -72,7 +72,7 @@ impl Cluster {
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
         {
             tracing::warn!("JetStream store is a copy of that of a server which runs, and is set aside");
-            self.replace_directory(desk, of, cluster);
+            self.replace_directory(context, of, cluster);
             self.is_stirred = true;
         }
         let Confirmation::Awaited { until, members } = &mut self.confirmation else { return None };
@@ -93,7 +93,7 @@ impl Cluster {
         if owner.is_some() || self.peers.meta_leaders().next().is_none() {
             (self.confirmation, self.is_stirred) = (Confirmation::TimedOut, true);
             self.founding.cease_to_await_routes();
-            self.replicas.cease_to_wait(desk, (self.peers.me, self.boot), &self.directory);
+            self.replicas.cease_to_wait(context, (self.peers.me, self.boot), &self.directory);
         }
         None
     }

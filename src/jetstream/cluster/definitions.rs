@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Desk;
+use super::MetaContext;
 use super::directory::{Directory, Key, StreamName};
 use super::leader::Session;
 use super::messages::Message;
@@ -137,22 +137,22 @@ impl Requests {
     }
 
     /// `directory` has been current, so it tells whether the cluster keeps definitions yet.
-    pub(super) fn send(&mut self, desk: &mut Desk<'_>, peers: &Peers, directory: &Directory) {
+    pub(super) fn send(&mut self, context: &mut MetaContext<'_>, peers: &Peers, directory: &Directory) {
         for number in std::mem::take(&mut self.unsent) {
             let (_, request) = &self.open[&number];
             if directory.version >= ClusterVersion::DEFINITIONS {
-                peers.tell_meta_leader(&Message::Definitions(request.clone()), desk.out);
+                peers.tell_meta_leader(&Message::Definitions(request.clone()), context.out);
             } else {
-                self.replied(desk, Reply { number, ticket: request.ticket, page: Some(Vec::new()) });
+                self.replied(context, Reply { number, ticket: request.ticket, page: Some(Vec::new()) });
             }
         }
     }
 
-    pub(super) fn replied(&mut self, desk: &mut Desk<'_>, reply: Reply) {
+    pub(super) fn replied(&mut self, context: &mut MetaContext<'_>, reply: Reply) {
         if let Some(((account, name), _)) = self.open.get(&reply.number).filter(|(_, it)| it.ticket == reply.ticket) {
             let (account, name) = (account.clone(), name.clone());
             self.cancel(reply.number);
-            desk.command(None, Command::Definitions { account, name, reply });
+            context.command(None, Command::Definitions { account, name, reply });
         }
     }
 }
@@ -182,7 +182,7 @@ impl Session<'_, '_> {
 
     fn read_definitions(&self, number: u64, after: &str) -> Vec<(String, String)> {
         let (text, mut page, mut bytes) = (|bytes| String::from_utf8_lossy(bytes).into_owned(), Vec::new(), 0);
-        for (name, record) in self.desk.log.store.values_after(self.draft.of, prefix(number), after.as_bytes()) {
+        for (name, record) in self.context.log.store.values_after(self.draft.of, prefix(number), after.as_bytes()) {
             page.push((text(name), text(record)));
             bytes += record.len();
             if bytes >= PAGE_BYTES {
@@ -197,7 +197,7 @@ impl Session<'_, '_> {
         for (name, record) in changes {
             let (key, record) = ([&prefix(number), name.as_bytes()].concat(), record.as_ref().map(String::as_bytes));
             let size = |record: Option<&[u8]>| record.map_or(0, |record| (key.len() + record.len()) as u64);
-            bytes = (bytes + size(record)).saturating_sub(size(self.desk.log.store.value(self.draft.of, &key)));
+            bytes = (bytes + size(record)).saturating_sub(size(self.context.log.store.value(self.draft.of, &key)));
             self.put_bytes(&key, record);
         }
         self.record_size(number, (bytes > 0).then_some(Size { account, bytes }));
@@ -211,9 +211,9 @@ impl Session<'_, '_> {
     /// Comes before the tombstone of a stream, and is committed with that.
     pub(super) fn delete_definitions(&mut self, number: u64) {
         self.draft.writers.remove(&number);
-        let (store, of) = (&mut self.desk.log.store, self.draft.of);
+        let (store, of) = (&mut self.context.log.store, self.draft.of);
         if store.values_under(of, prefix(number)).next().is_some() {
-            store.unset_under(self.desk.now, of, &prefix(number)).expect("a replica that leads has its values");
+            store.unset_under(self.context.now, of, &prefix(number)).expect("a replica that leads has its values");
             self.record_size(number, None);
         }
     }

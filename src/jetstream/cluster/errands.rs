@@ -13,7 +13,7 @@ use super::bridge;
 use super::directory::StreamRecord;
 use super::messages::{Message, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk, Fingerprint};
+use super::{Assignment, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, Done, StreamInfo, StreamState};
@@ -148,14 +148,20 @@ impl Errands {
     }
 
     /// `unconfirmed` are the servers that may still have the stream, if it is deleted.
-    pub(super) fn begin(&mut self, desk: &mut Desk<'_>, peers: &Peers, errand: Errand, unconfirmed: Vec<ServerId>) {
+    pub(super) fn begin(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        peers: &Peers,
+        errand: Errand,
+        unconfirmed: Vec<ServerId>,
+    ) {
         let timeout = match errand.purpose {
             Purpose::Delete(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
             _ => CHANGE_NS,
         };
         self.last_ticket += 1;
-        let (ticket, deadline, record) = (self.last_ticket, desk.now.tick() + timeout, errand.record.clone());
+        let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, errand.record.clone());
         self.by_stream.insert((errand.number, ticket));
         self.deadlines.insert((deadline, ticket));
         let awaited: Vec<_> = unconfirmed.into_iter().filter(|server| peers.is_online(*server)).collect();
@@ -163,20 +169,24 @@ impl Errands {
         self.running.insert(ticket, Running { errand, deadline, awaited });
         match record.assignment() {
             None if is_awaiting => {}
-            None => self.give_up(desk, ticket, &errors::UNAVAILABLE),
+            None => self.give_up(context, ticket, &errors::UNAVAILABLE),
             Some(assignment) => match unreachable(peers, assignment) {
-                Some(error) => self.give_up(desk, ticket, &error),
-                None => peers.leaders(assignment).for_each(|leader| self.ask(desk, peers, leader, ticket)),
+                Some(error) => self.give_up(context, ticket, &error),
+                None => peers.leaders(assignment).for_each(|leader| self.ask(context, peers, leader, ticket)),
             },
         }
     }
 
-    fn ask(&self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
+    fn ask(&self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
         let Errand { record, purpose, .. } = &self.running[&ticket].errand;
         let Some(assignment) = record.assignment() else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
-            peers.send(leader, &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question }, desk.out);
+            peers.send(
+                leader,
+                &Message::Ask { ticket, assignment: Box::new(assignment.clone()), question },
+                context.out,
+            );
         }
     }
 
@@ -185,14 +195,14 @@ impl Errands {
     }
 
     /// A server has begun to answer for a stream.
-    pub(super) fn led(&mut self, desk: &mut Desk<'_>, peers: &Peers, leader: ServerId, number: u64) {
+    pub(super) fn led(&mut self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, number: u64) {
         for ticket in self.tickets(number) {
             if let Some(Purpose::Barrier { is_older, .. }) =
                 self.running.get_mut(&ticket).map(|it| &mut it.errand.purpose)
             {
                 *is_older = true;
             }
-            self.ask(desk, peers, leader, ticket);
+            self.ask(context, peers, leader, ticket);
         }
     }
 
@@ -205,7 +215,7 @@ impl Errands {
 
     pub(super) fn answered(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         peers: &Peers,
         (from, ticket): (ServerId, u64),
         answer: String,
@@ -218,60 +228,60 @@ impl Errands {
         }
         match self.end(ticket).map(|errand| errand.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
-            Some(Purpose::Barrier { id, .. }) => id.answer(desk.out, answer.as_bytes() == PASSED),
+            Some(Purpose::Barrier { id, .. }) => id.answer(context.out, answer.as_bytes() == PASSED),
             purpose => match purpose.and_then(Purpose::into_requester) {
                 Some(requester) if is_sent => {
-                    _ = reply_address::send_copy(desk.out, &requester.reply, answer.as_bytes())
+                    _ = reply_address::send_copy(context.out, &requester.reply, answer.as_bytes())
                 }
-                Some(requester) => post(desk.out, requester.account, &requester.reply, 0, answer.as_bytes()),
+                Some(requester) => post(context.out, requester.account, &requester.reply, 0, answer.as_bytes()),
                 None => {}
             },
         }
     }
 
     /// A server has flushed the deletion of a stream.
-    pub(super) fn withdrawn(&mut self, desk: &mut Desk<'_>, from: ServerId, number: u64) {
-        self.tickets(number).into_iter().for_each(|ticket| self.cease_to_await(desk, ticket, from));
+    pub(super) fn withdrawn(&mut self, context: &mut MetaContext<'_>, from: ServerId, number: u64) {
+        self.tickets(number).into_iter().for_each(|ticket| self.cease_to_await(context, ticket, from));
     }
 
     /// The link to a server has gone down.
-    pub(super) fn server_lost(&mut self, desk: &mut Desk<'_>, peers: &Peers, server: ServerId) {
+    pub(super) fn server_lost(&mut self, context: &mut MetaContext<'_>, peers: &Peers, server: ServerId) {
         for ticket in self.running.keys().copied().collect::<Vec<_>>() {
             let assignment = self.running.get(&ticket).and_then(|running| running.errand.record.assignment());
             match assignment.and_then(|assignment| unreachable(peers, assignment)) {
-                Some(error) => self.give_up(desk, ticket, &error),
-                None => self.cease_to_await(desk, ticket, server),
+                Some(error) => self.give_up(context, ticket, &error),
+                None => self.cease_to_await(context, ticket, server),
             }
         }
     }
 
-    fn cease_to_await(&mut self, desk: &mut Desk<'_>, ticket: u64, server: ServerId) {
+    fn cease_to_await(&mut self, context: &mut MetaContext<'_>, ticket: u64, server: ServerId) {
         let Some(Running { errand, awaited, .. }) = self.running.get_mut(&ticket) else { return };
         awaited.retain(|awaited| *awaited != server);
         if awaited.is_empty() && matches!(errand.purpose, Purpose::Delete(_)) {
-            self.give_up(desk, ticket, &errors::UNAVAILABLE);
+            self.give_up(context, ticket, &errors::UNAVAILABLE);
         }
     }
 
     /// Ends an errand without a word from the stream's leader. A deletion is committed, and so succeeds; it ends the
     /// other errands of its stream.
-    fn give_up(&mut self, desk: &mut Desk<'_>, ticket: u64, error: &ApiError) {
+    fn give_up(&mut self, context: &mut MetaContext<'_>, ticket: u64, error: &ApiError) {
         let Some(Errand { number, record, purpose }) = self.end(ticket) else { return };
         match purpose {
             Purpose::Delete(requester) => {
-                self.tickets(number).into_iter().for_each(|other| self.overtaken(desk, other));
+                self.tickets(number).into_iter().for_each(|other| self.overtaken(context, other));
                 let answer = answers::success(&requester.answer_type, &Done { success: true });
-                post(desk.out, requester.account, &requester.reply, 0, &answer);
+                post(context.out, requester.account, &requester.reply, 0, &answer);
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
-            Purpose::Barrier { id, .. } => id.answer(desk.out, false),
-            other => other.into_requester().iter().for_each(|requester| desk.refuse(requester, error)),
+            Purpose::Barrier { id, .. } => id.answer(context.out, false),
+            other => other.into_requester().iter().for_each(|requester| context.refuse(requester, error)),
         }
     }
 
     /// Ends an errand whose stream was deleted before its leader answered. A creation or an update has been committed
     /// before that, and so has succeeded.
-    fn overtaken(&mut self, desk: &mut Desk<'_>, ticket: u64) {
+    fn overtaken(&mut self, context: &mut MetaContext<'_>, ticket: u64) {
         let Some(Errand { record, purpose, .. }) = self.end(ticket) else { return };
         let did_create = matches!(purpose, Purpose::Create(_));
         match (purpose, record.assignment()) {
@@ -289,40 +299,40 @@ impl Errands {
                     mirror: None,
                     sources: Vec::new(),
                     alternates: Vec::new(),
-                    ts: WireTime(Some(desk.now.time())),
+                    ts: WireTime(Some(context.now.time())),
                     did_create,
                 };
                 post(
-                    desk.out,
+                    context.out,
                     requester.account,
                     &requester.reply,
                     0,
                     &answers::success(&requester.answer_type, &info),
                 );
             }
-            (Purpose::Barrier { id, .. }, _) => id.answer(desk.out, true),
+            (Purpose::Barrier { id, .. }, _) => id.answer(context.out, true),
             (other, _) => {
-                other.into_requester().iter().for_each(|requester| desk.refuse(requester, &errors::STREAM_NOT_FOUND))
+                other.into_requester().iter().for_each(|requester| context.refuse(requester, &errors::STREAM_NOT_FOUND))
             }
         }
     }
 
     /// The catalog has gone, and its lists and barriers with it.
-    pub(super) fn catalog_lost(&mut self, desk: &mut Desk<'_>) {
+    pub(super) fn catalog_lost(&mut self, context: &mut MetaContext<'_>) {
         let is_for_catalog =
             |it: &Running| matches!(it.errand.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. });
         for ticket in
             Vec::from_iter(self.running.iter().filter(|(_, it)| is_for_catalog(it)).map(|(ticket, _)| *ticket))
         {
-            self.give_up(desk, ticket, &errors::UNAVAILABLE);
+            self.give_up(context, ticket, &errors::UNAVAILABLE);
         }
         self.parts.clear();
     }
 
     /// Ends those that have taken too long. Returns when the next one has.
-    pub(super) fn expire(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
-        while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= desk.now.tick()) {
-            self.give_up(desk, *ticket, &errors::UNAVAILABLE);
+    pub(super) fn expire(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
+            self.give_up(context, *ticket, &errors::UNAVAILABLE);
         }
         self.deadlines.first().map(|(due, _)| *due)
     }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::directory::Directory;
-use super::{Desk, Fence};
+use super::{Fence, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -36,8 +36,14 @@ impl Failovers {
     }
 
     /// A server has begun to lead these streams.
-    pub(super) fn led(&mut self, desk: &mut Desk<'_>, directory: &Directory, leader: ServerId, numbers: &[u64]) {
-        let (server, mut changes) = (desk.server, Vec::new());
+    pub(super) fn led(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        directory: &Directory,
+        leader: ServerId,
+        numbers: &[u64],
+    ) {
+        let (server, mut changes) = (context.server, Vec::new());
         for number in numbers {
             // An earlier version would take a remainder for a request of one message.
             let failed =
@@ -59,17 +65,17 @@ impl Failovers {
             earlier.retain(|it| !subjects.contains(&(it.account, &it.subject)));
         }
         if changes.iter().any(|change| change.failed.is_some()) {
-            self.untold.push_back((server.fences.raise(desk.out), desk.now.tick() + FENCE_TIMEOUT_NS, changes));
+            self.untold.push_back((server.fences.raise(context.out), context.now.tick() + FENCE_TIMEOUT_NS, changes));
         } else if !changes.is_empty() {
-            RelayMessage::ResumePulls(changes).broadcast(desk.out);
+            RelayMessage::ResumePulls(changes).broadcast(context.out);
         }
     }
 
     /// Returns when there may be more to do.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
-        let (fences, now) = (&desk.server.fences, desk.now.tick());
+    pub(super) fn turn(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        let (fences, now) = (&context.server.fences, context.now.tick());
         let due = self.untold.partition_point(|(fence, end, _)| *end <= now || fences.is_passed(*fence));
-        self.untold.drain(..due).for_each(|(.., changes)| RelayMessage::ResumePulls(changes).broadcast(desk.out));
+        self.untold.drain(..due).for_each(|(.., changes)| RelayMessage::ResumePulls(changes).broadcast(context.out));
         self.untold.front().map(|(_, end, _)| *end)
     }
 }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::directory::Directory;
 use super::messages::Message;
 use super::peers::{Peer, Peers};
-use super::{Desk, Fence, Overdue};
+use super::{Fence, MetaContext, Overdue};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
@@ -96,35 +96,35 @@ impl Handovers {
     /// Begins a pause that a leader has asked for, or else one for an election.
     pub(super) fn pause(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         number: u64,
         requester: Option<ServerId>,
     ) {
         let pause = self.pauses.entry(number).or_insert_with(|| {
-            let subjects = Box::new(subjects_of(desk, directory, number));
+            let subjects = Box::new(subjects_of(context, directory, number));
             let account = subjects.account;
-            RelayMessage::Handover(number, HandoverNews::Pause(subjects)).broadcast(desk.out);
+            RelayMessage::Handover(number, HandoverNews::Pause(subjects)).broadcast(context.out);
             let timeout_ns = if requester.is_some() { HANDOVER_TIMEOUT_NS } else { ELECTION_TIMEOUT_NS };
             Pause {
                 account,
-                shards: desk.places.shards(),
+                shards: context.places.shards(),
                 requester,
                 is_planned: false,
                 fence: None,
-                deadline: desk.now.tick() + timeout_ns,
+                deadline: context.now.tick() + timeout_ns,
             }
         });
         (pause.requester, pause.is_planned, pause.fence) = (requester, requester.is_some(), None);
     }
 
     /// Confirms a pause once more, when each shard has had a turn.
-    pub(super) fn sync(&mut self, desk: &mut Desk<'_>, peers: &Peers, number: u64, requester: ServerId) {
+    pub(super) fn sync(&mut self, context: &mut MetaContext<'_>, peers: &Peers, number: u64, requester: ServerId) {
         let Some(pause) = self.pauses.get_mut(&number) else {
-            return peers.send(requester, &Message::Paused(number), desk.out);
+            return peers.send(requester, &Message::Paused(number), context.out);
         };
-        (pause.shards, pause.requester) = (pause.shards.saturating_add(desk.places.shards()), Some(requester));
-        RelayMessage::Handover(number, HandoverNews::Sync).broadcast(desk.out);
+        (pause.shards, pause.requester) = (pause.shards.saturating_add(context.places.shards()), Some(requester));
+        RelayMessage::Handover(number, HandoverNews::Sync).broadcast(context.out);
     }
 
     /// Whether the former leader of a stream forwards requests to the next.
@@ -133,15 +133,21 @@ impl Handovers {
     }
 
     /// Pauses the clients of those groups of a lost server that can elect another leader.
-    pub(super) fn leader_lost(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers, lost: &Peer) {
+    pub(super) fn leader_lost(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        directory: &Directory,
+        peers: &Peers,
+        lost: &Peer,
+    ) {
         self.silent.retain(|server| peers.is_online(*server));
         let was_meta_leader = lost.hello.as_ref().is_some_and(|hello| hello.is_meta_leader);
         if was_meta_leader && can_elect(directory, peers, META_GROUP) && peers.meta_leaders().next().is_none() {
-            self.pause(desk, directory, META_GROUP, None);
+            self.pause(context, directory, META_GROUP, None);
         }
         for stream in BTreeSet::from_iter(&lost.leads).into_iter().filter_map(|number| directory.assignment(*number)) {
             if can_elect(directory, peers, stream.number) && peers.leaders(stream).next().is_none() {
-                self.pause(desk, directory, stream.number, None);
+                self.pause(context, directory, stream.number, None);
             }
         }
     }
@@ -160,29 +166,29 @@ impl Handovers {
     }
 
     /// A server has begun to lead these groups.
-    pub(super) fn led(&mut self, desk: &mut Desk<'_>, numbers: &[u64]) {
+    pub(super) fn led(&mut self, context: &mut MetaContext<'_>, numbers: &[u64]) {
         let mut fence = None;
         for number in numbers {
             if let Some(pause) = self.pauses.get_mut(number) {
-                let fence = *fence.get_or_insert_with(|| desk.server.fences.raise(desk.out));
-                pause.fence = Some((fence, desk.now.tick() + ANSWER_TIMEOUT_NS));
+                let fence = *fence.get_or_insert_with(|| context.server.fences.raise(context.out));
+                pause.fence = Some((fence, context.now.tick() + ANSWER_TIMEOUT_NS));
             }
         }
     }
 
     /// Confirms the pauses that hold, and ends those that are over.
-    pub(super) fn review_pauses(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
-        let now = desk.now.tick();
+    pub(super) fn review_pauses(&mut self, context: &mut MetaContext<'_>, directory: &Directory, peers: &Peers) {
+        let now = context.now.tick();
         self.pauses.retain(|number, pause| {
             let is_led =
-                |(fence, deadline)| self.overdue.is_wait_over(desk.server, pause.account, now, fence, deadline);
+                |(fence, deadline)| self.overdue.is_wait_over(context.server, pause.account, now, fence, deadline);
             let is_over = pause.fence.is_some_and(is_led) || !can_elect(directory, peers, *number);
             let ends = is_over || pause.deadline <= now;
             if let Some(requester) = pause.requester.take_if(|_| pause.shards == 0 || ends) {
-                peers.send(requester, &Message::Paused(*number), desk.out);
+                peers.send(requester, &Message::Paused(*number), context.out);
             }
             if ends {
-                RelayMessage::Handover(*number, HandoverNews::Resume { is_over }).broadcast(desk.out);
+                RelayMessage::Handover(*number, HandoverNews::Resume { is_over }).broadcast(context.out);
             }
             !ends
         });
@@ -191,19 +197,19 @@ impl Handovers {
     /// Returns the groups that may yield now. The other servers have to know by now what is led here: that news ends a pause.
     pub(super) fn take_ready(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         peers: &Peers,
         is_meta_leader_busy: bool,
     ) -> Vec<u64> {
-        if desk.server.membership.version < ClusterVersion::PAUSES {
+        if context.server.membership.version < ClusterVersion::PAUSES {
             return self.planned.drain(..).map(|(number, _)| number).collect();
         }
-        let now = desk.now.tick();
+        let now = context.now.tick();
         for (number, round) in self.planned.drain(..) {
             peers.broadcast(
                 &if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) },
-                desk.out,
+                context.out,
             );
             // For its own streams a hub pauses its leafnodes itself.
             let is_needed = |id: &ServerId| !peers.is_observer(*id) || is_on_edge(directory, number);
@@ -219,17 +225,17 @@ impl Handovers {
             awaited.retain(|server| peers.is_online(*server));
             if fence.is_none() && (awaited.is_empty() || *deadline <= now) {
                 self.silent.extend(awaited.drain(..));
-                *fence = Some(*raised.get_or_insert_with(|| desk.server.fences.raise(desk.out)));
+                *fence = Some(*raised.get_or_insert_with(|| context.server.fences.raise(context.out)));
                 *deadline = now + ANSWER_TIMEOUT_NS;
             }
             let account = self.pauses.get(number).and_then(|pause| pause.account);
             let is_busy = *number == META_GROUP && is_meta_leader_busy && now < *deadline;
             let is_ready = !is_busy
-                && fence.is_some_and(|fence| self.overdue.is_wait_over(desk.server, account, now, fence, *deadline));
+                && fence.is_some_and(|fence| self.overdue.is_wait_over(context.server, account, now, fence, *deadline));
             match round {
                 _ if !is_ready => {}
                 Round::Pause => ready.push(*number),
-                Round::Sync => RelayMessage::Handover(*number, HandoverNews::Synced).broadcast(desk.out),
+                Round::Sync => RelayMessage::Handover(*number, HandoverNews::Synced).broadcast(context.out),
             }
             !is_ready
         });
@@ -266,8 +272,8 @@ fn can_elect(directory: &Directory, peers: &Peers, number: u64) -> bool {
 }
 
 /// None for a stream or an account that is not known here.
-fn subjects_of(desk: &Desk<'_>, directory: &Directory, number: u64) -> PausedSubjects {
-    let (server, stream) = (desk.server, directory.assignment(number));
+fn subjects_of(context: &MetaContext<'_>, directory: &Directory, number: u64) -> PausedSubjects {
+    let (server, stream) = (context.server, directory.assignment(number));
     let account = stream.and_then(|stream| server.accounts.number_of(&stream.account));
     let patterns = match stream.filter(|_| account.is_some()) {
         Some(stream) => listening::all_of_stream(server, &stream.account, &stream.config),

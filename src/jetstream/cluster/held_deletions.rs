@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Desk;
+use super::MetaContext;
 use super::directory::Directory;
 use super::peers::Peers;
 use crate::base::clock::Tick;
@@ -54,13 +54,13 @@ impl HeldDeletions {
     }
 
     /// Returns when the next turn is due.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
-        if self.due.take_if(|due| *due <= desk.now.tick()).is_some() {
+    pub(super) fn turn(&mut self, context: &mut MetaContext<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
+        if self.due.take_if(|due| *due <= context.now.tick()).is_some() {
             self.consumers.retain(|(number, consumer)| {
                 let Some(stream) = directory.assignment(*number) else { return false };
-                let account = peers.leaders(stream).next().and(desk.server.accounts.number_of(&stream.account));
+                let account = peers.leaders(stream).next().and(context.server.accounts.number_of(&stream.account));
                 let subject = format!("$JS.API.CONSUMER.DELETE.{}.{consumer}", stream.config.name);
-                account.map(|account| desk.out.post(&Letter::request(account, subject.as_bytes()), |_| ())).is_none()
+                account.map(|account| context.out.post(&Letter::request(account, subject.as_bytes()), |_| ())).is_none()
             });
         }
         self.due

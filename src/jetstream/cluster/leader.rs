@@ -11,7 +11,7 @@ use super::errands::{Errand, Purpose, unreachable};
 use super::messages::{Message, Offer};
 use super::peers::Peers;
 use super::placement::{self, Candidate, Site};
-use super::{Assignment, Desk, Origin};
+use super::{Assignment, MetaContext, Origin};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
@@ -115,14 +115,14 @@ impl Leader {
     /// The catalog, and what carries out its decisions.
     pub(super) fn split<'a, 'b>(
         &'a mut self,
-        desk: &'a mut Desk<'b>,
+        context: &'a mut MetaContext<'b>,
         peers: &'a Peers,
     ) -> (&'a mut Catalog, Session<'a, 'b>) {
-        (&mut self.catalog, Session { draft: &mut self.draft, desk, peers, client_cluster: None })
+        (&mut self.catalog, Session { draft: &mut self.draft, context, peers, client_cluster: None })
     }
 
     /// Leadership is lost. What has waited may still be committed, so its clients are told to ask again.
-    pub(super) fn end(self, desk: &mut Desk<'_>) {
+    pub(super) fn end(self, context: &mut MetaContext<'_>) {
         let requesters = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
             Waiting::Answer(requester, _) => Some(requester),
             Waiting::Errand(errand) => errand.purpose.into_requester(),
@@ -130,18 +130,18 @@ impl Leader {
         });
         requesters
             .chain(self.catalog.into_requesters())
-            .for_each(|requester| desk.refuse(&requester, &errors::UNAVAILABLE));
+            .for_each(|requester| context.refuse(&requester, &errors::UNAVAILABLE));
     }
 
     /// Takes a stream into the cluster that a server has from before.
     pub(super) fn adopt(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         peers: &Peers,
         from: ServerId,
         offer: Offer,
     ) -> Result<(), ApiError> {
-        let (catalog, mut session) = self.split(desk, peers);
+        let (catalog, mut session) = self.split(context, peers);
         let known = session.draft.directory.find(&offer.account, &offer.config.name);
         if known.is_some_and(|known| offer.is_adopted_as(known, from)) {
             return Ok(());
@@ -153,8 +153,8 @@ impl Leader {
     }
 
     /// Deletes a stream whose restore has failed, unless a client has done that first.
-    pub(super) fn abandon(&mut self, desk: &mut Desk<'_>, peers: &Peers, from: ServerId, number: u64) {
-        let (catalog, mut session) = self.split(desk, peers);
+    pub(super) fn abandon(&mut self, context: &mut MetaContext<'_>, peers: &Peers, from: ServerId, number: u64) {
+        let (catalog, mut session) = self.split(context, peers);
         let assignment = session.draft.directory.assignment(number);
         // A leader that was frozen does not know that its successor has completed the restore.
         let assignment = assignment.filter(|assignment| peers.leaders(assignment).all(|leader| leader == from));
@@ -213,7 +213,7 @@ impl Draft {
 /// The meta leader at work.
 pub(super) struct Session<'a, 'b> {
     pub(super) draft: &'a mut Draft,
-    pub(super) desk: &'a mut Desk<'b>,
+    pub(super) context: &'a mut MetaContext<'b>,
     pub(super) peers: &'a Peers,
     /// Of the request at hand, if that has come from behind a gateway.
     pub(super) client_cluster: Option<&'a str>,
@@ -226,7 +226,7 @@ impl Session<'_, '_> {
     }
 
     pub(super) fn put_bytes(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let (now, store, of) = (self.desk.now, &mut self.desk.log.store, self.draft.of);
+        let (now, store, of) = (self.context.now, &mut self.context.log.store, self.draft.of);
         let pending = match value {
             Some(value) => store.put(now, of, key, value, Urgency::Now),
             None => store.unset(now, of, key, Urgency::Now),
@@ -252,7 +252,7 @@ impl Session<'_, '_> {
     }
 
     fn wait(&mut self, waiting: Waiting) {
-        let pending = self.desk.log.store.confirmation(self.desk.now, self.draft.of, self.draft.last);
+        let pending = self.context.log.store.confirmation(self.context.now, self.draft.of, self.draft.last);
         self.draft.waiting_bytes += waiting.bytes();
         self.draft.waiting.push_back((pending, waiting));
     }
@@ -275,7 +275,7 @@ impl Session<'_, '_> {
     /// Records a new stream, and returns the number that it gets.
     pub(super) fn assign(&mut self, mut assignment: Assignment) -> u64 {
         let first = self.peers.cluster.map_or(0, |cluster| GroupId::meta(cluster).number);
-        let floor = first.saturating_add(self.desk.now.time().unsigned_abs() / 1_000_000);
+        let floor = first.saturating_add(self.context.now.time().unsigned_abs() / 1_000_000);
         let number = successor(self.draft.directory.last_number, floor);
         self.draft.directory.last_number = number;
         self.draft.directory.has_had_streams = true;
@@ -337,7 +337,7 @@ impl Session<'_, '_> {
     /// The directory may be ahead of the membership.
     pub(super) fn cluster_of(&self, server: ServerId) -> &str {
         let recorded = self.draft.directory.servers.get(&server).map(|record| &*record.cluster);
-        recorded.filter(|name| !name.is_empty()).unwrap_or(&self.desk.server.membership.cluster_name)
+        recorded.filter(|name| !name.is_empty()).unwrap_or(&self.context.server.membership.cluster_name)
     }
 
     pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
@@ -368,7 +368,7 @@ impl Session<'_, '_> {
     }
 
     fn account_name(&self, requester: &Requester) -> String {
-        self.desk.server.accounts.get(requester.account).map(|account| account.name.to_string()).unwrap_or_default()
+        self.context.server.accounts.get(requester.account).map(|account| account.name.to_string()).unwrap_or_default()
     }
 
     fn number_of(&self, account: &str, name: &str) -> u64 {
@@ -388,7 +388,7 @@ impl Session<'_, '_> {
         candidates.iter_mut().for_each(|it| it.is_full |= self.lacks_room(it.id, room));
         candidates.retain(eligible);
         fastrand::shuffle(&mut candidates);
-        placement::place(config, &candidates, site, kept, self.desk.server.options.unique_tag.as_deref())
+        placement::place(config, &candidates, site, kept, self.context.server.options.unique_tag.as_deref())
     }
 
     fn create(
@@ -399,11 +399,11 @@ impl Session<'_, '_> {
         room: u64,
     ) -> Result<(), ApiError> {
         // Servers do not tell what they charge each account, so this one stands for all.
-        if !self.desk.server.has_room_to_grow(requester.account) {
+        if !self.context.server.has_room_to_grow(requester.account) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let site = Site::Preferred(self.client_cluster.unwrap_or(&self.desk.server.membership.cluster_name));
-        let (account, created) = (self.account_name(&requester), self.desk.now.time());
+        let site = Site::Preferred(self.client_cluster.unwrap_or(&self.context.server.membership.cluster_name));
+        let (account, created) = (self.account_name(&requester), self.context.now.time());
         // A single replica has nobody to hand over to. But the news that a server has the account may be on its way.
         let has_account = |id| self.peers.hello(id).is_none_or(|hello| hello.accounts.contains(&account));
         let servers = self.place(&config, site, &[], room, |it| config.replicas() > 1 || has_account(it.id));
@@ -429,7 +429,7 @@ impl Session<'_, '_> {
         }
         // The consumers of its mirrors and sources become durable, or else it would drop what they have yet to copy.
         let adds_definitions = config.storage == StorageType::Memory && config.gets_interest_after(&assignment.config);
-        let is_share_full = self.desk.server.membership.shares.room_of(&assignment.account) == 0;
+        let is_share_full = self.context.server.membership.shares.room_of(&assignment.account) == 0;
         if self.lack_majority(&servers, room) || adds_definitions && is_share_full {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
@@ -441,15 +441,15 @@ impl Session<'_, '_> {
 
 impl<'b> Executive<'b> for Session<'_, 'b> {
     fn server(&self) -> &'b Server {
-        self.desk.server
+        self.context.server
     }
 
     fn out(&mut self) -> &mut Outbox {
-        self.desk.out
+        self.context.out
     }
 
     fn now(&self) -> Tick {
-        self.desk.now.tick()
+        self.context.now.tick()
     }
 
     fn admit(&mut self, command: Command, room: u64) -> Result<(), ApiError> {
@@ -477,7 +477,8 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
                 self.ask(number, Purpose::Create(requester));
             }
             Command::Describe { account, gather, index, name } => {
-                let account = self.desk.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
+                let account =
+                    self.context.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
                 let errand = self.errand(self.number_of(account, &name), Purpose::Describe { gather, index });
                 self.draft.errands.push(errand);
             }
@@ -492,7 +493,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
             self.wait(Waiting::Answer(requester.clone(), payload.to_vec()));
         } else {
             let refusal = answers::failure(&requester.answer_type, &errors::TOO_MANY_REQUESTS);
-            post(self.desk.out, requester.account, &requester.reply, 0, &refusal);
+            post(self.context.out, requester.account, &requester.reply, 0, &refusal);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::directory::{Directory, StreamName, StreamRecord, direct_origin};
 use super::peers::Peers;
-use super::{Desk, TAG};
+use super::{MetaContext, TAG};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::Call;
@@ -43,7 +43,7 @@ impl Mirrors {
         self.touched.insert(record.name());
     }
 
-    pub(super) fn review(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) {
+    pub(super) fn review(&mut self, context: &mut MetaContext<'_>, directory: &Directory, peers: &Peers) {
         for origin in self.touched.drain() {
             let leader = |assignment| peers.leaders(assignment).next();
             let stream = directory.find(&origin.0, &origin.1);
@@ -57,8 +57,9 @@ impl Mirrors {
                 .filter(|it| stream.is_none() || !it.config.is_external_mirror())
                 .find_map(|mirror| Some((leader(mirror)?, mirror)));
             let own = mirror.filter(|_| is_absent).map_or(replica, |(leader, it)| (leader == peers.me).then_some(it));
-            let new = own.and_then(|it| Some((desk.server.accounts.number_of(&it.account)?, it.config.name.clone())));
-            let patterns = direct_gets(desk.server, &origin.1);
+            let new =
+                own.and_then(|it| Some((context.server.accounts.number_of(&it.account)?, it.config.name.clone())));
+            let patterns = direct_gets(context.server, &origin.1);
             let listens = new.as_ref().map(|(account, _)| *account);
             let old = match new {
                 Some(new) => self.answering.insert(origin, new),
@@ -67,9 +68,9 @@ impl Mirrors {
             for pattern in patterns {
                 match (&old, listens) {
                     (None, Some(account)) => {
-                        desk.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
+                        context.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
                     }
-                    (Some((account, _)), None) => desk.out.unsubscribe(*account, TAG, &pattern),
+                    (Some((account, _)), None) => context.out.unsubscribe(*account, TAG, &pattern),
                     _ => {}
                 }
             }
@@ -79,25 +80,25 @@ impl Mirrors {
     /// Passes a direct get on to the home that answers it. `may_run` tells the servers that are not known to be away.
     pub(super) fn asked(
         &self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         source: Source,
         passed: Passed<'_>,
         may_run: impl Fn(&ServerId) -> bool,
     ) {
         let Some(Call::DirectGet { stream, .. }) = Call::parse(passed.subject) else { return };
-        let Some(account) = desk.server.accounts.get(passed.account) else { return };
+        let Some(account) = context.server.accounts.get(passed.account) else { return };
         let Some((_, mirror)) = self.answering.get(&(account.name.to_string(), stream.to_owned())) else { return };
-        let (shard, _) = desk.places.of_key(place_key(&desk.server.options, &account.name, mirror.as_bytes()));
+        let (shard, _) = context.places.of_key(place_key(&context.server.options, &account.name, mirror.as_bytes()));
         let may_have_leader = |voters: &[ServerId]| 2 * voters.iter().filter(|id| may_run(id)).count() > voters.len();
         let relay = match directory.find(&account.name, stream).filter(|_| mirror == stream) {
             Some(_) if account.limits.is_none() => {
-                return desk.out.refuse(passed.account, source, passed.subject, passed.reply);
+                return context.out.refuse(passed.account, source, passed.subject, passed.reply);
             }
-            Some(it) if desk.server.fences.is_route(source) && may_have_leader(it.voters()) => return,
+            Some(it) if context.server.fences.is_route(source) && may_have_leader(it.voters()) => return,
             Some(it) => RelayMessage::ForFollower { number: it.number, passed },
             None => RelayMessage::ForOrigin { mirror, passed },
         };
-        desk.out.relay(Some(shard), source, |bytes| relay.encode(bytes));
+        context.out.relay(Some(shard), source, |bytes| relay.encode(bytes));
     }
 }

@@ -261,7 +261,7 @@ fn report(out: &mut Outbox, report: HomeReport) {
 }
 
 /// What the cluster needs to do its work.
-pub(super) struct Desk<'a> {
+pub(super) struct MetaContext<'a> {
     pub(super) now: &'a Clock,
     pub(super) server: &'a Server,
     pub(super) places: &'a Places,
@@ -270,7 +270,7 @@ pub(super) struct Desk<'a> {
     pub(super) out: &'a mut Outbox,
 }
 
-impl Desk<'_> {
+impl MetaContext<'_> {
     fn command(&mut self, change: Option<Change>, command: Command) {
         command.send(self.now.tick(), self.server, self.places, change, self.out);
     }
@@ -458,34 +458,34 @@ impl Cluster {
         self.is_stirred = true;
     }
 
-    pub(super) fn roster_changed(&mut self, desk: &mut Desk<'_>, roster: &Roster) {
+    pub(super) fn roster_changed(&mut self, context: &mut MetaContext<'_>, roster: &Roster) {
         (self.is_active, self.is_stirred) = (true, true);
         self.is_observer |= roster.extends_hub;
-        self.founding.roster_changed(desk.now, roster);
+        self.founding.roster_changed(context.now, roster);
         let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
-        self.tell_shards(desk, self.membership.mode, &roster.cluster_name, names.collect());
+        self.tell_shards(context, self.membership.mode, &roster.cluster_name, names.collect());
     }
 
-    pub(super) fn link_changed(&mut self, desk: &mut Desk<'_>, id: ServerId, is_up: bool) {
+    pub(super) fn link_changed(&mut self, context: &mut MetaContext<'_>, id: ServerId, is_up: bool) {
         self.is_stirred = true;
         self.briefed.retain(|leader| *leader != id);
         if is_up {
             self.peers.entry(id).is_linked = true;
             self.owed.push(id);
-            self.peers.send(id, &Message::Linked, desk.out);
-            self.ask_time(desk, id);
+            self.peers.send(id, &Message::Linked, context.out);
+            self.ask_time(context, id);
         } else if let Some(peer) = self.peers.remove(id) {
             self.calendar.retain(|server| server != id);
-            usage::forget(&desk.server.accounts, &peer);
-            self.errands.server_lost(desk, &self.peers, id);
-            self.handovers.leader_lost(desk, &self.directory, &self.peers, &peer);
-            peer.leads.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), id, *number));
+            usage::forget(&context.server.accounts, &peer);
+            self.errands.server_lost(context, &self.peers, id);
+            self.handovers.leader_lost(context, &self.directory, &self.peers, &peer);
+            peer.leads.iter().for_each(|number| self.pulls.resigned(context.now.tick(), id, *number));
             self.leaders_changed(peer.leads);
         }
     }
 
     /// Takes what has happened to a replica of log 0. Returns whether it is that of the meta group.
-    pub(super) fn group_event(&mut self, desk: &mut Desk<'_>, event: Event) -> bool {
+    pub(super) fn group_event(&mut self, context: &mut MetaContext<'_>, event: Event) -> bool {
         let Some((of, cluster)) = self.replica.zip(self.peers.cluster).filter(|(of, _)| *of == event.of()) else {
             return false;
         };
@@ -494,25 +494,25 @@ impl Cluster {
         match event {
             Event::Leads(_) => {
                 tracing::info!("Self is new JetStream cluster metadata leader");
-                self.follow_directory(desk);
+                self.follow_directory(context);
                 let leader = self.leader.insert(Leader::new(of, cluster, &self.directory));
-                leader.split(desk, &self.peers).1.enrol();
-                let status = desk.log.groups.status(desk.now, &desk.log.store, of);
-                if let Some((account, status)) = desk.server.accounts.system().zip(status) {
-                    system::announce(desk, account, self.peers.me, &status);
+                leader.split(context, &self.peers).1.enrol();
+                let status = context.log.groups.status(context.now, &context.log.store, of);
+                if let Some((account, status)) = context.server.accounts.system().zip(status) {
+                    system::announce(context, account, self.peers.me, &status);
                 }
                 if let Some(ahead) =
-                    self.peers.far_ahead_of(self.accounts.len()).filter(|_| desk.server.accounts.is_loading())
+                    self.peers.far_ahead_of(self.accounts.len()).filter(|_| context.server.accounts.is_loading())
                 {
                     // Requests in the accounts that it lacks do not reach it. Without a successor they wait for the loading.
-                    _ = desk.log.groups.step_down(desk.now, of, Some(ahead));
+                    _ = context.log.groups.step_down(context.now, of, Some(ahead));
                 }
             }
             Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP, Round::Pause),
-            Event::Follows(_) => self.cease_to_lead(desk),
-            Event::LeaderChanged(_) => match desk.log.groups.leader(of) {
+            Event::Follows(_) => self.cease_to_lead(context),
+            Event::LeaderChanged(_) => match context.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
-                Some(leader) if leader == self.peers.me => self.fence = desk.server.fences.raise(desk.out),
+                Some(leader) if leader == self.peers.me => self.fence = context.server.fences.raise(context.out),
                 Some(leader) => {
                     let name = self.membership.name_of(leader).map_or_else(|| leader.to_string(), str::to_owned);
                     let cluster = self.membership.cluster_of(leader);
@@ -521,34 +521,34 @@ impl Cluster {
             },
             Event::QuorumLost(_) => {
                 tracing::warn!("JetStream cluster metadata has NO quorum, stalled");
-                let status = desk.log.groups.status(desk.now, &desk.log.store, of);
+                let status = context.log.groups.status(context.now, &context.log.store, of);
                 if let Some(wait) = status.and_then(|status| self.membership.describe_wait(&status)) {
                     tracing::warn!("JetStream cluster metadata: {wait}");
                 }
             }
-            Event::Superseded(_) => self.replace_directory(desk, of, cluster),
+            Event::Superseded(_) => self.replace_directory(context, of, cluster),
             Event::Yields(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
         true
     }
 
     /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
-    fn replace_directory(&mut self, desk: &mut Desk<'_>, of: Incarnation, cluster: u32) {
+    fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: Incarnation, cluster: u32) {
         tracing::error!(
             "JetStream cluster metadata of this server is set aside: the cluster has gone on with another history"
         );
-        self.replicas.distrust(desk, self.peers.me, &self.directory);
+        self.replicas.distrust(context, self.peers.me, &self.directory);
         let former = std::mem::take(&mut self.directory);
         for (_, record) in former.records() {
-            alternates::follow(Some(record), None, desk.out);
+            alternates::follow(Some(record), None, context.out);
             self.mirrors.touch(&former, record);
         }
         let servers = Vec::from_iter(self.peers.hellos().map(|(id, _)| id).filter(|id| self.peers.is_online(*id)));
-        desk.log.set_directory_replaced(desk.now, true);
-        let SharedLog { store, groups, .. } = &mut *desk.log;
-        groups.set_aside(desk.now, store, of);
+        context.log.set_directory_replaced(context.now, true);
+        let SharedLog { store, groups, .. } = &mut *context.log;
+        groups.set_aside(context.now, store, of);
         self.replica = Some(groups.create(
-            desk.now,
+            context.now,
             store,
             GroupId::meta(cluster),
             &servers,
@@ -559,29 +559,33 @@ impl Cluster {
         (self.watch, self.directory.version) = (ValueWatch::default(), former.version);
     }
 
-    fn cease_to_lead(&mut self, desk: &mut Desk<'_>) {
-        self.errands.catalog_lost(desk);
-        self.leader.take().into_iter().for_each(|leader| leader.end(desk));
+    fn cease_to_lead(&mut self, context: &mut MetaContext<'_>) {
+        self.errands.catalog_lost(context);
+        self.leader.take().into_iter().for_each(|leader| leader.end(context));
     }
 
     /// Takes a frame of a server, which may be this one.
-    pub(super) fn frame(&mut self, desk: &mut Desk<'_>, from: ServerId, frame: &[u8]) {
+    pub(super) fn frame(&mut self, context: &mut MetaContext<'_>, from: ServerId, frame: &[u8]) {
         let Some(message) = self.peers.entry(from).pieces.add(frame) else { return };
         match message {
             Message::Linked => {
                 self.briefed.retain(|leader| *leader != from);
                 self.owed.retain(|owed| *owed != from);
                 self.owed.push(from);
-                self.ask_time(desk, from);
+                self.ask_time(context, from);
                 self.is_stirred = true;
             }
             Message::Time(message) => {
-                self.take_time(desk, from, message);
+                self.take_time(context, from, message);
                 self.is_stirred = true;
             }
-            Message::Hello(hello) => self.greeted(desk, from, *hello),
+            Message::Hello(hello) => self.greeted(context, from, *hello),
             Message::Accounts(switched) => {
-                self.load_accounts_of(desk, from, switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name));
+                self.load_accounts_of(
+                    context,
+                    from,
+                    switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name),
+                );
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
                 (self.is_stirred, self.delayed.may_go_on) = (true, true);
             }
@@ -596,7 +600,7 @@ impl Cluster {
                     gained.iter().for_each(|number| _ = leader.draft.unborn.remove(number));
                 }
                 if self.peers.is_online(from) {
-                    gained.iter().for_each(|number| self.errands.led(desk, &self.peers, from, *number));
+                    gained.iter().for_each(|number| self.errands.led(context, &self.peers, from, *number));
                 }
                 lost.iter().for_each(|number| self.failovers.resigned(*number, from));
                 // In a handover the successor may be heard first.
@@ -604,124 +608,124 @@ impl Cluster {
                 for stream in paused.filter_map(|number| self.directory.assignment(*number)) {
                     self.peers.leaders(stream).for_each(|leader| self.failovers.resigned(stream.number, leader));
                 }
-                self.failovers.led(desk, &self.directory, from, &gained);
-                self.handovers.led(desk, &gained);
-                self.held_deletions.led(desk.now.tick(), &gained);
-                lost.iter().for_each(|number| self.pulls.resigned(desk.now.tick(), from, *number));
+                self.failovers.led(context, &self.directory, from, &gained);
+                self.handovers.led(context, &gained);
+                self.held_deletions.led(context.now.tick(), &gained);
+                lost.iter().for_each(|number| self.pulls.resigned(context.now.tick(), from, *number));
                 if is_complete && from != self.peers.me {
                     self.pulls.leader_met(&gained);
                 }
                 if from == self.peers.me {
-                    gained.iter().for_each(|number| self.pulls.elected(desk.now.tick(), &self.peers, *number));
+                    gained.iter().for_each(|number| self.pulls.elected(context.now.tick(), &self.peers, *number));
                 }
                 self.leaders_changed(gained.into_iter().chain(lost));
             }
             Message::Usage { held, accounts } => {
                 if !self.peers.is_foreign(from) {
-                    usage::reported(&desk.server.accounts, &mut self.peers, from, held, accounts);
+                    usage::reported(&context.server.accounts, &mut self.peers, from, held, accounts);
                 }
             }
             Message::Claim(claim) => {
-                self.learn_claims(desk, vec![claim]);
-                self.peers.broadcast(&Message::Claims(vec![claim]), desk.out);
+                self.learn_claims(context, vec![claim]);
+                self.peers.broadcast(&Message::Claims(vec![claim]), context.out);
             }
-            Message::Claims(claims) => self.learn_claims(desk, claims),
+            Message::Claims(claims) => self.learn_claims(context, claims),
             Message::Pulls(changes) => {
                 if self.peers.entry(from).leads.contains(&changes.number) && !self.peers.is_foreign(from) {
-                    self.pulls.update(desk, &self.directory, from, changes);
+                    self.pulls.update(context, &self.directory, from, changes);
                 }
             }
-            Message::Bridge(message) => self.take_bridged(desk, from, message),
+            Message::Bridge(message) => self.take_bridged(context, from, message),
             _ if !self.peers.is_online(from) => {}
-            Message::Requester { request, client } => self.requesters.learn(desk, request, client),
-            Message::LeftPulls(left) => self.pulls.take_left(desk, &self.directory, &self.peers, from, left),
+            Message::Requester { request, client } => self.requesters.learn(context, request, client),
+            Message::LeftPulls(left) => self.pulls.take_left(context, &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
-                self.asked(desk, ((from, ticket), assignment, question));
+                self.asked(context, ((from, ticket), assignment, question));
             }
             Message::Answered { ticket, answer, is_sent } => {
-                self.errands.answered(desk, &self.peers, (from, ticket), answer, is_sent);
+                self.errands.answered(context, &self.peers, (from, ticket), answer, is_sent);
             }
             Message::Withdrawn(numbers) => {
                 for number in numbers {
-                    self.errands.withdrawn(desk, from, number);
+                    self.errands.withdrawn(context, from, number);
                     if let Some(leader) = &mut self.leader {
-                        leader.split(desk, &self.peers).1.confirm(from, number);
+                        leader.split(context, &self.peers).1.confirm(from, number);
                     }
                 }
             }
             Message::RestoreEnded { number, is_complete: true } => {
-                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.complete_restore(number))
+                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.complete_restore(number))
             }
             Message::RestoreEnded { number, is_complete: false } => {
-                self.leader.iter_mut().for_each(|it| it.abandon(desk, &self.peers, from, number))
+                self.leader.iter_mut().for_each(|it| it.abandon(context, &self.peers, from, number))
             }
-            Message::Pause(number) => self.handovers.pause(desk, &self.directory, number, Some(from)),
-            Message::Sync(number) => self.handovers.sync(desk, &self.peers, number, from),
+            Message::Pause(number) => self.handovers.pause(context, &self.directory, number, Some(from)),
+            Message::Sync(number) => self.handovers.sync(context, &self.peers, number, from),
             Message::Paused(number) => self.handovers.server_paused(number, from),
-            Message::Opening(number) => self.handovers.prolong(desk.now.tick(), number),
-            Message::Recover(verdict) => self.recover(desk, verdict),
+            Message::Opening(number) => self.handovers.prolong(context.now.tick(), number),
+            Message::Recover(verdict) => self.recover(context, verdict),
             Message::Relocated(arrival) => {
                 if let Some(leader) = &mut self.leader {
-                    leader.split(desk, &self.peers).1.arrived(arrival);
+                    leader.split(context, &self.peers).1.arrived(arrival);
                 }
             }
             Message::Lagging(lag) => {
-                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.keep_current(&lag))
+                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.keep_current(&lag))
             }
             Message::Overtaken(overtaking) => {
                 if let Some(leader) = &mut self.leader {
-                    leader.split(desk, &self.peers).1.overtaken(overtaking);
+                    leader.split(context, &self.peers).1.overtaken(overtaking);
                 }
             }
             Message::Offer(offer) => {
                 if let Some(leader) = &mut self.leader {
                     leader.offers.push((from, *offer));
                 }
-                self.adopt_offers(desk);
+                self.adopt_offers(context);
             }
             Message::Legacy(legacy) => self.succession.hear(&self.peers, from, legacy),
             Message::Inherited(number) => {
-                self.leader.iter_mut().for_each(|it| it.split(desk, &self.peers).1.inherited(number));
+                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.inherited(number));
                 // The stream may lack servers, and can get them now.
                 self.is_stirred = true;
             }
             Message::Definitions(request) => {
                 if let Some(leader) = &mut self.leader {
-                    leader.split(desk, &self.peers).1.serve_definitions(from, request);
+                    leader.split(context, &self.peers).1.serve_definitions(from, request);
                 }
             }
-            Message::DefinitionsReply(reply) => self.definitions.replied(desk, reply),
+            Message::DefinitionsReply(reply) => self.definitions.replied(context, reply),
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
         }
     }
 
-    fn adopt_offers(&mut self, desk: &mut Desk<'_>) {
+    fn adopt_offers(&mut self, context: &mut MetaContext<'_>) {
         let is_due =
             |it: &&mut Leader| !it.offers.is_empty() && !self.succession.is_open(&it.draft.directory, &self.peers);
         let Some(leader) = self.leader.as_mut().filter(is_due) else { return };
         for (from, offer) in std::mem::take(&mut leader.offers) {
             let (account, name) = (offer.account.clone(), offer.config.name.clone());
-            if let Err(error) = leader.adopt(desk, &self.peers, from, offer) {
+            if let Err(error) = leader.adopt(context, &self.peers, from, offer) {
                 let reason = error.description.into_owned();
-                self.peers.send(from, &Message::Declined { account, name, reason }, desk.out);
+                self.peers.send(from, &Message::Declined { account, name, reason }, context.out);
             }
         }
     }
 
     /// Tells the shards those that are new. This server's own are not.
-    fn learn_claims(&mut self, desk: &mut Desk<'_>, claims: Vec<Claim>) {
-        let new = self.claims.add(desk.now.tick(), claims);
+    fn learn_claims(&mut self, context: &mut MetaContext<'_>, claims: Vec<Claim>) {
+        let new = self.claims.add(context.now.tick(), claims);
         if !new.is_empty() {
-            RelayMessage::Claims(new).broadcast(desk.out);
+            RelayMessage::Claims(new).broadcast(context.out);
         }
     }
 
-    fn greeted(&mut self, desk: &mut Desk<'_>, from: ServerId, hello: Hello) {
+    fn greeted(&mut self, context: &mut MetaContext<'_>, from: ServerId, hello: Hello) {
         self.is_stirred = true;
         if !hello.is_meta_leader {
             self.briefed.retain(|leader| *leader != from);
         } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
-            self.handovers.led(desk, &[META_GROUP]);
+            self.handovers.led(context, &[META_GROUP]);
         }
         let (was_foreign, was_online) = (self.peers.is_foreign(from), self.peers.is_online(from));
         let (name, is_meta_leader) = (hello.record.name.clone(), hello.is_meta_leader);
@@ -729,7 +733,7 @@ impl Cluster {
         if self.peers.entry(from).hello.replace(hello).is_none() && is_meta_leader {
             self.delayed.leave_to(from);
         }
-        self.load_accounts_of(desk, from, self.peers.hello(from).into_iter().flat_map(|it| &it.accounts));
+        self.load_accounts_of(context, from, self.peers.hello(from).into_iter().flat_map(|it| &it.accounts));
         if self.peers.is_foreign(from) && !was_foreign {
             tracing::error!("{}", peers::describe_foreign(&name));
         }
@@ -737,7 +741,7 @@ impl Cluster {
             let leads = self.peers.entry(from).leads.clone();
             self.leaders_changed(leads);
             if self.directory.load(from).replicated > 0 {
-                self.balance.plan(desk.now);
+                self.balance.plan(context.now);
             }
         }
     }
@@ -748,43 +752,43 @@ impl Cluster {
     }
 
     /// Takes what a shard of this server tells.
-    pub(super) fn reported(&mut self, desk: &mut Desk<'_>, report: HomeReport) {
+    pub(super) fn reported(&mut self, context: &mut MetaContext<'_>, report: HomeReport) {
         match report {
             HomeReport::Leads { number, is_leading } => {
                 self.replicas.set_leading(number, is_leading);
                 if !is_leading {
                     self.definitions.cancel(number);
                 }
-                self.unserved.plan(desk.now);
+                self.unserved.plan(context.now);
             }
             HomeReport::RestoreEnded { number, is_complete } => {
-                self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, desk.out);
+                self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, context.out);
             }
             HomeReport::Round(number, round) => self.handovers.plan(number, round),
             HomeReport::Paused(number) => self.handovers.shard_paused(number),
             HomeReport::Pulls(changes) => {
                 // They count only from a server that is known to lead.
-                self.replicas.tell(&self.peers, desk.out);
+                self.replicas.tell(&self.peers, context.out);
                 let servers =
                     self.directory.assignment(changes.number).into_iter().flat_map(|it| it.servers.iter().copied());
-                Message::Pulls(changes).send(self.peers.me, servers, desk.out);
+                Message::Pulls(changes).send(self.peers.me, servers, context.out);
             }
             HomeReport::Stalled { number, is_stalled } => {
                 self.directory.record(number).into_iter().for_each(|it| self.mirrors.set_stalled(it, is_stalled))
             }
-            HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), desk.out),
-            HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, desk.out),
-            HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), desk.out),
-            HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), desk.out),
-            HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, desk.out),
-            HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, desk.out),
+            HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), context.out),
+            HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, context.out),
+            HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), context.out),
+            HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), context.out),
+            HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, context.out),
+            HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, context.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::Definitions(stream, request) => self.definitions.add(stream, request),
-            HomeReport::UsageChanged => self.reporter.changed(desk.now),
-            HomeReport::Answer(answer) => self.return_answer(desk, answer),
+            HomeReport::UsageChanged => self.reporter.changed(context.now),
+            HomeReport::Answer(answer) => self.return_answer(context, answer),
             HomeReport::Claim(request) => {
-                let claim = self.claims.make(desk.now, request);
-                self.peers.broadcast(&Message::Claim(claim), desk.out);
+                let claim = self.claims.make(context.now, request);
+                self.peers.broadcast(&Message::Claim(claim), context.out);
             }
         }
     }
@@ -807,55 +811,56 @@ impl Cluster {
     }
 
     /// Takes a message to one of the cluster's subscriptions. Its subject names no domain.
-    pub(super) fn message(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
-        if desk.server.accounts.system() == Some(passed.account) {
-            self.system_request(desk, source, passed);
+    pub(super) fn message(&mut self, context: &mut MetaContext<'_>, source: Source, passed: Passed<'_>) {
+        if context.server.accounts.system() == Some(passed.account) {
+            self.system_request(context, source, passed);
         } else {
             let may_run = |id: &ServerId| self.founding.others().contains(id) || self.peers.is_online(*id);
-            self.mirrors.asked(desk, &self.directory, source, passed, may_run);
+            self.mirrors.asked(context, &self.directory, source, passed, may_run);
         }
     }
 
     /// Does what is due, and returns when there is more. A meta leader hands over when it `has_requests` no longer.
     pub(super) fn turn(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         interest: &mut dyn Interest,
         has_requests: bool,
     ) -> Option<Tick> {
         if !self.is_active {
             return None;
         }
-        self.follow_directory(desk);
-        if !self.replicas.has_been_current() && self.is_current(desk.now, desk.log) {
-            self.replicas.trust_fully(desk, (self.peers.me, self.boot), &self.directory);
+        self.follow_directory(context);
+        if !self.replicas.has_been_current() && self.is_current(context.now, context.log) {
+            self.replicas.trust_fully(context, (self.peers.me, self.boot), &self.directory);
         }
-        let confirmation = self.await_confirmation(desk);
-        let suspicion = self.end_suspicion(desk);
-        let succession = self.succeed(desk);
-        self.adopt_offers(desk);
-        let questions = self.replicas.pass_questions(desk, &self.directory, interest);
-        let condition = (is_full(desk), room_to_grow(desk), desk.log.groups.is_leaving(), self.replicas.has_offers());
+        let confirmation = self.await_confirmation(context);
+        let suspicion = self.end_suspicion(context);
+        let succession = self.succeed(context);
+        self.adopt_offers(context);
+        let questions = self.replicas.pass_questions(context, &self.directory, interest);
+        let condition =
+            (is_full(context), room_to_grow(context), context.log.groups.is_leaving(), self.replicas.has_offers());
         let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
-        let oversized = self.oversized.review(desk.now.tick(), desk.server, &self.peers);
+        let oversized = self.oversized.review(context.now.tick(), context.server, &self.peers);
         let is_outdated = told.is_some_and(|told| told != condition)
             || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
-        let seat = self.replica.and_then(|of| desk.log.groups.seat(of)).unwrap_or_default();
-        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(desk.now);
-        let has_settled = self.founding.deadline().is_some_and(|due| due <= desk.now.tick());
+        let seat = self.replica.and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
+        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(context.now);
+        let has_settled = self.founding.deadline().is_some_and(|due| due <= context.now.tick());
         if self.is_stirred || is_outdated || has_settled {
-            self.review(desk);
+            self.review(context);
         }
         if let Some(leader) = &mut self.leader {
-            leader.draft.release(&desk.log.store, &self.peers, desk.out);
+            leader.draft.release(&context.log.store, &self.peers, context.out);
             for errand in std::mem::take(&mut leader.draft.errands) {
                 let unconfirmed = leader.draft.unconfirmed(errand.number).collect();
-                self.errands.begin(desk, &self.peers, errand, unconfirmed);
+                self.errands.begin(context, &self.peers, errand, unconfirmed);
             }
         }
-        let errands = self.errands.expire(desk);
+        let errands = self.errands.expire(context);
         if let Some(leader) = &mut self.leader {
-            let (catalog, mut session) = leader.split(desk, &self.peers);
+            let (catalog, mut session) = leader.split(context, &self.peers);
             for Part { gather, index, info } in self.errands.parts.drain(..) {
                 match info {
                     Ok(info) => catalog.described(&mut session, gather, index, info.as_bytes()),
@@ -863,47 +868,47 @@ impl Cluster {
                 }
             }
         }
-        self.replicas.tell(&self.peers, desk.out);
-        let pulls = self.pulls.turn(desk, &self.directory, &self.peers);
-        let failovers = self.failovers.turn(desk);
-        self.handovers.review_pauses(desk, &self.directory, &self.peers);
-        if let Some(of) = self.replica.filter(|_| has_requests && self.handovers.await_requests(desk.now.tick())) {
-            desk.log.groups.postpone_handover(of, desk.now.tick());
+        self.replicas.tell(&self.peers, context.out);
+        let pulls = self.pulls.turn(context, &self.directory, &self.peers);
+        let failovers = self.failovers.turn(context);
+        self.handovers.review_pauses(context, &self.directory, &self.peers);
+        if let Some(of) = self.replica.filter(|_| has_requests && self.handovers.await_requests(context.now.tick())) {
+            context.log.groups.postpone_handover(of, context.now.tick());
         }
         let is_busy =
             has_requests || !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
-        for number in self.handovers.take_ready(desk, &self.directory, &self.peers, is_busy) {
-            self.continue_handover(desk, number);
+        for number in self.handovers.take_ready(context, &self.directory, &self.peers, is_busy) {
+            self.continue_handover(context, number);
         }
         if self.replicas.has_been_current() {
-            self.definitions.send(desk, &self.peers, &self.directory);
+            self.definitions.send(context, &self.peers, &self.directory);
         }
-        self.mirrors.review(desk, &self.directory, &self.peers);
-        self.report_unknown_streams(desk);
+        self.mirrors.review(context, &self.directory, &self.peers);
+        self.report_unknown_streams(context);
         let deadlines = [
             errands,
             oversized,
-            self.delayed.release(desk),
-            self.requesters.turn(desk),
-            self.held_deletions.turn(desk, &self.directory, &self.peers),
-            self.update_copies.expire(desk.now.tick()),
-            self.reporter.turn(desk, &self.peers),
+            self.delayed.release(context),
+            self.requesters.turn(context),
+            self.held_deletions.turn(context, &self.directory, &self.peers),
+            self.update_copies.expire(context.now.tick()),
+            self.reporter.turn(context, &self.peers),
         ];
-        let handover = self.unserved.turn(desk, &self.directory, &self.peers, &self.replicas);
-        let balance = self.balance.turn(desk, &self.directory, &self.peers, &self.replicas);
+        let handover = self.unserved.turn(context, &self.directory, &self.peers, &self.replicas);
+        let balance = self.balance.turn(context, &self.directory, &self.peers, &self.replicas);
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(desk.now), self.handovers.deadline(), suspicion, pulls, failovers])
+            .chain([self.calendar.deadline(context.now), self.handovers.deadline(), suspicion, pulls, failovers])
             .flatten()
             .min()
     }
 
-    fn continue_handover(&self, desk: &mut Desk<'_>, number: u64) {
+    fn continue_handover(&self, context: &mut MetaContext<'_>, number: u64) {
         if let Some(of) = self.replica.filter(|_| number == META_GROUP) {
-            desk.log.groups.continue_handover(of);
+            context.log.groups.continue_handover(of);
         } else if let Some((account, name)) = self.directory.record(number).map(|record| record.name()) {
-            desk.command(None, Command::Yield { account, name, number });
+            context.command(None, Command::Yield { account, name, number });
         }
     }
 
@@ -916,26 +921,26 @@ impl Cluster {
     }
 
     /// Reads what the meta group has committed, and tells the homes.
-    fn follow_directory(&mut self, desk: &mut Desk<'_>) {
+    fn follow_directory(&mut self, context: &mut MetaContext<'_>) {
         let Some(of) = self.replica else { return };
         let is_first = self.watch.applied().is_none();
-        let keys = self.watch.take_changes(&mut desk.log.store, of).unwrap_or_default();
+        let keys = self.watch.take_changes(&mut context.log.store, of).unwrap_or_default();
         for key in keys.iter().filter_map(|key| Key::decode(key)) {
-            if let Err(error) = self.follow_value(desk, of, key) {
+            if let Err(error) = self.follow_value(context, of, key) {
                 tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
             }
         }
         // A replica that is sound and has applied all its values has seen each assignment that the store has acted on.
         let is_whole =
-            || desk.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && !it.has_unapplied_values());
-        let is_sound = || desk.log.groups.seat(of).is_some_and(|seat| !seat.is_in_doubt);
+            || context.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && !it.has_unapplied_values());
+        let is_sound = || context.log.groups.seat(of).is_some_and(|seat| !seat.is_in_doubt);
         if is_first && self.confirmation == Confirmation::Unrequested && is_whole() && is_sound() {
             self.replicas.unseen_after = Some(self.directory.last_number);
         }
     }
 
-    fn follow_value(&mut self, desk: &mut Desk<'_>, of: Incarnation, key: Key) -> serde_json::Result<()> {
-        let value = desk.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
+    fn follow_value(&mut self, context: &mut MetaContext<'_>, of: Incarnation, key: Key) -> serde_json::Result<()> {
+        let value = context.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
         match key {
             Key::LastNumber => {
                 (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true)
@@ -953,11 +958,11 @@ impl Cluster {
             Key::Server(id) => {
                 let (was_removed, record) =
                     (self.directory.is_removed(id), serde_json::from_slice::<ServerRecord>(value)?);
-                if let Some(account) = desk.server.accounts.system().filter(|_| self.leader.is_some())
+                if let Some(account) = context.server.accounts.system().filter(|_| self.leader.is_some())
                     && record.removed_boot.is_some()
                     && !was_removed
                 {
-                    system::announce_removal(desk, account, id, &record.name);
+                    system::announce_removal(context, account, id, &record.name);
                 }
                 self.directory.servers.insert(id, record);
                 self.is_stirred = true;
@@ -965,11 +970,11 @@ impl Cluster {
             Key::Stream(number) => {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
                 let old = self.directory.set_stream(number, new.clone());
-                if self.other_owner(desk).is_none() {
-                    self.replicas.follow(desk, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                if self.other_owner(context).is_none() {
+                    self.replicas.follow(context, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
                 }
                 let is_unserved =
-                    |record: &Arc<StreamRecord>| desk.server.accounts.with_streams(&record.name().0).is_none();
+                    |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
                 self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
                 self.succession.follow(self.peers.me, number, assignment);
@@ -985,15 +990,15 @@ impl Cluster {
                     record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
                 };
                 if (is_moving(&old), is_moving(&new)) == (Some(true), Some(false)) {
-                    self.balance.plan(desk.now);
+                    self.balance.plan(context.now);
                 }
                 if let Some((old, new)) = old.as_deref().and_then(StreamRecord::assignment).zip(assignment)
                     && old.config.subjects != new.config.subjects
                 {
                     RelayMessage::Handover(number, HandoverNews::Subjects(new.config.subjects.clone()))
-                        .broadcast(desk.out);
+                        .broadcast(context.out);
                 }
-                alternates::follow(old.as_deref(), new.as_deref(), desk.out);
+                alternates::follow(old.as_deref(), new.as_deref(), context.out);
                 [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
             }
         }
@@ -1006,27 +1011,27 @@ impl Cluster {
     }
 
     /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store, and is not served.
-    fn report_unknown_streams(&mut self, desk: &mut Desk<'_>) {
-        if self.replicas.found.is_empty() || self.other_owner(desk).is_some() {
+    fn report_unknown_streams(&mut self, context: &mut MetaContext<'_>) {
+        if self.replicas.found.is_empty() || self.other_owner(context).is_some() {
             return;
         }
         self.replicas.found.retain(|number, _| self.directory.record(*number).is_none());
-        if self.membership.mode == Mode::Standalone || self.is_current(desk.now, desk.log) {
+        if self.membership.mode == Mode::Standalone || self.is_current(context.now, context.log) {
             for (number, (account, stream)) in std::mem::take(&mut self.replicas.found) {
                 tracing::warn!(
                     "JetStream stream '{account} > {stream}' is kept: it is of a cluster that does not list it"
                 );
-                desk.command(None, Command::Unlist { account, name: stream, number });
+                context.command(None, Command::Unlist { account, name: stream, number });
             }
         }
     }
 
     /// Draws the conclusions from what this server and the others are now, and tells them.
-    fn review(&mut self, desk: &mut Desk<'_>) {
+    fn review(&mut self, context: &mut MetaContext<'_>) {
         if self.founding.may_serve_alone() {
-            self.replicas.shards_to_offer = desk.places.shards();
+            self.replicas.shards_to_offer = context.places.shards();
         }
-        let (now, SharedLog { store, groups, .. }) = (desk.now, &mut *desk.log);
+        let (now, SharedLog { store, groups, .. }) = (context.now, &mut *context.log);
         let mut entered = None;
         self.founding.review(now, store, (&self.peers, self.boot), |store, Entry { cluster, servers, is_founding }| {
             let birth = if is_founding { Birth::Fresh } else { Birth::Late };
@@ -1042,52 +1047,58 @@ impl Cluster {
         }
         let (me, version) = (self.peers.me, self.directory.version);
         if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.replace(version) != Some(version)) {
-            desk.out.announce_meta_group(cluster, version);
+            context.out.announce_meta_group(cluster, version);
         }
         let admission = Admission { serves_alone: self.founding.may_serve_alone(), voters: self.directory.voters() };
         if self.admission.replace(admission.clone()).is_none_or(|told| told != admission) {
-            desk.out.set_admission(admission);
+            context.out.set_admission(admission);
         }
-        let fault = self.find_fault(desk);
+        let fault = self.find_fault(context);
         if let Some(fault) = fault.as_ref().filter(|_| fault != self.fault) {
             tracing::error!("{fault}");
         }
         self.fault = fault;
         let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
         let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
-        self.tell_shards(desk, mode, &self.membership.cluster_name.clone(), names);
-        if let Some(account) = desk.server.accounts.system().filter(|_| mode == Mode::Clustered)
+        self.tell_shards(context, mode, &self.membership.cluster_name.clone(), names);
+        if let Some(account) = context.server.accounts.system().filter(|_| mode == Mode::Clustered)
             && !std::mem::replace(&mut self.listens_to_system, true)
         {
-            system::subscribe(desk, account);
+            system::subscribe(context, account);
         }
         if let Some(leader) = &mut self.leader {
-            let (_, mut session) = leader.split(desk, &self.peers);
+            let (_, mut session) = leader.split(context, &self.peers);
             if !self.lost.is_empty() {
                 session.give_up(&std::mem::take(&mut self.lost));
             }
             session.enrol();
-        } else if self.replica.is_some_and(|of| desk.log.groups.is_current(of)) {
+        } else if self.replica.is_some_and(|of| context.log.groups.is_current(of)) {
             self.lost.clear();
         }
         if let Some(of) = self.replica.filter(|_| self.leader.is_some() && self.is_removed()) {
             // Without a successor, the next news of a server brings another try.
-            _ = desk.log.groups.step_down(desk.now, of, None);
+            _ = context.log.groups.step_down(context.now, of, None);
         }
-        self.unserved.review(desk.now, &self.accounts, &self.directory);
-        let standing = self.founding.standing(&desk.log.store).cloned();
+        self.unserved.review(context.now, &self.accounts, &self.directory);
+        let standing = self.founding.standing(&context.log.store).cloned();
         self.is_stirred = standing.is_none();
         // Without a greeting the others do not take it for a member.
         standing
-            .filter(|_| self.other_owner(desk).is_none())
+            .filter(|_| self.other_owner(context).is_none())
             .into_iter()
-            .for_each(|standing| self.tell_peers(desk, standing));
+            .for_each(|standing| self.tell_peers(context, standing));
     }
 
     /// Tells the shards of the mode and of further names, if anything is new.
-    fn tell_shards(&mut self, desk: &mut Desk<'_>, mode: Mode, cluster_name: &str, names: Vec<(ServerId, String)>) {
+    fn tell_shards(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        mode: Mode,
+        cluster_name: &str,
+        names: Vec<(ServerId, String)>,
+    ) {
         let servers = self.directory.voters().len().max(self.founding.others().len() + 1);
-        let steering = self.review_calendar(desk, mode, servers);
+        let steering = self.review_calendar(context, mode, servers);
         let names: BTreeMap<_, _> = self.membership.names.iter().cloned().chain(names).collect();
         let heard = self.peers.hellos().map(|(id, hello)| (id, &hello.record));
         let records = BTreeMap::from_iter(self.directory.members().map(|(id, record)| (*id, record)).chain(heard));
@@ -1101,7 +1112,7 @@ impl Cluster {
             steering,
             confirmation_deadline: self.confirmation.deadline(),
             is_unconfirmed: self.confirmation == Confirmation::TimedOut,
-            has_replaced_directory: desk.log.has_replaced_directory(),
+            has_replaced_directory: context.log.has_replaced_directory(),
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),
             names: names.into_iter().collect(),
@@ -1122,17 +1133,17 @@ impl Cluster {
         }
         if membership != self.membership {
             self.membership = membership.clone();
-            RelayMessage::Membership(Box::new(membership)).broadcast(desk.out);
+            RelayMessage::Membership(Box::new(membership)).broadcast(context.out);
         }
     }
 
-    fn tell_peers(&mut self, desk: &mut Desk<'_>, standing: Standing) {
-        let options = &desk.server.options;
+    fn tell_peers(&mut self, context: &mut MetaContext<'_>, standing: Standing) {
+        let options = &context.server.options;
         let limits = [
             Limit { total: options.max_storage, single: options.default_max_storage },
             Limit { total: options.max_memory, single: options.default_max_memory },
         ];
-        let (name, tags) = (desk.server.name.clone(), self.tags.clone());
+        let (name, tags) = (context.server.name.clone(), self.tags.clone());
         let is_observer = self.is_observer;
         let spans_clusters =
             options.has_gateways || is_observer || self.directory.members().any(|(_, it)| it.is_observer);
@@ -1145,7 +1156,7 @@ impl Cluster {
         if has_left && self.hello.as_ref().is_none_or(|told| !told.has_left) {
             tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
         }
-        let (is_full, is_leaving) = (is_full(desk), desk.log.groups.is_leaving());
+        let (is_full, is_leaving) = (is_full(context), context.log.groups.is_leaving());
         let hello = Hello {
             boot: self.boot,
             version: ClusterVersion::own(),
@@ -1154,8 +1165,8 @@ impl Cluster {
             is_meta_leader,
             is_in_doubt: self.seat.is_in_doubt,
             is_full,
-            room_to_grow: room_to_grow(desk),
-            memory_limit: Some(desk.server.budget.limit() as u64),
+            room_to_grow: room_to_grow(context),
+            memory_limit: Some(context.server.budget.limit() as u64),
             oversized: self.oversized.own.clone(),
             is_leaving,
             has_left,
@@ -1168,24 +1179,24 @@ impl Cluster {
         let hello = || Message::Hello(Box::new(Hello { accounts: self.accounts.clone(), ..hello.clone() }));
         let switched = std::mem::take(&mut self.untold_accounts);
         if is_new || !switched.is_empty() && self.membership.version < ClusterVersion::PAUSES {
-            self.peers.broadcast(&hello(), desk.out);
+            self.peers.broadcast(&hello(), context.out);
         } else if !switched.is_empty() {
-            self.peers.broadcast(&Message::Accounts(switched), desk.out);
+            self.peers.broadcast(&Message::Accounts(switched), context.out);
         }
         for to in std::mem::take(&mut self.owed) {
-            self.peers.send(to, &hello(), desk.out);
+            self.peers.send(to, &hello(), context.out);
             if self.replica.is_some() {
-                self.peers.send(to, &Message::Claims(self.claims.all(desk.now.tick())), desk.out);
-                self.peers.send(to, &self.replicas.all_leads(), desk.out);
-                self.pulls.brief(desk.now.tick(), &self.directory, &self.peers, to, desk.out);
-                self.peers.send(to, &usage::complete(&desk.server.accounts), desk.out);
+                self.peers.send(to, &Message::Claims(self.claims.all(context.now.tick())), context.out);
+                self.peers.send(to, &self.replicas.all_leads(), context.out);
+                self.pulls.brief(context.now.tick(), &self.directory, &self.peers, to, context.out);
+                self.peers.send(to, &usage::complete(&context.server.accounts), context.out);
             }
         }
         for leader in self.peers.meta_leaders() {
             if !self.briefed.contains(&leader) {
                 self.briefed.push(leader);
-                self.replicas.brief(&self.peers, leader, desk.out);
-                self.succession.brief(&self.peers, leader, desk.out);
+                self.replicas.brief(&self.peers, leader, context.out);
+                self.succession.brief(&self.peers, leader, context.out);
                 self.definitions.repeat();
             }
         }
@@ -1193,12 +1204,12 @@ impl Cluster {
 }
 
 /// Whether a disk or the memory has no room for another stream of any account.
-fn is_full(desk: &Desk<'_>) -> bool {
-    let store = &desk.log.store;
-    !store.has_room_to_grow() || store.log().is_another_disk_full() || !desk.server.budget.has_room_for_account(|| 0)
+fn is_full(context: &MetaContext<'_>) -> bool {
+    let store = &context.log.store;
+    !store.has_room_to_grow() || store.log().is_another_disk_full() || !context.server.budget.has_room_for_account(|| 0)
 }
 
 /// See [`Hello::room_to_grow`].
-fn room_to_grow(desk: &Desk<'_>) -> u64 {
-    desk.log.store.log().shared_room_to_grow().checked_ilog2().map_or(0, |exponent| 1 << exponent)
+fn room_to_grow(context: &MetaContext<'_>) -> u64 {
+    context.log.store.log().shared_room_to_grow().checked_ilog2().map_or(0, |exponent| 1 << exponent)
 }

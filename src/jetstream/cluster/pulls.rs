@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::Desk;
+use super::MetaContext;
 use super::directory::Directory;
 use super::messages::Message;
 use super::peers::Peers;
@@ -78,9 +78,15 @@ pub(super) struct WaitingPulls {
 }
 
 impl WaitingPulls {
-    pub(super) fn update(&mut self, desk: &Desk<'_>, directory: &Directory, from: ServerId, changes: PullChanges) {
+    pub(super) fn update(
+        &mut self,
+        context: &MetaContext<'_>,
+        directory: &Directory,
+        from: ServerId,
+        changes: PullChanges,
+    ) {
         let PullChanges { number, term, at, pulls, adopted } = changes;
-        let (now, accounts) = (desk.now.tick(), &desk.server.accounts);
+        let (now, accounts) = (context.now.tick(), &context.server.accounts);
         let load = directory.assignment(number).and_then(|it| accounts.load(accounts.number_of(&it.account)?));
         self.adopted.extend(adopted.max(self.adopted.get(&number).copied()).map(|term| (number, term)));
         // Only its link had gone.
@@ -121,7 +127,7 @@ impl WaitingPulls {
     /// A server has handed these over. This one may have been restarted since, and be elected next.
     pub(super) fn take_left(
         &mut self,
-        desk: &Desk<'_>,
+        context: &MetaContext<'_>,
         directory: &Directory,
         peers: &Peers,
         from: ServerId,
@@ -129,8 +135,8 @@ impl WaitingPulls {
     ) {
         let (number, term) = (left.number, left.term);
         if directory.assignment(number).is_none_or(|it| peers.leaders(it).all(|leader| leader == peers.me)) {
-            self.update(desk, directory, from, left);
-            self.resigned(desk.now.tick(), from, number);
+            self.update(context, directory, from, left);
+            self.resigned(context.now.tick(), from, number);
             self.orphans.get_mut(&(number, term)).into_iter().for_each(|orphans| orphans.is_late = true);
         }
     }
@@ -166,8 +172,8 @@ impl WaitingPulls {
     }
 
     /// Gives the homes what they are to serve. Returns when there may be more.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
-        let now = desk.now.tick();
+    pub(super) fn turn(&mut self, context: &mut MetaContext<'_>, directory: &Directory, peers: &Peers) -> Option<Tick> {
+        let now = context.now.tick();
         let leaders = |number| directory.assignment(number).into_iter().flat_map(|stream| peers.leaders(stream));
         let is_led_here = |number| leaders(number).any(|leader| leader == peers.me);
         while let Some((_, number, former)) = self.awaited.front().copied().filter(|(due, ..)| *due <= now) {
@@ -184,7 +190,7 @@ impl WaitingPulls {
             self.orphans = kept;
             for ((number, term), orphans) in adopted {
                 let (account, name) = directory.record(number).expect("it has a leader").name();
-                desk.command(
+                context.command(
                     None,
                     Command::AdoptPulls {
                         account,

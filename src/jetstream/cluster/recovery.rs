@@ -10,7 +10,7 @@ use super::directory::StreamRecord;
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
-use super::{Assignment, Cluster, Desk, Overtaking};
+use super::{Assignment, Cluster, MetaContext, Overtaking};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::document;
@@ -74,12 +74,12 @@ impl Cluster {
     /// directory.
     pub(super) fn asked_to_recover(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
-        let status = self.status(desk.now, desk.log);
+        let status = self.status(context.now, context.log);
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
         let request = document::read(body, &requests::RECOVER, true);
         // A leader that is lost still counts as online for a moment, and the others have to say so.
@@ -124,16 +124,16 @@ impl Cluster {
         let answer = answers::success(&requester.answer_type, &plan);
         if let Some(leader) = &mut self.leader {
             // It may have lost its majority a moment ago, so the answer waits for a commit.
-            let (_, mut session) = leader.split(desk, &self.peers);
+            let (_, mut session) = leader.split(context, &self.peers);
             if request.force {
                 session.give_up(&lost);
             }
             session.post(requester, &answer);
         } else {
-            post(desk.out, requester.account, &requester.reply, 0, &answer);
+            post(context.out, requester.account, &requester.reply, 0, &answer);
             if request.force {
                 let verdict = Verdict { lost, voters, members_version: status.members_version + Members::LEAP };
-                self.peers.broadcast(&Message::Recover(verdict), desk.out);
+                self.peers.broadcast(&Message::Recover(verdict), context.out);
             }
         }
         Ok(())
@@ -153,17 +153,21 @@ impl Cluster {
     }
 
     /// Another server, or this one, has taken a request with force.
-    pub(super) fn recover(&mut self, desk: &mut Desk<'_>, Verdict { lost, voters, members_version }: Verdict) {
+    pub(super) fn recover(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        Verdict { lost, voters, members_version }: Verdict,
+    ) {
         tracing::warn!("JetStream cluster metadata is forced to go on with {} of its servers", voters.len());
         if let Some(of) = self.replica {
-            desk.log.groups.learn_members(
-                desk.now,
-                &mut desk.log.store,
+            context.log.groups.learn_members(
+                context.now,
+                &mut context.log.store,
                 of,
                 Members::new(members_version, &voters, &[]),
             );
-            if desk.log.store.replica(of).is_some_and(|replica| !replica.is_leading()) {
-                self.cease_to_lead(desk);
+            if context.log.store.replica(of).is_some_and(|replica| !replica.is_leading()) {
+                self.cease_to_lead(context);
             }
         }
         (self.lost, self.is_stirred) = (lost, true);

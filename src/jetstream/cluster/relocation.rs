@@ -25,7 +25,7 @@ impl Session<'_, '_> {
     pub(super) fn revise(&mut self, number: u64, config: Option<StreamConfig>, servers: Vec<ServerId>) {
         let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
         let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
-        assignment.revision = successor(assignment.revision, self.desk.now.time().unsigned_abs());
+        assignment.revision = successor(assignment.revision, self.context.now.time().unsigned_abs());
         let destination = assignment.destination();
         if servers.len() != destination.len() || servers.iter().any(|server| !destination.contains(server)) {
             let is_update = config.is_some();
@@ -37,7 +37,7 @@ impl Session<'_, '_> {
             tracing::info!("JetStream stream '{account} > {}' is moving to {names:?}", config.name);
             let relocation = relocation.get_or_insert_with(|| {
                 let (num_replicas, placement) = (config.num_replicas, config.placement.clone());
-                let began = self.desk.now.time();
+                let began = self.context.now.time();
                 Box::new(Relocation {
                     from: holders.clone(),
                     to: Vec::new(),
@@ -153,7 +153,7 @@ impl Session<'_, '_> {
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
-        document::read(body, &requests::PEER, !self.desk.server.options.is_lenient).map_err(ApiError::json)
+        document::read(body, &requests::PEER, !self.context.server.options.is_lenient).map_err(ApiError::json)
     }
 
     /// A request about the servers of a stream, which is named with its account.
@@ -210,7 +210,7 @@ impl Session<'_, '_> {
         requester: &Requester,
         body: &[u8],
     ) -> Result<(), ApiError> {
-        let is_strict = !self.desk.server.options.is_lenient;
+        let is_strict = !self.context.server.options.is_lenient;
         let request: MoveRequest = document::read(body, &requests::MOVE, is_strict).map_err(ApiError::json)?;
         let assignment = self.movable(stream)?;
         let leaving = match ServerId::of(&request.server) {

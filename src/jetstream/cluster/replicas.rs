@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Arrival, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
-use super::{Assignment, Desk, Fence, Origin, Overdue};
+use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
@@ -102,7 +102,7 @@ impl Replicas {
     /// The committed record of a stream has changed.
     pub(super) fn follow(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         (me, boot): (ServerId, u64),
         number: u64,
         old: Option<&StreamRecord>,
@@ -124,7 +124,7 @@ impl Replicas {
                 (record.assignment().and_then(|it| it.history.clone()), self.has_been_current());
             self.deferred.extend((!is_current).then_some(number));
             let departure = Departure { members_version, history, is_current };
-            return desk.command(None, Command::Release { account, name, number, departure });
+            return context.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
             (_, Some(record @ StreamRecord::Assigned { assignment, boots })) => {
@@ -154,7 +154,7 @@ impl Replicas {
                     self.deferred.insert(number);
                 } else {
                     let change = is_new.then_some(Change::Assignment(number));
-                    desk.command(change, Command::Assign { assignment: assignment.clone(), birth, requester: None });
+                    context.command(change, Command::Assign { assignment: assignment.clone(), birth, requester: None });
                 }
             }
             // A server that was wiped meets its old streams again in the log, and may skip their tombstones.
@@ -162,7 +162,7 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                desk.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number });
+                context.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number });
             }
             (_, None) => drop(self.withdrawn.remove(&number)),
         }
@@ -173,15 +173,15 @@ impl Replicas {
     }
 
     /// The directory is current for the first time since the start.
-    pub(super) fn trust_fully(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+    pub(super) fn trust_fully(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
         self.unseen_after.get_or_insert(directory.last_number);
-        self.raise_trust(Trust::Full, desk, me, directory);
+        self.raise_trust(Trust::Full, context, me, directory);
     }
 
     /// It is not going to be soon.
-    pub(super) fn cease_to_wait(&mut self, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+    pub(super) fn cease_to_wait(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
         if self.trust == Trust::Awaited {
-            self.raise_trust(Trust::Found, desk, me, directory);
+            self.raise_trust(Trust::Found, context, me, directory);
         }
     }
 
@@ -193,19 +193,19 @@ impl Replicas {
     }
 
     /// The directory was of another history. Its streams wait for the one that takes its place, as after damage.
-    pub(super) fn distrust(&mut self, desk: &mut Desk<'_>, me: ServerId, directory: &Directory) {
+    pub(super) fn distrust(&mut self, context: &mut MetaContext<'_>, me: ServerId, directory: &Directory) {
         (self.found, self.trust, self.unseen_after) = (self.numbered(me, directory), Trust::None, None);
         (self.missing, self.deferred, self.withdrawn, self.unconfirmed) = Default::default();
         for (number, (account, name)) in self.found.clone() {
-            desk.command(None, Command::Unlist { account, name, number });
+            context.command(None, Command::Unlist { account, name, number });
         }
     }
 
-    fn raise_trust(&mut self, trust: Trust, desk: &mut Desk<'_>, me: (ServerId, u64), directory: &Directory) {
+    fn raise_trust(&mut self, trust: Trust, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
         self.trust = trust;
         for number in self.deferred.clone() {
             let record = directory.record(number).map(Arc::as_ref);
-            self.follow(desk, me, number, record, record);
+            self.follow(context, me, number, record, record);
         }
     }
 
@@ -322,42 +322,42 @@ impl Replicas {
     /// then, and its next request is not taken for one that is older than the stream.
     pub(super) fn asked(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         by: (ServerId, u64),
         assignment: Box<Assignment>,
         question: Question,
     ) {
         let has_no_client = matches!(question, Question::Describe | Question::Barrier { .. });
-        let fence = if has_no_client { Fence::default() } else { desk.server.fences.raise(desk.out) };
-        self.asked.push_back(Asked { by, assignment, question, fence, due: desk.now.tick() + FENCE_NS });
+        let fence = if has_no_client { Fence::default() } else { context.server.fences.raise(context.out) };
+        self.asked.push_back(Asked { by, assignment, question, fence, due: context.now.tick() + FENCE_NS });
     }
 
     /// Passes the questions of the meta leader to the homes that lead their streams. The others are for other servers.
     /// Returns when the next one is due.
     pub(super) fn pass_questions(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         interest: &mut dyn Interest,
     ) -> Option<Tick> {
         while let Some(&Asked { fence, due, .. }) = self.asked.front() {
-            if !self.overdue.is_wait_over(desk.server, None, desk.now.tick(), fence, due) {
+            if !self.overdue.is_wait_over(context.server, None, context.now.tick(), fence, due) {
                 return Some(due);
             }
             let asked = self.asked.pop_front()?;
             let Assignment { account, config, number, .. } = &*asked.assignment;
             let is_held =
-                |it: &Assignment| it.number == *number && it.servers.contains(&ServerId::of(&desk.server.name));
+                |it: &Assignment| it.number == *number && it.servers.contains(&ServerId::of(&context.server.name));
             if directory.find(account, &config.name).is_some_and(is_held) {
-                self.pass_question(desk, interest, asked);
+                self.pass_question(context, interest, asked);
             }
         }
         None
     }
 
-    fn pass_question(&mut self, desk: &mut Desk<'_>, interest: &mut dyn Interest, asked: Asked) {
+    fn pass_question(&mut self, context: &mut MetaContext<'_>, interest: &mut dyn Interest, asked: Asked) {
         let Asked { by, assignment, question, .. } = asked;
-        let account = desk.server.accounts.number_of(&assignment.account);
+        let account = context.server.accounts.number_of(&assignment.account);
         let Some(account) = account.filter(|_| self.leads(assignment.number)) else { return };
         if self.questions.len() >= QUESTIONS_MAX {
             self.questions.pop_first();
@@ -372,11 +372,11 @@ impl Replicas {
             Question::Barrier { token, is_older, .. } => {
                 self.questions.insert(number, (by, false));
                 let (id, name) = (BarrierId { account, number }, name.to_owned());
-                return desk.command(None, Command::Barrier { id, name, token: Some(token), is_older });
+                return context.command(None, Command::Barrier { id, name, token: Some(token), is_older });
             }
             Question::Describe => {
                 self.questions.insert(number, (by, false));
-                return desk
+                return context
                     .command(None, Command::Describe { account, gather: number, index: 0, name: name.to_owned() });
             }
         };
@@ -386,7 +386,7 @@ impl Replicas {
         self.questions.insert(number, (by, is_sent));
         let reply = if is_sent { &reply[..] } else { &[] };
         let requester = Some(Requester::of(account, &reply_address::copied_to(CATALOG, number, reply), &call));
-        desk.command(None, Command::Assign { assignment, birth: Birth::Late, requester });
+        context.command(None, Command::Assign { assignment, birth: Birth::Late, requester });
     }
 
     /// A home has answered a question.

@@ -5,7 +5,7 @@
 
 use super::expiring::Expiring;
 use super::messages::Message;
-use super::{Cluster, Desk, Fingerprint};
+use super::{Cluster, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::jetstream::audit::Described;
 
@@ -21,38 +21,43 @@ pub(super) struct Requesters {
 }
 
 impl Requesters {
-    pub(super) fn learn(&mut self, desk: &mut Desk<'_>, request: Fingerprint, client: String) {
+    pub(super) fn learn(&mut self, context: &mut MetaContext<'_>, request: Fingerprint, client: String) {
         match self.audits.take_latest(request) {
-            Some(audit) => Described { client, ..audit }.publish(desk.server, desk.out),
-            None => self.clients.insert(desk.now.tick() + CLIENT_NS, request, client.len(), client),
+            Some(audit) => Described { client, ..audit }.publish(context.server, context.out),
+            None => self.clients.insert(context.now.tick() + CLIENT_NS, request, client.len(), client),
         }
     }
 
     /// Returns when the next turn is due.
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
-        let audit = self.audits.expire(desk.now.tick(), |audit| audit.publish(desk.server, desk.out));
-        audit.into_iter().chain(self.clients.expire(desk.now.tick(), drop)).min()
+    pub(super) fn turn(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        let audit = self.audits.expire(context.now.tick(), |audit| audit.publish(context.server, context.out));
+        audit.into_iter().chain(self.clients.expire(context.now.tick(), drop)).min()
     }
 }
 
 impl Cluster {
     /// Takes the sender of a request here, or the audit of one that has come from another server.
-    pub(in crate::jetstream) fn described(&mut self, desk: &mut Desk<'_>, request: Fingerprint, described: Described) {
+    pub(in crate::jetstream) fn described(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        request: Fingerprint,
+        described: Described,
+    ) {
         let Requesters { clients, audits } = &mut self.requesters;
         if described.audit.is_empty() {
-            let account = desk.server.accounts.get(described.account);
+            let account = context.server.accounts.get(described.account);
             let stream = account.and_then(|account| self.directory.find(&account.name, &described.stream));
             let mut servers = Vec::from_iter(stream.into_iter().flat_map(|stream| self.peers.leaders(stream)));
             if servers.is_empty() {
                 servers.extend(self.peers.meta_leaders());
             }
             servers.retain(|server| *server != self.peers.me);
-            Message::Requester { request, client: described.client }.send(self.peers.me, servers, desk.out);
+            Message::Requester { request, client: described.client }.send(self.peers.me, servers, context.out);
         } else if let Some(client) = clients.take_latest(request) {
-            Described { client, ..described }.publish(desk.server, desk.out);
+            Described { client, ..described }.publish(context.server, context.out);
         } else {
             audits.insert(
-                desk.now.tick() + AUDIT_NS,
+                context.now.tick() + AUDIT_NS,
                 request,
                 described.audit.len() + described.client.len(),
                 described,

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
-use super::{Assignment, Cluster, Desk, Fingerprint, Mode};
+use super::{Assignment, Cluster, Fingerprint, MetaContext, Mode};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
@@ -77,18 +77,18 @@ impl Refusal {
         size_of::<Self>() + self.request.len()
     }
 
-    fn send(&self, desk: &mut Desk<'_>) {
-        desk.count(&self.requester);
-        desk.refuse(&self.requester, &self.error);
+    fn send(&self, context: &mut MetaContext<'_>) {
+        context.count(&self.requester);
+        context.refuse(&self.requester, &self.error);
     }
 }
 
 impl Delayed {
-    fn push(&mut self, desk: &mut Desk<'_>, refusal: Refusal) {
+    fn push(&mut self, context: &mut MetaContext<'_>, refusal: Refusal) {
         if self.bytes > DELAYED_BYTES_MAX {
-            return refusal.send(desk);
+            return refusal.send(context);
         }
-        let due = desk.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
+        let due = context.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
         let due = if refusal.is_put_off { *self.put_off.entry(refusal.requester.account).or_insert(due) } else { due };
         self.count += 1;
         self.bytes += refusal.bytes();
@@ -103,9 +103,9 @@ impl Delayed {
 
     /// Sends those that are due, and returns when the next one is. A server that has found itself alone meanwhile
     /// carries the requests out instead.
-    pub(super) fn release(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
-        let is_alone = desk.server.membership.mode == Mode::Standalone;
-        let (now, may_go_on) = (desk.now.tick(), std::mem::take(&mut self.may_go_on));
+    pub(super) fn release(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+        let is_alone = context.server.membership.mode == Mode::Standalone;
+        let (now, may_go_on) = (context.now.tick(), std::mem::take(&mut self.may_go_on));
         self.put_off.retain(|_, due| now < *due && !may_go_on);
         let reached = self.refusals.iter().take_while(|((due, _), _)| is_alone || may_go_on || *due <= now);
         let due = reached.filter(|((due, _), it)| is_alone || it.is_put_off || *due <= now);
@@ -113,55 +113,56 @@ impl Delayed {
             let refusal = self.refusals.remove(&key).expect("it was just found");
             self.bytes -= refusal.bytes();
             if is_alone || refusal.is_put_off {
-                desk.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
+                context.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
             } else {
-                refusal.send(desk);
+                refusal.send(context);
             }
         }
         self.refusals.keys().next().map(|(due, _)| *due)
     }
 }
 
-fn is_loading(desk: &Desk<'_>, account: &Account) -> bool {
-    account.loaded_at.is_some_and(|at| desk.now.tick() < at + LOADING_NS)
+fn is_loading(context: &MetaContext<'_>, account: &Account) -> bool {
+    account.loaded_at.is_some_and(|at| context.now.tick() < at + LOADING_NS)
 }
 
 impl Cluster {
     /// [Bridges](super::bridge) a request if that is for this server to do. `false` if it is refused or put off instead.
     pub(in crate::jetstream) fn send_to_other_parts(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         source: Source,
         passed: Passed<'_>,
     ) -> bool {
-        let Some((account, call)) = desk.server.accounts.get(passed.account).zip(Call::parse(passed.subject)) else {
+        let Some((account, call)) = context.server.accounts.get(passed.account).zip(Call::parse(passed.subject)) else {
             return true;
         };
-        let Some(targets) = self.bridge_targets(desk, source, &call, passed) else { return true };
+        let Some(targets) = self.bridge_targets(context, source, &call, passed) else { return true };
         let requester = Requester::of(passed.account, passed.reply, &call);
         let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
         let is_behind = self.delayed.put_off.contains_key(&passed.account);
-        if answerer.is_some_and(|it| is_behind || is_loading(desk, account) && !it.accounts.contains(&*account.name)) {
-            self.delayed.push(desk, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
+        if answerer.is_some_and(|it| is_behind || is_loading(context, account) && !it.accounts.contains(&*account.name))
+        {
+            self.delayed.push(context, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
             return false;
         }
-        let Err(error) = self.bridge(desk, targets, &requester, passed) else { return true };
-        desk.count(&requester);
-        desk.refuse(&requester, &error);
+        let Err(error) = self.bridge(context, targets, &requester, passed) else { return true };
+        context.count(&requester);
+        context.refuse(&requester, &error);
         false
     }
 
     /// Refuses a request or leaves it to another server, unless it is for this meta leader to [decide](Self::decide). Returns whether it is.
     pub(in crate::jetstream) fn unled(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         source: Source,
         call: Call<'_>,
         passed: Passed<'_>,
     ) -> bool {
-        let Some(account) = desk.server.accounts.get(passed.account) else { return false };
+        let Some(account) = context.server.accounts.get(passed.account) else { return false };
         let requester = Requester::of(passed.account, passed.reply, &call);
-        if !self.send_to_other_parts(desk, source, passed) {
+        if !self.send_to_other_parts(context, source, passed) {
             return false;
         }
         let directory = self.leader.as_ref().map_or(&self.directory, |leader| &leader.draft.directory);
@@ -180,13 +181,15 @@ impl Cluster {
         };
         let is_forwarded =
             stream.is_some_and(|stream| self.handovers.is_planned(stream.number) || is_converted(stream));
-        if !is_led_here && (is_led_elsewhere || is_forwarded || !self.answers_for_all(desk)) {
+        if !is_led_here && (is_led_elsewhere || is_forwarded || !self.answers_for_all(context)) {
             return false;
         }
-        Fingerprint::of(desk.server, source, &call, passed).into_iter().for_each(|request| request.claim(desk.out));
-        if let Some(error) = barred(desk.server, &requester, passed.headers) {
-            desk.count(&requester);
-            desk.refuse(&requester, &error);
+        Fingerprint::of(context.server, source, &call, passed)
+            .into_iter()
+            .for_each(|request| request.claim(context.out));
+        if let Some(error) = barred(context.server, &requester, passed.headers) {
+            context.count(&requester);
+            context.refuse(&requester, &error);
             return false;
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, stream));
@@ -195,15 +198,15 @@ impl Cluster {
         let number = stream.map(|stream| stream.number);
         let is_absent =
             |leader: &Leader| number.is_none_or(|number| leader.draft.unborn.contains(&number) && !call.is_change());
-        let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(desk.now.tick(), &self.peers));
+        let awaits_offers = self.leader.as_mut().is_some_and(|it| it.awaits_offers(context.now.tick(), &self.peers));
         let awaits_account = matches!(call, Call::CreateStream(_) | Call::RestoreStream(_))
             && self.leader.is_some()
-            && is_loading(desk, account)
+            && is_loading(context, account)
             && self.peers.voters().any(|(_, it)| !it.accounts.contains(&*account.name));
         let is_behind =
             self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);
         let is_early = awaits_offers || awaits_account || is_behind;
-        let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(desk, source);
+        let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(context, source);
         let is_ready = |leader: &Leader| !is_early && !self.succession.is_open(&leader.draft.directory, &self.peers);
         let is_taken = self.leader.as_ref().is_some_and(|leader| is_absent(leader) && is_ready(leader) && !is_late);
         if !is_taken {
@@ -212,23 +215,24 @@ impl Cluster {
             let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            self.delayed.push(desk, Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) });
+            self.delayed
+                .push(context, Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) });
         }
         is_taken
     }
 
     /// The request may have waited, and the lead may be lost since.
-    pub(in crate::jetstream) fn decide(&mut self, desk: &mut Desk<'_>, call: Call<'_>, passed: Passed<'_>) {
-        let Some(account) = desk.server.accounts.get(passed.account) else { return };
+    pub(in crate::jetstream) fn decide(&mut self, context: &mut MetaContext<'_>, call: Call<'_>, passed: Passed<'_>) {
+        let Some(account) = context.server.accounts.get(passed.account) else { return };
         let requester = Requester::of(passed.account, passed.reply, &call);
         let Some(leader) = self.leader.as_mut().filter(|it| !self.succession.is_open(&it.draft.directory, &self.peers))
         else {
-            return desk.refuse(&requester, &errors::UNAVAILABLE);
+            return context.refuse(&requester, &errors::UNAVAILABLE);
         };
         if !leader.draft.has_room() || !self.errands.has_room() {
-            return desk.refuse(&requester, &errors::TOO_MANY_REQUESTS);
+            return context.refuse(&requester, &errors::TOO_MANY_REQUESTS);
         }
-        let (catalog, mut session) = leader.split(desk, &self.peers);
+        let (catalog, mut session) = leader.split(context, &self.peers);
         session.client_cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         match call {
             _ if call.at_home_of().is_some() => session.refuse(&requester, &errors::STREAM_NOT_FOUND),
@@ -244,14 +248,14 @@ impl Cluster {
     }
 
     /// Whether a request may have been sent before this server was elected in the meta group.
-    pub(super) fn is_late(&self, desk: &Desk<'_>, source: Source) -> bool {
-        desk.server.fences.may_predate(source, || self.fence)
+    pub(super) fn is_late(&self, context: &MetaContext<'_>, source: Source) -> bool {
+        context.server.fences.may_predate(source, || self.fence)
     }
 
     /// Whether this server answers what no stream's leader does.
-    pub(super) fn answers_for_all(&self, desk: &Desk<'_>) -> bool {
+    pub(super) fn answers_for_all(&self, context: &MetaContext<'_>) -> bool {
         let me = self.peers.me;
-        if self.leader.is_some() || desk.server.membership.mode == Mode::Standalone {
+        if self.leader.is_some() || context.server.membership.mode == Mode::Standalone {
             return true;
         }
         let may_serve = |standing: &Standing| matches!(standing, Standing::Outside { may_serve_alone: true, .. });

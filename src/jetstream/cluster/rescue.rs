@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::messages::Message;
 use super::recovery::Verdict;
-use super::{Cluster, Desk, system};
+use super::{Cluster, MetaContext, system};
 use crate::jetstream::advisories::new_id;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RescueRequest};
@@ -19,35 +19,35 @@ const RESCUED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.META_RESCUE";
 
 impl Cluster {
     /// Each server answers, but for observers.
-    pub(super) fn asked_to_rescue(&self, desk: &mut Desk<'_>, requester: &Requester, body: &[u8]) {
+    pub(super) fn asked_to_rescue(&self, context: &mut MetaContext<'_>, requester: &Requester, body: &[u8]) {
         if self.is_observer {
             return;
         }
-        let mut answer = json!({"server": desk.server.name, "server_id": desk.server.id});
-        match self.rescue(desk, body) {
+        let mut answer = json!({"server": context.server.name, "server_id": context.server.id});
+        match self.rescue(context, body) {
             Ok((before, quorum)) => {
                 (answer["prev_quorum"], answer["new_quorum"]) = (before.into(), quorum.into());
                 let mut advisory = answer.clone();
                 (advisory["type"], advisory["id"]) =
                     ("io.nats.jetstream.advisory.v1.meta_rescue".into(), new_id().into());
-                advisory["timestamp"] = json!(WireTime(Some(desk.now.time())));
+                advisory["timestamp"] = json!(WireTime(Some(context.now.time())));
                 advisory["cluster"] = json!(self.membership.cluster_name);
-                desk.server.options.domain.iter().for_each(|domain| advisory["domain"] = json!(domain));
-                system::publish(desk, requester.account, RESCUED, &advisory);
+                context.server.options.domain.iter().for_each(|domain| advisory["domain"] = json!(domain));
+                system::publish(context, requester.account, RESCUED, &advisory);
             }
             Err(error) => answer["error"] = json!(error),
         }
-        post(desk.out, requester.account, &requester.reply, 0, &answers::success(&requester.answer_type, &answer));
+        post(context.out, requester.account, &requester.reply, 0, &answers::success(&requester.answer_type, &answer));
     }
 
     /// Returns the quorum of before, and the one that is asked for.
-    fn rescue(&self, desk: &mut Desk<'_>, body: &[u8]) -> Result<(usize, usize), ApiError> {
+    fn rescue(&self, context: &mut MetaContext<'_>, body: &[u8]) -> Result<(usize, usize), ApiError> {
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
         let request: RescueRequest =
-            document::read(body, &requests::RESCUE, !desk.server.options.is_lenient).map_err(ApiError::json)?;
-        let status = self.status(desk.now, desk.log);
+            document::read(body, &requests::RESCUE, !context.server.options.is_lenient).map_err(ApiError::json)?;
+        let status = self.status(context.now, context.log);
         let (status, me) = (status.ok_or(errors::UNAVAILABLE)?, self.peers.me);
         let mut voters = Vec::from_iter(status.members.iter().filter(|it| it.is_voter).map(|it| it.id));
         let (before, quorum) = (voters.len() / 2 + 1, usize::try_from(request.quorum_needed).unwrap_or(0));
@@ -66,7 +66,7 @@ impl Cluster {
             return Err(ApiError::recovery(format!("JetStream system rescue not applied: raft: {why}")));
         }
         let verdict = Verdict { lost: Vec::new(), voters, members_version: status.members_version + Members::LEAP };
-        self.peers.broadcast(&Message::Recover(verdict), desk.out);
+        self.peers.broadcast(&Message::Recover(verdict), context.out);
         Ok((before, quorum))
     }
 }

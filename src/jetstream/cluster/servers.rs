@@ -34,7 +34,7 @@ impl Session<'_, '_> {
             let removed_boot = known.and_then(|known| known.removed_boot);
             if removed_boot == Some(0) && peers.member(id).is_some_and(|peer| !peer.has_returned) {
                 // It was offline to the leader that has removed it, and its end may only not be noticed here.
-                peers.send(id, &Message::Linked, self.desk.out);
+                peers.send(id, &Message::Linked, self.context.out);
             } else if known != Some(&hello.record) && removed_boot != Some(hello.boot) {
                 self.record_server(id, hello.record.clone());
             }
@@ -53,8 +53,8 @@ impl Session<'_, '_> {
         let servers = members.iter().map(|member| member.id).chain(directory.servers.keys().copied());
         let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(|id| stays(id) && !must_rejoin(id))));
         let (observers, voters): (Vec<_>, Vec<_>) = servers.iter().partition(|id| directory.is_observer(**id));
-        self.desk.log.groups.set_goal(self.draft.of, 0, &voters);
-        self.desk.log.groups.add_observers(self.draft.of, &observers);
+        self.context.log.groups.set_goal(self.draft.of, 0, &voters);
+        self.context.log.groups.add_observers(self.draft.of, &observers);
         let all = members.iter().map(|member| member.id).chain(servers);
         let versions = all.map(|id| peers.hello(id).map(|hello| hello.version).unwrap_or_default());
         self.raise_version(versions.min().unwrap_or_default());
@@ -92,7 +92,7 @@ impl Session<'_, '_> {
     }
 
     fn meta_group(&self) -> Vec<MemberStatus> {
-        let status = self.desk.log.groups.status(self.desk.now, &self.desk.log.store, self.draft.of);
+        let status = self.context.log.groups.status(self.context.now, &self.context.log.store, self.draft.of);
         status.map(|status| status.members).unwrap_or_default()
     }
 

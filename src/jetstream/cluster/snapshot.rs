@@ -1,7 +1,7 @@
 //! What monitoring gets to know of the cluster.
 
 use super::directory::StreamName;
-use super::{Cluster, Desk, Membership};
+use super::{Cluster, Membership, MetaContext};
 use crate::base::clock::Clock;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::Server;
@@ -32,8 +32,8 @@ impl Cluster {
         self.fault.as_deref().or(self.succession.obstacle())
     }
 
-    pub(super) fn find_fault(&self, desk: &Desk<'_>) -> Option<String> {
-        if let Some(owner) = self.other_owner(desk) {
+    pub(super) fn find_fault(&self, context: &MetaContext<'_>) -> Option<String> {
+        if let Some(owner) = self.other_owner(context) {
             let name =
                 self.directory.servers.get(&owner).map_or_else(|| owner.to_string(), |record| record.name.clone());
             return Some(format!(
@@ -47,7 +47,7 @@ impl Cluster {
             ));
         }
         let has_others = self.directory.members().any(|(id, _)| *id != self.peers.me);
-        (has_others && !desk.server.options.is_clustered).then(|| UNCONNECTED.to_owned())
+        (has_others && !context.server.options.is_clustered).then(|| UNCONNECTED.to_owned())
     }
 
     /// What the operator should mend, although this server serves.

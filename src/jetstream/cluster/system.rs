@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Cluster, Desk, TAG};
+use super::{Cluster, MetaContext, TAG};
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::base::subject;
@@ -61,55 +61,55 @@ struct Elected<'a> {
 }
 
 /// Begins to listen, in the system account.
-pub(super) fn subscribe(desk: &mut Desk<'_>, account: AccountNo) {
-    for pattern in REQUESTS.iter().flat_map(|(_, call, _)| api_subjects(desk.server, call)) {
-        desk.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
+pub(super) fn subscribe(context: &mut MetaContext<'_>, account: AccountNo) {
+    for pattern in REQUESTS.iter().flat_map(|(_, call, _)| api_subjects(context.server, call)) {
+        context.out.subscribe(&Subscription { account, pattern, tag: TAG, of_own_shard: false });
     }
 }
 
 /// Publishes that this server leads the meta group now.
-pub(super) fn announce(desk: &mut Desk<'_>, account: AccountNo, me: ServerId, status: &Status) {
-    let membership = &desk.server.membership;
+pub(super) fn announce(context: &mut MetaContext<'_>, account: AccountNo, me: ServerId, status: &Status) {
+    let membership = &context.server.membership;
     let replica = |member: &MemberStatus| {
         let name = membership.name_of(member.id).unwrap_or_default();
-        let active = member.last_heard.map_or(0, |heard| desk.now.tick() - heard);
+        let active = member.last_heard.map_or(0, |heard| context.now.tick() - heard);
         let current = member.is_current || member.id == me;
         json!({ "name": name, "current": current, "active": active, "peer": member.id.to_string() })
     };
     let elected = Elected {
         r#type: "io.nats.jetstream.advisory.v1.domain_leader_elected",
         id: new_id(),
-        timestamp: WireTime(Some(desk.now.time())),
+        timestamp: WireTime(Some(context.now.time())),
         leader: me.to_string(),
         replicas: status.members.iter().map(replica).collect(),
         cluster: &membership.cluster_name,
-        domain: desk.server.options.domain.as_deref(),
+        domain: context.server.options.domain.as_deref(),
     };
-    publish(desk, account, ELECTED, &elected);
+    publish(context, account, ELECTED, &elected);
 }
 
 /// Publishes that a server was removed from the cluster.
-pub(super) fn announce_removal(desk: &mut Desk<'_>, account: AccountNo, id: ServerId, name: &str) {
+pub(super) fn announce_removal(context: &mut MetaContext<'_>, account: AccountNo, id: ServerId, name: &str) {
     let removed = json!({
         "type": "io.nats.jetstream.advisory.v1.server_removed",
         "id": new_id(),
-        "timestamp": WireTime(Some(desk.now.time())),
+        "timestamp": WireTime(Some(context.now.time())),
         "server": name,
         "server_id": id.to_string(),
-        "cluster": desk.server.membership.cluster_of(id),
+        "cluster": context.server.membership.cluster_of(id),
     });
-    publish(desk, account, REMOVED, &removed);
+    publish(context, account, REMOVED, &removed);
 }
 
-pub(super) fn publish(desk: &mut Desk<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
+pub(super) fn publish(context: &mut MetaContext<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
     let payload = serde_json::to_vec(advisory).expect("plain strings and numbers always serialise");
     let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
-    desk.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
+    context.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
 }
 
 impl Cluster {
     /// Takes a request of the system account. Its subject names no domain.
-    pub(super) fn system_request(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
+    pub(super) fn system_request(&mut self, context: &mut MetaContext<'_>, source: Source, passed: Passed<'_>) {
         let call = passed.subject.strip_prefix(API).unwrap_or_default();
         let known = REQUESTS.iter().find(|(_, pattern, _)| subject::matches(pattern.as_bytes(), call));
         let Some((request, _, answer_type)) = known else {
@@ -117,22 +117,24 @@ impl Cluster {
         };
         let requester = Requester::of_type(passed.account, passed.reply, answer_type);
         let outcome = match &self.leader {
-            _ if matches!(request, Request::Recover) => self.asked_to_recover(desk, &requester, passed.payload),
-            _ if matches!(request, Request::Rescue) => return self.asked_to_rescue(desk, &requester, passed.payload),
-            None if !self.answers_for_all(desk) => return,
+            _ if matches!(request, Request::Recover) => self.asked_to_recover(context, &requester, passed.payload),
+            _ if matches!(request, Request::Rescue) => {
+                return self.asked_to_rescue(context, &requester, passed.payload);
+            }
+            None if !self.answers_for_all(context) => return,
             None => Err(errors::UNAVAILABLE),
-            Some(_) if self.is_late(desk, source) => Err(errors::UNAVAILABLE),
+            Some(_) if self.is_late(context, source) => Err(errors::UNAVAILABLE),
             Some(leader) if !leader.draft.has_room() || !self.errands.has_room() => Err(errors::TOO_MANY_REQUESTS),
-            Some(_) => self.carry_out(desk, *request, &String::from_utf8_lossy(call), &requester, passed.payload),
+            Some(_) => self.carry_out(context, *request, &String::from_utf8_lossy(call), &requester, passed.payload),
         };
         if let Err(error) = outcome {
-            desk.refuse(&requester, &error);
+            context.refuse(&requester, &error);
         }
     }
 
     fn carry_out(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         request: Request,
         call: &str,
         requester: &Requester,
@@ -141,12 +143,14 @@ impl Cluster {
         let done = answers::success(&requester.answer_type, &Done { success: true });
         if matches!(request, Request::StepDown) {
             // At once: no confirmation of this leadership may come any more.
-            return self.step_down(desk, body).map(|()| post(desk.out, requester.account, &requester.reply, 0, &done));
+            return self
+                .step_down(context, body)
+                .map(|()| post(context.out, requester.account, &requester.reply, 0, &done));
         }
-        let is_given_up = matches!(request, Request::RemoveServer) && self.give_up_node(desk, body);
+        let is_given_up = matches!(request, Request::RemoveServer) && self.give_up_node(context, body);
         let mut names = call.rsplit('.');
         let (stream, account) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
-        let (catalog, mut session) = self.leader.as_mut().expect("the caller leads").split(desk, &self.peers);
+        let (catalog, mut session) = self.leader.as_mut().expect("the caller leads").split(context, &self.peers);
         match request {
             Request::MoveStream => return session.move_replica((account, stream), requester, body),
             Request::CancelMove => {
@@ -161,23 +165,24 @@ impl Cluster {
         Ok(())
     }
 
-    fn step_down(&mut self, desk: &mut Desk<'_>, body: &[u8]) -> Result<(), ApiError> {
+    fn step_down(&mut self, context: &mut MetaContext<'_>, body: &[u8]) -> Result<(), ApiError> {
         let request: StepDownRequest = match document::optional(body) {
             body if document::is_empty(body) => StepDownRequest::default(),
             body => serde_json::from_slice(body).map_err(ApiError::json)?,
         };
-        let preferred = request.placement.map(|placement| self.successor(desk, &placement)).transpose()?;
+        let preferred = request.placement.map(|placement| self.successor(context, &placement)).transpose()?;
         let of = self.replica.expect("the leader has a replica");
-        desk.log
+        context
+            .log
             .groups
-            .step_down(desk.now, of, preferred)
+            .step_down(context.now, of, preferred)
             .map_err(|_| ApiError::placement("no replacement peer connected"))
     }
 
     /// A server that is as a request to step down wants it.
     fn successor(
         &self,
-        desk: &Desk<'_>,
+        context: &MetaContext<'_>,
         Placement { cluster, tags, preferred }: &Placement,
     ) -> Result<ServerId, ApiError> {
         let me = self.peers.me;
@@ -188,7 +193,7 @@ impl Cluster {
             return Err(ApiError::placement(format!("preferred server {preferred:?} not known")));
         }
         let mut fitting = self.peers.voters().filter(|(id, hello)| {
-            let is_in_cluster = cluster.is_empty() || cluster == desk.server.membership.cluster_of(*id);
+            let is_in_cluster = cluster.is_empty() || cluster == context.server.membership.cluster_of(*id);
             let has_tags = self.membership.has_tags(*id, tags);
             let is_wanted =
                 if preferred.is_empty() { is_in_cluster && has_tags } else { hello.record.name == *preferred };
@@ -198,18 +203,23 @@ impl Cluster {
     }
 
     /// Takes a request to delete all streams of an account. They go after the answer.
-    pub(in crate::jetstream) fn purge_account(&mut self, desk: &mut Desk<'_>, source: Source, passed: Passed<'_>) {
+    pub(in crate::jetstream) fn purge_account(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        source: Source,
+        passed: Passed<'_>,
+    ) {
         let account = account_purge::account(passed);
         let (requester, server) =
-            (Requester::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), desk.server);
-        let is_late = self.is_late(desk, source);
+            (Requester::of_type(passed.account, passed.reply, account_purge::ANSWER_TYPE), context.server);
+        let is_late = self.is_late(context, source);
         let Some(leader) = self.leader.as_mut().filter(|_| !is_late) else {
-            if self.answers_for_all(desk) {
-                desk.refuse(&requester, &errors::UNAVAILABLE);
+            if self.answers_for_all(context) {
+                context.refuse(&requester, &errors::UNAVAILABLE);
             }
             return;
         };
-        let (catalog, mut session) = leader.split(desk, &self.peers);
+        let (catalog, mut session) = leader.split(context, &self.peers);
         session.purge(&account, &account_purge::forget(server, catalog, &account));
         session.post(&requester, &account_purge::answer());
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Desk;
+use super::MetaContext;
 use super::directory::Directory;
 use super::peers::Peers;
 use super::replicas::Replicas;
@@ -38,20 +38,20 @@ impl Unserved {
     /// Hands over what is due, and returns when there is more.
     pub(super) fn turn(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         directory: &Directory,
         peers: &Peers,
         replicas: &Replicas,
     ) -> Option<Tick> {
-        if self.due.take_if(|due| *due <= desk.now.tick()).is_none() {
+        if self.due.take_if(|due| *due <= context.now.tick()).is_none() {
             return self.due;
         }
         let led = replicas.led().filter_map(|number| directory.assignment(number));
         for assignment in led.filter(|assignment| self.accounts.contains(&assignment.account)) {
             let mut others = assignment.destination().iter().copied().filter(|id| *id != peers.me);
             if let Some(successor) = others.find(|id| peers.may_lead(*id, assignment)) {
-                desk.hand_over(assignment, successor);
-                self.due = Some(desk.now.tick() + DELAY_NS);
+                context.hand_over(assignment, successor);
+                self.due = Some(context.now.tick() + DELAY_NS);
             }
         }
         self.due

@@ -7,7 +7,7 @@ use super::directory::successor;
 use super::errands::{Errand, Purpose, unreachable};
 use super::expiring::Expiring;
 use super::messages::Question;
-use super::{Assignment, Cluster, Desk, Fingerprint};
+use super::{Assignment, Cluster, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -61,38 +61,39 @@ impl Cluster {
     /// To the leader of a stream that the catalog has.
     pub(in crate::jetstream) fn send_barrier(
         &mut self,
-        desk: &mut Desk<'_>,
+        context: &mut MetaContext<'_>,
         id: BarrierId,
         name: &str,
         update: Passed<'_>,
     ) {
         let draft = &mut self.leader.as_mut().expect("it has a catalog").draft;
-        let stream = desk.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
+        let stream =
+            context.server.accounts.get(id.account).and_then(|account| draft.directory.find(&account.name, name));
         let number = stream.expect("the directory has the streams of the catalog").number;
         let record = draft.directory.record(number).expect("it was just found").clone();
-        let update = fingerprints(desk.server, update);
+        let update = fingerprints(context.server, update);
         let last = record.assignment().and_then(|it| it.barrier_token).max(draft.barrier_tokens.get(&number).copied());
-        let token = successor(last.unwrap_or(0), desk.now.time().unsigned_abs());
+        let token = successor(last.unwrap_or(0), context.now.time().unsigned_abs());
         draft.barrier_tokens.insert(number, token);
         let purpose = Purpose::Barrier { id, update, token, is_older: false };
-        self.errands.begin(desk, &self.peers, Errand { number, record, purpose }, Vec::new());
+        self.errands.begin(context, &self.peers, Errand { number, record, purpose }, Vec::new());
     }
 
-    pub(in crate::jetstream) fn saw_update(&mut self, desk: &mut Desk<'_>, update: Passed<'_>) {
-        for update in fingerprints(desk.server, update) {
+    pub(in crate::jetstream) fn saw_update(&mut self, context: &mut MetaContext<'_>, update: Passed<'_>) {
+        for update in fingerprints(context.server, update) {
             // It may wait for its turn at the meta leader first.
-            self.update_copies.seen.insert(desk.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
+            self.update_copies.seen.insert(context.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
             while let Some(ask) = self.update_copies.awaited.take_latest(update) {
-                self.asked(desk, ask);
+                self.asked(context, ask);
             }
         }
     }
 
     /// Takes any question of the meta leader.
-    pub(super) fn asked(&mut self, desk: &mut Desk<'_>, (by, assignment, question): Ask) {
+    pub(super) fn asked(&mut self, context: &mut MetaContext<'_>, (by, assignment, question): Ask) {
         match &question {
             Question::Barrier { update, .. } if !update.iter().any(|it| self.update_copies.seen.has(*it)) => {
-                let (deadline, bytes) = (desk.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
+                let (deadline, bytes) = (context.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
                 for update in update {
                     self.update_copies.awaited.insert(
                         deadline,
@@ -102,7 +103,7 @@ impl Cluster {
                     );
                 }
             }
-            _ => self.replicas.asked(desk, by, assignment, question),
+            _ => self.replicas.asked(context, by, assignment, question),
         }
     }
 }

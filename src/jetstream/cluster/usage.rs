@@ -3,7 +3,7 @@
 //! A server reports the streams that it leads, for all their replicas. So what it has reported goes with its link: the
 //! next leaders report it anew.
 
-use super::Desk;
+use super::MetaContext;
 use super::messages::Message;
 use super::peers::{Peer, Peers};
 use crate::base::clock::{Clock, Tick};
@@ -24,11 +24,11 @@ impl Reporter {
         self.due.get_or_insert(now.tick() + DELAY_NS);
     }
 
-    pub(super) fn turn(&mut self, desk: &mut Desk<'_>, peers: &Peers) -> Option<Tick> {
-        if self.due.take_if(|due| *due <= desk.now.tick()).is_some() {
-            let accounts = &desk.server.accounts;
+    pub(super) fn turn(&mut self, context: &mut MetaContext<'_>, peers: &Peers) -> Option<Tick> {
+        if self.due.take_if(|due| *due <= context.now.tick()).is_some() {
+            let accounts = &context.server.accounts;
             let changed = accounts.take_changed();
-            peers.broadcast(&Message::Usage { held: accounts.held(), accounts: changed }, desk.out);
+            peers.broadcast(&Message::Usage { held: accounts.held(), accounts: changed }, context.out);
         }
         self.due
     }

@@ -363,7 +363,7 @@ impl JetStream {
             let renamed = of_domain.map(|call| [API, call].concat());
             let passed = Passed { subject: renamed.as_deref().unwrap_or(subject), ..passed };
             if tag == cluster::TAG {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.message(desk, source, passed));
+                self.with_cluster(now, logs, out, |cluster, context| cluster.message(context, source, passed));
                 return;
             }
             if renamed.as_deref().is_some_and(|call| Call::parse(call).is_none()) {
@@ -438,7 +438,7 @@ impl JetStream {
                 }
             }
             Some(RelayMessage::PurgeRequest(passed)) if self.server.membership.mode != Mode::Standalone => {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.purge_account(desk, source, passed));
+                self.with_cluster(now, logs, out, |cluster, context| cluster.purge_account(context, source, passed));
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
                 let office = office!(self, now, logs, out);
@@ -456,10 +456,12 @@ impl JetStream {
             }
             Some(RelayMessage::Unled(passed)) => self.unled(now, logs, source, passed, out),
             Some(RelayMessage::ForOtherParts(passed)) => {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.send_to_other_parts(desk, source, passed));
+                self.with_cluster(now, logs, out, |cluster, context| {
+                    cluster.send_to_other_parts(context, source, passed)
+                });
             }
             Some(RelayMessage::Home(report)) => {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.reported(desk, report));
+                self.with_cluster(now, logs, out, |cluster, context| cluster.reported(context, report));
             }
             Some(RelayMessage::Frame { from, frame }) => self.frame(now, logs, from, frame, out),
             Some(
@@ -473,7 +475,7 @@ impl JetStream {
             }
             Some(RelayMessage::Audit(described)) => match described.request {
                 Some(request) => {
-                    _ = self.with_cluster(now, logs, out, |it, desk| it.described(desk, request, described))
+                    _ = self.with_cluster(now, logs, out, |it, context| it.described(context, request, described))
                 }
                 None => described.publish(&self.server, out),
             },
@@ -706,7 +708,7 @@ impl JetStream {
             return;
         }
         if matches!(call, Call::UpdateStream(_)) && self.server.membership.mode != Mode::Standalone {
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.saw_update(desk, passed));
+            self.with_cluster(now, logs, out, |cluster, context| cluster.saw_update(context, passed));
         }
         let fingerprint =
             Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
@@ -715,7 +717,9 @@ impl JetStream {
         if fingerprint.is_some_and(|it| may_be_copy() && self.claims.take(now.tick(), it)) {
             // It may only be equal to the claimed one. Other parts judge that by their own claims.
             if shard == CATALOG {
-                self.with_cluster(now, logs, out, |cluster, desk| cluster.send_to_other_parts(desk, source, passed));
+                self.with_cluster(now, logs, out, |cluster, context| {
+                    cluster.send_to_other_parts(context, source, passed)
+                });
             } else {
                 out.relay(Some(CATALOG), source, |bytes| RelayMessage::ForOtherParts(passed).encode(bytes));
             }
@@ -756,14 +760,16 @@ impl JetStream {
     /// Takes a request of a cluster that no home of this server answers.
     fn unled(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, passed: Passed<'_>, out: &mut Outbox) {
         let Some(call) = Call::parse(passed.subject) else { return };
-        if self.with_cluster(now, logs, out, |cluster, desk| cluster.unled(desk, source, call, passed)) != Some(true) {
+        if self.with_cluster(now, logs, out, |cluster, context| cluster.unled(context, source, call, passed))
+            != Some(true)
+        {
             return;
         }
         if call.at_home_of().is_none() {
             return self.serve_in_turn(now, logs, 0, Request { source, call, passed }, out);
         }
         self.server.accounts.count_request(passed.account);
-        self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
+        self.with_cluster(now, logs, out, |cluster, context| cluster.decide(context, call, passed));
     }
 
     /// Answers a request. `place` is that of its stream's home; any for the catalog.
@@ -786,7 +792,7 @@ impl JetStream {
             self.last_ack.take_if(|_| call.is_change());
             self.homes[place].request(context, request);
         } else if self.server.membership.mode != Mode::Standalone {
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.decide(desk, call, passed));
+            self.with_cluster(now, logs, out, |cluster, context| cluster.decide(context, call, passed));
         } else if let Some(catalog) = &mut self.catalog {
             catalog.request(office!(self, now, logs, out), call, requester, payload);
         }
@@ -831,7 +837,7 @@ impl JetStream {
         self.new_pauses.drain(..).for_each(|number| cluster::paused(out, number));
         let has_requests = self.requests.has_any_for_catalog();
         let mut deadline = self
-            .with_cluster(now, logs, out, |cluster, desk| cluster.turn(desk, around.interest, has_requests))
+            .with_cluster(now, logs, out, |cluster, context| cluster.turn(context, around.interest, has_requests))
             .flatten();
         self.forward(now, logs, around, out);
         for (home, log) in self.homes.iter_mut().zip(logs) {

@@ -97,7 +97,9 @@ impl JetStream {
             let command = Command::Barrier { id, name: name.to_owned(), token: None, is_older: false };
             command.send(now.tick(), &self.server, &self.places, None, out);
         } else {
-            self.with_cluster(now, logs, out, |cluster, desk| cluster.send_barrier(desk, id, name, update.passed));
+            self.with_cluster(now, logs, out, |cluster, context| {
+                cluster.send_barrier(context, id, name, update.passed)
+            });
         }
     }
 

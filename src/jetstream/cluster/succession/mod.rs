@@ -24,7 +24,7 @@ use super::directory::{Directory, Key, StreamName, StreamRecord};
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
-use super::{Assignment, Cluster, Desk, Origin};
+use super::{Assignment, Cluster, MetaContext, Origin};
 use crate::base::clock::{Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
@@ -176,31 +176,31 @@ fn bringing(peers: &Peers, directory: &Directory) -> impl Iterator<Item = Server
 
 impl Cluster {
     /// Takes the next steps, and returns when there are more.
-    pub(super) fn succeed(&mut self, desk: &mut Desk<'_>) -> Option<Tick> {
+    pub(super) fn succeed(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
         let Succession { heard, inherited, obstacle, due, .. } = &self.succession;
         if !self.succession.needs_cluster() && heard.is_empty() && inherited.is_empty() && obstacle.is_none() {
             return None;
         }
-        if desk.now.tick() < *due {
+        if context.now.tick() < *due {
             return Some(*due);
         }
-        self.choose(desk);
-        if self.is_current(desk.now, desk.log) {
-            self.take_inheritances(desk);
+        self.choose(context);
+        if self.is_current(context.now, context.log) {
+            self.take_inheritances(context);
             if self.directory.is_succession_settled() {
-                self.drop_the_rest(desk);
+                self.drop_the_rest(context);
             }
         }
-        let obstacle = self.obstacle_to_succession(desk);
+        let obstacle = self.obstacle_to_succession(context);
         if obstacle != self.succession.obstacle {
             obstacle.iter().for_each(|obstacle| tracing::warn!("{obstacle}"));
             self.succession.obstacle = obstacle;
         }
-        self.succession.due = desk.now.tick() + INTERVAL_NS;
+        self.succession.due = context.now.tick() + INTERVAL_NS;
         Some(self.succession.due)
     }
 
-    fn choose(&mut self, desk: &mut Desk<'_>) {
+    fn choose(&mut self, context: &mut MetaContext<'_>) {
         self.succession.missed = None;
         let is_current = |id: &ServerId, boot: u64| self.peers.hello(*id).is_none_or(|hello| hello.boot == boot);
         self.succession.heard.retain(|id, (boot, _)| is_current(id, *boot) && !self.directory.is_removed(*id));
@@ -232,28 +232,28 @@ impl Cluster {
             self.succession.missed = missed;
             return;
         }
-        let (catalog, mut session) = leader.split(desk, &self.peers);
+        let (catalog, mut session) = leader.split(context, &self.peers);
         session.enter(Phase::Choosing);
         choices.into_iter().for_each(|choice| session.bequeath(catalog, choice, &legacies));
         session.enter(Phase::Settled);
     }
 
     /// A home may need several attempts, and says when it is done.
-    fn take_inheritances(&mut self, desk: &mut Desk<'_>) {
+    fn take_inheritances(&mut self, context: &mut MetaContext<'_>) {
         // The directory may have been replaced by that of another history.
         self.succession.inherited.retain(|number| self.directory.assignment(*number).is_some());
         for assignment in self.succession.inherited.iter().filter_map(|number| self.directory.assignment(*number)) {
-            desk.command(
+            context.command(
                 None,
                 Command::Assign { assignment: Box::new(assignment.clone()), birth: Birth::Late, requester: None },
             );
         }
     }
 
-    fn drop_the_rest(&mut self, desk: &mut Desk<'_>) {
+    fn drop_the_rest(&mut self, context: &mut MetaContext<'_>) {
         self.succession.heard.clear();
         if self.succession.legacy.take().is_some() {
-            Legacy::remove(desk.now, &mut desk.log.store);
+            Legacy::remove(context.now, &mut context.log.store);
             self.is_stirred = true;
         }
         self.succession.candidates.retain(|(account, name), &mut salt| {
@@ -261,19 +261,19 @@ impl Cluster {
             let is_named = listed.and_then(|it| it.inheritance.as_ref()).is_some_and(|it| it.salt == salt);
             if !is_named {
                 let (account, name) = (account.clone(), name.clone());
-                desk.command(None, Command::Disown { account, name, salt, is_listed: listed.is_some() });
+                context.command(None, Command::Disown { account, name, salt, is_listed: listed.is_some() });
             }
             is_named
         });
     }
 
-    fn obstacle_to_succession(&self, desk: &Desk<'_>) -> Option<String> {
+    fn obstacle_to_succession(&self, context: &MetaContext<'_>) -> Option<String> {
         let Succession { legacy, heard, inherited, .. } = &self.succession;
         if legacy.is_none() && heard.is_empty() {
             return (!inherited.is_empty())
                 .then(|| "JetStream is taking streams of the former cluster over".to_owned());
         }
-        if !desk.server.options.is_clustered {
+        if !context.server.options.is_clustered {
             return Some(format!("{WAITS}, and the configuration has no cluster block; add that again"));
         }
         if let Some((id, (account, stream))) = &self.succession.missed {
@@ -281,12 +281,12 @@ impl Cluster {
                 "{WAITS}, and {} has come without its files, which '{account} > {stream}' needs; start it with its \
                  volume. If that is lost, send its peer_id to $JS.API.SERVER.REMOVE, and restart it when the others are \
                  healthy. What only that server had is lost then",
-                self.describe_node(*id, &desk.server.name)
+                self.describe_node(*id, &context.server.name)
             ));
         }
         let absent = self.succession.nodes(&self.directory).into_iter();
         let absent = absent.filter(|id| *id != self.peers.me && self.peers.hello(*id).is_none());
-        let absent = Vec::from_iter(absent.map(|id| self.describe_node(id, &desk.server.name)));
+        let absent = Vec::from_iter(absent.map(|id| self.describe_node(id, &context.server.name)));
         Some(match self.replica {
             _ if !absent.is_empty() => format!(
                 "{WAITS}, and waits for {}; start Leat there. If a server's files are lost, start it with an empty \
@@ -316,11 +316,11 @@ impl Cluster {
     }
 
     /// Gives up a former node that has never come, if a request to remove a server names one. Returns whether it does.
-    pub(super) fn give_up_node(&mut self, desk: &mut Desk<'_>, body: &[u8]) -> bool {
+    pub(super) fn give_up_node(&mut self, context: &mut MetaContext<'_>, body: &[u8]) -> bool {
         let Some(leader) = self.leader.as_mut().filter(|it| !it.draft.directory.is_succession_settled()) else {
             return false;
         };
-        let (_, mut session) = leader.split(desk, &self.peers);
+        let (_, mut session) = leader.split(context, &self.peers);
         let (Ok(request), directory) = (session.read_peer(body), &session.draft.directory) else { return false };
         let mut unknown = self.succession.nodes(directory).into_iter().filter(|id| !directory.servers.contains_key(id));
         let named = unknown.find(|id| id.to_string() == request.peer_id || *id == ServerId::of(&request.peer));
