@@ -7,9 +7,9 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, Key, ServerRecord, StreamRecord, successor};
-use super::errands::{Errand, Purpose, unreachable};
 use super::messages::{Message, Offer};
 use super::peers::Peers;
+use super::pending_requests::{PendingRequest, Purpose, unreachable};
 use super::placement::{self, Candidate, Site};
 use super::{Assignment, MetaContext, Origin};
 use crate::base::clock::Tick;
@@ -57,7 +57,7 @@ pub(super) struct Draft {
     /// Streams that this leader has created, and that have had no leader yet. No client has been told of their creation.
     pub(super) unborn: HashSet<u64>,
     /// What may begin now.
-    pub(super) errands: Vec<Errand>,
+    pub(super) pending_requests: Vec<PendingRequest>,
     /// Who may write the [definitions](super::definitions) of each stream.
     pub(super) writers: HashMap<u64, u64>,
     /// By stream, of its last barrier, until an update takes it into the assignment.
@@ -67,7 +67,7 @@ pub(super) struct Draft {
 #[derive(Debug)]
 enum Waiting {
     Answer(Requester, Vec<u8>),
-    Errand(Errand),
+    PendingRequest(PendingRequest),
     Reply(ServerId, Message),
 }
 
@@ -85,7 +85,7 @@ impl Leader {
         let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
-        let (waiting, confirmed, unborn, errands, writers) = Default::default();
+        let (waiting, confirmed, unborn, pending_requests, writers) = Default::default();
         Self {
             catalog,
             draft: Draft {
@@ -96,7 +96,7 @@ impl Leader {
                 waiting_bytes: 0,
                 confirmed,
                 unborn,
-                errands,
+                pending_requests,
                 writers,
                 barrier_tokens: HashMap::new(),
             },
@@ -125,7 +125,7 @@ impl Leader {
     pub(super) fn end(self, context: &mut MetaContext<'_>) {
         let requesters = self.draft.waiting.into_iter().filter_map(|(_, waiting)| match waiting {
             Waiting::Answer(requester, _) => Some(requester),
-            Waiting::Errand(errand) => errand.purpose.into_requester(),
+            Waiting::PendingRequest(request) => request.purpose.into_requester(),
             Waiting::Reply(..) => None,
         });
         requesters
@@ -188,7 +188,7 @@ impl Draft {
         self.waiting.front().is_some_and(|(pending, _)| store.is_committed(self.of, *pending))
     }
 
-    /// Sends the answers, and lets the errands begin, that need wait no longer.
+    /// Sends the answers, and lets the pending requests begin, that need wait no longer.
     pub(super) fn release(&mut self, store: &Store, peers: &Peers, out: &mut Outbox) {
         while self.goes_on(store)
             && let Some((_, waiting)) = self.waiting.pop_front()
@@ -196,7 +196,7 @@ impl Draft {
             self.waiting_bytes -= waiting.bytes();
             match waiting {
                 Waiting::Answer(requester, answer) => post(out, requester.account, &requester.reply, 0, &answer),
-                Waiting::Errand(errand) => self.errands.push(errand),
+                Waiting::PendingRequest(request) => self.pending_requests.push(request),
                 Waiting::Reply(to, message) => peers.send(to, &message, out),
             }
         }
@@ -257,14 +257,14 @@ impl Session<'_, '_> {
         self.draft.waiting.push_back((pending, waiting));
     }
 
-    fn errand(&self, number: u64, purpose: Purpose) -> Errand {
+    fn request(&self, number: u64, purpose: Purpose) -> PendingRequest {
         let record = self.draft.directory.record(number).expect("the caller has found or made the record");
-        Errand { number, record: record.clone(), purpose }
+        PendingRequest { number, record: record.clone(), purpose }
     }
 
     /// Has the servers of a stream asked, when what was recorded so far is committed.
     pub(super) fn ask(&mut self, number: u64, purpose: Purpose) {
-        self.wait(Waiting::Errand(self.errand(number, purpose)));
+        self.wait(Waiting::PendingRequest(self.request(number, purpose)));
     }
 
     /// Sends a server a message, when what was recorded so far is committed.
@@ -479,8 +479,8 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
             Command::Describe { account, gather, index, name } => {
                 let account =
                     self.context.server.accounts.get(account).map(|account| &*account.name).unwrap_or_default();
-                let errand = self.errand(self.number_of(account, &name), Purpose::Describe { gather, index });
-                self.draft.errands.push(errand);
+                let request = self.request(self.number_of(account, &name), Purpose::Describe { gather, index });
+                self.draft.pending_requests.push(request);
             }
             // Only imported streams share deliver subjects. They copy again after the next start of their server.
             Command::Unshare { .. } => {}

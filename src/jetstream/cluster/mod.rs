@@ -21,7 +21,7 @@
 //! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
-//! | `leader.rs`, `placement.rs`, `errands.rs` | the meta leader: it records, places, and waits for streams' leaders |
+//! | `leader.rs`, `placement.rs`, `pending_requests.rs` | the meta leader: it records, places, and waits for streams' leaders |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
 //! | `recovery.rs`, `rescue.rs` | going on without a majority, when an operator says so |
 //! | `succession/` | taking over from a cluster of nats-server |
@@ -43,7 +43,6 @@ mod claims;
 mod confirmation;
 pub(super) mod definitions;
 mod directory;
-mod errands;
 mod expiring;
 mod failovers;
 mod fences;
@@ -56,6 +55,7 @@ mod messages;
 mod mirrors;
 mod oversized;
 mod peers;
+mod pending_requests;
 mod placement;
 mod pulls;
 mod recovery;
@@ -87,7 +87,6 @@ pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
-use self::errands::{Errands, Part};
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Entry, Founding, Standing};
@@ -101,6 +100,7 @@ use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::oversized::OversizedAccounts;
 use self::peers::Peers;
+use self::pending_requests::{Part, PendingRequests};
 use self::pulls::WaitingPulls;
 pub(super) use self::pulls::{PullChange, PullChanges, WaitingPull};
 pub(super) use self::replicas::is_question;
@@ -337,7 +337,7 @@ pub(super) struct Cluster {
     lost: Vec<ServerId>,
     /// Raised when this server was last elected in the meta group.
     fence: Fence,
-    errands: Errands,
+    pending_requests: PendingRequests,
     replicas: Replicas,
     definitions: definitions::Requests,
     succession: Succession,
@@ -409,7 +409,7 @@ impl Cluster {
             leader: None,
             lost: Vec::new(),
             fence: Fence::default(),
-            errands: Errands::new(),
+            pending_requests: PendingRequests::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             definitions: definitions::Requests::default(),
@@ -477,7 +477,7 @@ impl Cluster {
         } else if let Some(peer) = self.peers.remove(id) {
             self.calendar.retain(|server| server != id);
             usage::forget(&context.server.accounts, &peer);
-            self.errands.server_lost(context, &self.peers, id);
+            self.pending_requests.server_lost(context, &self.peers, id);
             self.handovers.leader_lost(context, &self.directory, &self.peers, &peer);
             peer.leads.iter().for_each(|number| self.pulls.resigned(context.now.tick(), id, *number));
             self.leaders_changed(peer.leads);
@@ -560,7 +560,7 @@ impl Cluster {
     }
 
     fn cease_to_lead(&mut self, context: &mut MetaContext<'_>) {
-        self.errands.catalog_lost(context);
+        self.pending_requests.catalog_lost(context);
         self.leader.take().into_iter().for_each(|leader| leader.end(context));
     }
 
@@ -600,7 +600,7 @@ impl Cluster {
                     gained.iter().for_each(|number| _ = leader.draft.unborn.remove(number));
                 }
                 if self.peers.is_online(from) {
-                    gained.iter().for_each(|number| self.errands.led(context, &self.peers, from, *number));
+                    gained.iter().for_each(|number| self.pending_requests.led(context, &self.peers, from, *number));
                 }
                 lost.iter().for_each(|number| self.failovers.resigned(*number, from));
                 // In a handover the successor may be heard first.
@@ -643,11 +643,11 @@ impl Cluster {
                 self.asked(context, ((from, ticket), assignment, question));
             }
             Message::Answered { ticket, answer, is_sent } => {
-                self.errands.answered(context, &self.peers, (from, ticket), answer, is_sent);
+                self.pending_requests.answered(context, &self.peers, (from, ticket), answer, is_sent);
             }
             Message::Withdrawn(numbers) => {
                 for number in numbers {
-                    self.errands.withdrawn(context, from, number);
+                    self.pending_requests.withdrawn(context, from, number);
                     if let Some(leader) = &mut self.leader {
                         leader.split(context, &self.peers).1.confirm(from, number);
                     }
@@ -853,15 +853,15 @@ impl Cluster {
         }
         if let Some(leader) = &mut self.leader {
             leader.draft.release(&context.log.store, &self.peers, context.out);
-            for errand in std::mem::take(&mut leader.draft.errands) {
-                let unconfirmed = leader.draft.unconfirmed(errand.number).collect();
-                self.errands.begin(context, &self.peers, errand, unconfirmed);
+            for request in std::mem::take(&mut leader.draft.pending_requests) {
+                let unconfirmed = leader.draft.unconfirmed(request.number).collect();
+                self.pending_requests.begin(context, &self.peers, request, unconfirmed);
             }
         }
-        let errands = self.errands.expire(context);
+        let pending_requests = self.pending_requests.expire(context);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
-            for Part { gather, index, info } in self.errands.parts.drain(..) {
+            for Part { gather, index, info } in self.pending_requests.parts.drain(..) {
                 match info {
                     Ok(info) => catalog.described(&mut session, gather, index, info.as_bytes()),
                     Err(name) => catalog.missed(&mut session, gather, index, name),
@@ -875,8 +875,9 @@ impl Cluster {
         if let Some(of) = self.replica.filter(|_| has_requests && self.handovers.await_requests(context.now.tick())) {
             context.log.groups.postpone_handover(of, context.now.tick());
         }
-        let is_busy =
-            has_requests || !self.errands.is_empty() || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
+        let is_busy = has_requests
+            || !self.pending_requests.is_empty()
+            || self.leader.as_ref().is_some_and(|it| it.draft.awaits_commit());
         for number in self.handovers.take_ready(context, &self.directory, &self.peers, is_busy) {
             self.continue_handover(context, number);
         }
@@ -886,7 +887,7 @@ impl Cluster {
         self.mirrors.review(context, &self.directory, &self.peers);
         self.report_unknown_streams(context);
         let deadlines = [
-            errands,
+            pending_requests,
             oversized,
             self.delayed.release(context),
             self.requesters.turn(context),

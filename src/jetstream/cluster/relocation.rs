@@ -6,8 +6,8 @@
 
 use super::assignment::Relocation;
 use super::directory::{StreamRecord, successor};
-use super::errands::{Purpose, unreachable};
 use super::leader::Session;
+use super::pending_requests::{Purpose, unreachable};
 use super::placement::Site;
 use super::{Arrival, Assignment, Lag, Origin};
 use crate::base::server_id::ServerId;

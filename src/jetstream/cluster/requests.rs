@@ -15,9 +15,9 @@
 
 use std::collections::BTreeMap;
 
-use super::errands::unreachable;
 use super::founding::Standing;
 use super::leader::Leader;
+use super::pending_requests::unreachable;
 use super::{Assignment, Cluster, Fingerprint, MetaContext, Mode};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
@@ -229,7 +229,7 @@ impl Cluster {
         else {
             return context.refuse(&requester, &errors::UNAVAILABLE);
         };
-        if !leader.draft.has_room() || !self.errands.has_room() {
+        if !leader.draft.has_room() || !self.pending_requests.has_room() {
             return context.refuse(&requester, &errors::TOO_MANY_REQUESTS);
         }
         let (catalog, mut session) = leader.split(context, &self.peers);

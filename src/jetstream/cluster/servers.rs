@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use super::Assignment;
 use super::directory::{Key, ServerRecord};
-use super::errands::unreachable;
 use super::leader::Session;
 use super::messages::Message;
+use super::pending_requests::unreachable;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};

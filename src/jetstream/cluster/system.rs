@@ -124,7 +124,9 @@ impl Cluster {
             None if !self.answers_for_all(context) => return,
             None => Err(errors::UNAVAILABLE),
             Some(_) if self.is_late(context, source) => Err(errors::UNAVAILABLE),
-            Some(leader) if !leader.draft.has_room() || !self.errands.has_room() => Err(errors::TOO_MANY_REQUESTS),
+            Some(leader) if !leader.draft.has_room() || !self.pending_requests.has_room() => {
+                Err(errors::TOO_MANY_REQUESTS)
+            }
             Some(_) => self.carry_out(context, *request, &String::from_utf8_lossy(call), &requester, passed.payload),
         };
         if let Err(error) = outcome {

@@ -4,9 +4,9 @@
 //! client are ahead of the copy, however slow its route is. If the route is cut, neither comes.
 
 use super::directory::successor;
-use super::errands::{Errand, Purpose, unreachable};
 use super::expiring::Expiring;
 use super::messages::Question;
+use super::pending_requests::{PendingRequest, Purpose, unreachable};
 use super::{Assignment, Cluster, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
@@ -76,7 +76,7 @@ impl Cluster {
         let token = successor(last.unwrap_or(0), context.now.time().unsigned_abs());
         draft.barrier_tokens.insert(number, token);
         let purpose = Purpose::Barrier { id, update, token, is_older: false };
-        self.errands.begin(context, &self.peers, Errand { number, record, purpose }, Vec::new());
+        self.pending_requests.begin(context, &self.peers, PendingRequest { number, record, purpose }, Vec::new());
     }
 
     pub(in crate::jetstream) fn saw_update(&mut self, context: &mut MetaContext<'_>, update: Passed<'_>) {

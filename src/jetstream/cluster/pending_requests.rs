@@ -30,11 +30,11 @@ const DESCRIBE_NS: i64 = 3_000_000_000;
 /// How long a deletion waits for a server that seems to be online.
 const DELETE_NS: i64 = 1_500_000_000;
 
-/// Errands under way. Further requests are refused.
-const ERRANDS_MAX: usize = 200_000;
+/// Pending requests. Further requests are refused.
+const REQUESTS_MAX: usize = 200_000;
 
 #[derive(Debug)]
-pub(super) struct Errand {
+pub(super) struct PendingRequest {
     pub(super) number: u64,
     pub(super) record: Arc<StreamRecord>,
     pub(super) purpose: Purpose,
@@ -104,15 +104,15 @@ pub(super) struct Part {
 
 #[derive(Debug)]
 struct Running {
-    errand: Errand,
+    request: PendingRequest,
     deadline: Tick,
     /// For a deletion, the servers that it waits for.
     awaited: Vec<ServerId>,
 }
 
-/// The errands under way. Those of clients go on when this server has ceased to lead.
+/// The pending requests. Those of clients go on when this server has ceased to lead.
 #[derive(Debug, Default)]
-pub(super) struct Errands {
+pub(super) struct PendingRequests {
     running: BTreeMap<u64, Running>,
     /// Numbers of streams and deadlines, each with a ticket.
     by_stream: BTreeSet<(u64, u64)>,
@@ -133,7 +133,7 @@ pub(super) fn unreachable(peers: &Peers, assignment: &Assignment) -> Option<ApiE
     }
 }
 
-impl Errands {
+impl PendingRequests {
     /// Tickets begin at a random number: an answer may be to what this server has asked before a restart.
     pub(super) fn new() -> Self {
         Self { last_ticket: fastrand::u64(..1 << 62), ..Self::default() }
@@ -144,7 +144,7 @@ impl Errands {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.running.len() < ERRANDS_MAX
+        self.running.len() < REQUESTS_MAX
     }
 
     /// `unconfirmed` are the servers that may still have the stream, if it is deleted.
@@ -152,21 +152,21 @@ impl Errands {
         &mut self,
         context: &mut MetaContext<'_>,
         peers: &Peers,
-        errand: Errand,
+        request: PendingRequest,
         unconfirmed: Vec<ServerId>,
     ) {
-        let timeout = match errand.purpose {
+        let timeout = match request.purpose {
             Purpose::Delete(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
             _ => CHANGE_NS,
         };
         self.last_ticket += 1;
-        let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, errand.record.clone());
-        self.by_stream.insert((errand.number, ticket));
+        let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, request.record.clone());
+        self.by_stream.insert((request.number, ticket));
         self.deadlines.insert((deadline, ticket));
         let awaited: Vec<_> = unconfirmed.into_iter().filter(|server| peers.is_online(*server)).collect();
         let is_awaiting = !awaited.is_empty();
-        self.running.insert(ticket, Running { errand, deadline, awaited });
+        self.running.insert(ticket, Running { request, deadline, awaited });
         match record.assignment() {
             None if is_awaiting => {}
             None => self.give_up(context, ticket, &errors::UNAVAILABLE),
@@ -178,7 +178,7 @@ impl Errands {
     }
 
     fn ask(&self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
-        let Errand { record, purpose, .. } = &self.running[&ticket].errand;
+        let PendingRequest { record, purpose, .. } = &self.running[&ticket].request;
         let Some(assignment) = record.assignment() else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
@@ -198,7 +198,7 @@ impl Errands {
     pub(super) fn led(&mut self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, number: u64) {
         for ticket in self.tickets(number) {
             if let Some(Purpose::Barrier { is_older, .. }) =
-                self.running.get_mut(&ticket).map(|it| &mut it.errand.purpose)
+                self.running.get_mut(&ticket).map(|it| &mut it.request.purpose)
             {
                 *is_older = true;
             }
@@ -206,11 +206,11 @@ impl Errands {
         }
     }
 
-    fn end(&mut self, ticket: u64) -> Option<Errand> {
-        let Running { errand, deadline, .. } = self.running.remove(&ticket)?;
-        self.by_stream.remove(&(errand.number, ticket));
+    fn end(&mut self, ticket: u64) -> Option<PendingRequest> {
+        let Running { request, deadline, .. } = self.running.remove(&ticket)?;
+        self.by_stream.remove(&(request.number, ticket));
         self.deadlines.remove(&(deadline, ticket));
-        Some(errand)
+        Some(request)
     }
 
     pub(super) fn answered(
@@ -221,12 +221,12 @@ impl Errands {
         answer: String,
         is_sent: bool,
     ) {
-        let Some(Running { errand, .. }) = self.running.get(&ticket) else { return };
+        let Some(Running { request, .. }) = self.running.get(&ticket) else { return };
         // A home that has ceased to lead describes nothing, and the next leader is asked.
-        if answer.is_empty() && peers.member(from).is_none_or(|peer| !peer.leads.contains(&errand.number)) {
+        if answer.is_empty() && peers.member(from).is_none_or(|peer| !peer.leads.contains(&request.number)) {
             return;
         }
-        match self.end(ticket).map(|errand| errand.purpose) {
+        match self.end(ticket).map(|request| request.purpose) {
             Some(Purpose::Describe { gather, index }) => self.parts.push(Part { gather, index, info: Ok(answer) }),
             Some(Purpose::Barrier { id, .. }) => id.answer(context.out, answer.as_bytes() == PASSED),
             purpose => match purpose.and_then(Purpose::into_requester) {
@@ -247,7 +247,7 @@ impl Errands {
     /// The link to a server has gone down.
     pub(super) fn server_lost(&mut self, context: &mut MetaContext<'_>, peers: &Peers, server: ServerId) {
         for ticket in self.running.keys().copied().collect::<Vec<_>>() {
-            let assignment = self.running.get(&ticket).and_then(|running| running.errand.record.assignment());
+            let assignment = self.running.get(&ticket).and_then(|running| running.request.record.assignment());
             match assignment.and_then(|assignment| unreachable(peers, assignment)) {
                 Some(error) => self.give_up(context, ticket, &error),
                 None => self.cease_to_await(context, ticket, server),
@@ -256,17 +256,17 @@ impl Errands {
     }
 
     fn cease_to_await(&mut self, context: &mut MetaContext<'_>, ticket: u64, server: ServerId) {
-        let Some(Running { errand, awaited, .. }) = self.running.get_mut(&ticket) else { return };
+        let Some(Running { request, awaited, .. }) = self.running.get_mut(&ticket) else { return };
         awaited.retain(|awaited| *awaited != server);
-        if awaited.is_empty() && matches!(errand.purpose, Purpose::Delete(_)) {
+        if awaited.is_empty() && matches!(request.purpose, Purpose::Delete(_)) {
             self.give_up(context, ticket, &errors::UNAVAILABLE);
         }
     }
 
-    /// Ends an errand without a word from the stream's leader. A deletion is committed, and so succeeds; it ends the
-    /// other errands of its stream.
+    /// Ends a pending request without a word from the stream's leader. A deletion is committed, and so succeeds; it ends the
+    /// other pending requests of its stream.
     fn give_up(&mut self, context: &mut MetaContext<'_>, ticket: u64, error: &ApiError) {
-        let Some(Errand { number, record, purpose }) = self.end(ticket) else { return };
+        let Some(PendingRequest { number, record, purpose }) = self.end(ticket) else { return };
         match purpose {
             Purpose::Delete(requester) => {
                 self.tickets(number).into_iter().for_each(|other| self.overtaken(context, other));
@@ -279,10 +279,10 @@ impl Errands {
         }
     }
 
-    /// Ends an errand whose stream was deleted before its leader answered. A creation or an update has been committed
+    /// Ends a pending request whose stream was deleted before its leader answered. A creation or an update has been committed
     /// before that, and so has succeeded.
     fn overtaken(&mut self, context: &mut MetaContext<'_>, ticket: u64) {
-        let Some(Errand { record, purpose, .. }) = self.end(ticket) else { return };
+        let Some(PendingRequest { record, purpose, .. }) = self.end(ticket) else { return };
         let did_create = matches!(purpose, Purpose::Create(_));
         match (purpose, record.assignment()) {
             (Purpose::Describe { gather, index }, _) => {
@@ -320,7 +320,7 @@ impl Errands {
     /// The catalog has gone, and its lists and barriers with it.
     pub(super) fn catalog_lost(&mut self, context: &mut MetaContext<'_>) {
         let is_for_catalog =
-            |it: &Running| matches!(it.errand.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. });
+            |it: &Running| matches!(it.request.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. });
         for ticket in
             Vec::from_iter(self.running.iter().filter(|(_, it)| is_for_catalog(it)).map(|(ticket, _)| *ticket))
         {
