@@ -5,7 +5,7 @@
 use std::ops::RangeInclusive;
 
 use leat::base::clock::Clock;
-use leat::storage::log::{Incarnation, Kind, Message, Pending, PlacedRun, Position, SegmentNo};
+use leat::storage::log::{Kind, Message, Pending, PlacedRun, Position, SegmentNo, StreamId};
 use leat::storage::stream::{
     Config, Draft, Entry, Full, Inbound, Marked, Observer, Purge, RecordBytes, Recorder, Stream,
 };
@@ -39,8 +39,8 @@ impl Observer for Nowhere {
 const MESSAGES: u64 = 1_250_000;
 const MIB: usize = 1 << 20;
 
-fn incarnation() -> Incarnation {
-    Incarnation::new(1).expect("not zero")
+fn stream_id() -> StreamId {
+    StreamId::new(1).expect("not zero")
 }
 
 /// Publishes `messages` messages in batches of `per_batch`, each of which takes a whole number of blocks of a log with
@@ -48,7 +48,7 @@ fn incarnation() -> Incarnation {
 fn fill(config: Config, messages: u64, per_batch: u64, subject: impl Fn(u64, &mut Vec<u8>)) -> (Stream, usize) {
     const SEGMENT_BYTES: u64 = 64 << 20;
     let before = allocated();
-    let mut stream = Stream::new(config, incarnation());
+    let mut stream = Stream::new(config, stream_id());
     let mut draft = Draft::new(&stream);
     let (mut text, mut placed, mut offset) = (Vec::with_capacity(64), 0, 4096);
     let batch_bytes = (256 + per_batch * 168).next_multiple_of(4096);
@@ -64,7 +64,7 @@ fn fill(config: Config, messages: u64, per_batch: u64, subject: impl Fn(u64, &mu
             let segment = SegmentNo((offset / SEGMENT_BYTES) as u32 + 1);
             let run = PlacedRun {
                 kind: Kind::Messages,
-                stream: incarnation(),
+                stream: stream_id(),
                 position: Position::new(segment, (offset % SEGMENT_BYTES) as u32),
                 first_seq: placed + 1,
                 last_seq: nth + 1,
@@ -130,7 +130,7 @@ fn memory_is_as_promised() {
 /// As [`fill`], with limits that take messages away.
 fn fill_last(config: Config, messages: u64, subject: impl Fn(u64, &mut Vec<u8>)) -> (Stream, usize) {
     let before = allocated();
-    let mut stream = Stream::new(config, incarnation());
+    let mut stream = Stream::new(config, stream_id());
     let mut draft = Draft::new(&stream);
     let mut text = Vec::with_capacity(64);
     for nth in 0..messages {
@@ -143,7 +143,7 @@ fn fill_last(config: Config, messages: u64, subject: impl Fn(u64, &mut Vec<u8>))
             let position = Position::new(SegmentNo(1 + (nth >> 18) as u32), (nth as u32 & 0x3ffff) / 256 * 45056);
             let run = PlacedRun {
                 kind: Kind::Messages,
-                stream: incarnation(),
+                stream: stream_id(),
                 position,
                 first_seq: first + 1,
                 last_seq: nth + 1,

@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use leat::base::clock::Clock;
 use leat::io::disk::engine::Engine;
 use leat::storage::consumer::{self, AckPolicy, Delivery, Origin, Target};
-use leat::storage::log::{Durable, Incarnation, Message, Waiting};
+use leat::storage::log::{Durable, Message, StreamId, Waiting};
 use leat::storage::store::{ConsumerKey, Notice, Outlet};
 use leat::storage::stream::{Config, Inbound};
 
@@ -44,7 +44,7 @@ impl Outlet for Protocol {
 }
 
 /// A stream, perhaps with a limit of bytes.
-pub(crate) fn create(engine: &mut Engine, max_bytes: Option<u64>) -> Incarnation {
+pub(crate) fn create(engine: &mut Engine, max_bytes: Option<u64>) -> StreamId {
     engine.store_mut().create_stream(&Clock::start(), Config { max_bytes, ..Default::default() }, b"").0
 }
 
@@ -54,7 +54,7 @@ impl Protocol {
         Self { subjects, ..Self::default() }
     }
 
-    fn publish(&mut self, engine: &mut Engine, of: Incarnation, payload: &[u8], count: u64) {
+    fn publish(&mut self, engine: &mut Engine, of: StreamId, payload: &[u8], count: u64) {
         let now = Clock::start();
         let mut subject = String::from(SUBJECT);
         for _ in 0..count {
@@ -74,7 +74,7 @@ impl Protocol {
     pub(crate) fn publish_count(
         &mut self,
         engine: &mut Engine,
-        of: Incarnation,
+        of: StreamId,
         payload: &[u8],
         waiting: u64,
         count: u64,
@@ -102,7 +102,7 @@ impl Protocol {
 pub(crate) fn publish_all(
     engine: &mut Engine,
     protocol: &mut Protocol,
-    of: Incarnation,
+    of: StreamId,
     payload: &[u8],
     waiting: u64,
     time: Duration,
@@ -137,14 +137,14 @@ pub(crate) fn replay(engine: &mut Engine, count: u64, payload: usize) -> Duratio
 
 /// Writes to a stream at a steady rate.
 pub(crate) struct Flood {
-    of: Incarnation,
+    of: StreamId,
     bytes_per_second: u64,
     payload: Vec<u8>,
     sent: u64,
 }
 
 impl Flood {
-    pub(crate) fn new(of: Incarnation, bytes_per_second: u64) -> Self {
+    pub(crate) fn new(of: StreamId, bytes_per_second: u64) -> Self {
         Self { of, bytes_per_second, payload: vec![b'y'; 64 << 10], sent: 0 }
     }
 
@@ -158,7 +158,7 @@ impl Flood {
         &mut self,
         engine: &mut Engine,
         protocol: &mut Protocol,
-        of: Incarnation,
+        of: StreamId,
         time: Duration,
     ) -> Histogram<u64> {
         let mut histogram = Histogram::new(3).unwrap();

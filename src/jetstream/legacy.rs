@@ -10,7 +10,7 @@ use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
 use crate::base::clock::{Clock, Time};
 use crate::base::server_id::ServerId;
-use crate::storage::log::{Incarnation, Urgency};
+use crate::storage::log::{StreamId, Urgency};
 use crate::storage::store::Store;
 
 const KEY: &[u8] = b"jetstream legacy";
@@ -113,7 +113,7 @@ impl Legacy {
     }
 }
 
-fn set_in(store: &Store) -> Option<Incarnation> {
+fn set_in(store: &Store) -> Option<StreamId> {
     store.sets().find(|set| store.value(*set, KEY).is_some())
 }
 

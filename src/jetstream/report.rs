@@ -11,7 +11,7 @@ use super::api::time::WireTime;
 use super::cluster::{ClusterSnapshot, group_name};
 use crate::auth::AccountMap;
 use crate::storage::consumer::Pair;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::{Role, Status};
 
 /// Streams, sources and consumers of one log that one snapshot shows: copying them out takes a millisecond or two.
@@ -64,7 +64,7 @@ pub(crate) struct ListWant {
 /// A place in the order of a log: each stream comes before its consumers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place {
-    pub(crate) stream: Incarnation,
+    pub(crate) stream: StreamId,
     pub(crate) consumer: Option<u32>,
 }
 
@@ -157,7 +157,7 @@ pub(crate) struct Found {
 #[derive(Clone, Debug)]
 pub(crate) struct StreamSnapshot {
     pub(crate) log: LogId,
-    pub(crate) of: Incarnation,
+    pub(crate) of: StreamId,
     pub(crate) account: Arc<str>,
     pub(crate) config: Arc<StreamConfig>,
     pub(crate) created: WireTime,

@@ -16,7 +16,7 @@ use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::Tick;
 use crate::base::work::{self, STEP, WorkQueue};
 use crate::shard::service::{Backpressure, Outbox};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// A client is not read while so many bytes of requests like its own wait.
 pub(super) const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -49,7 +49,7 @@ pub(super) fn work_of(call: &Call<'_>, json_bytes: usize) -> u64 {
 pub(super) enum Target {
     Catalog,
     /// By its place, with the stream if it has that.
-    Home(usize, Option<Incarnation>),
+    Home(usize, Option<StreamId>),
 }
 
 #[derive(Debug)]

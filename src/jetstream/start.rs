@@ -16,7 +16,7 @@ use crate::base::clock::Time;
 use crate::base::subject::OverlapSet;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::shared::{PlaceKey, Places, SharedLog};
 use crate::streaming;
 
@@ -24,7 +24,7 @@ use crate::streaming;
 pub(crate) struct Known {
     pub(crate) key: PlaceKey,
     pub(crate) log: LogId,
-    pub(crate) of: Incarnation,
+    pub(crate) of: StreamId,
     pub(crate) stream: KnownStream,
 }
 
@@ -85,7 +85,7 @@ fn newest_of_each_name(streams: Vec<Known>) -> Vec<Known> {
 
 /// The streams that have their names, each with the deliver subjects that another stream of its account has too. Those
 /// come from an import or an earlier version: the catalog allows no new ones.
-pub(super) type Named = HashMap<(LogId, Incarnation), HashSet<String>>;
+pub(super) type Named = HashMap<(LogId, StreamId), HashSet<String>>;
 
 fn named(known: &[Known]) -> Named {
     let mut accounts = HashMap::<&str, Vec<&Known>>::new();
@@ -112,7 +112,7 @@ fn named(known: &[Known]) -> Named {
 #[derive(Clone, Debug)]
 pub(super) struct KnownChannel {
     log: LogId,
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     pub(super) created: Time,
     pub(super) config: StreamConfig,
 }

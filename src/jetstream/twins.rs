@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use super::records::KnownStream;
 use crate::base::clock::Clock;
 use crate::config::jetstream::Options;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::GroupId;
 use crate::storage::shared::{Namesake, SharedLog, pass_over_namesakes, set_strays_aside};
 use crate::storage::store::Store;
@@ -64,6 +64,6 @@ pub(crate) fn name_in_meta(meta: &[u8]) -> Option<String> {
 }
 
 /// The streams of JetStream in a store, but for those that are set aside.
-pub(super) fn streams_of(store: &Store) -> impl Iterator<Item = (Incarnation, KnownStream)> {
+pub(super) fn streams_of(store: &Store) -> impl Iterator<Item = (StreamId, KnownStream)> {
     store.streams_not_set_aside().filter_map(|of| Some((of, KnownStream::decode(store.stream_meta(of)?)?)))
 }

@@ -14,7 +14,7 @@
 //! Stored as protobuf, so that fields can be added.
 
 use crate::base::server_id::name_hash;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 
 /// What the meta of a channel's stream begins with.
@@ -150,14 +150,14 @@ pub(super) fn member_key(group: ConsumerKey, number: u64) -> Vec<u8> {
 
 /// The same in the group of its channel, whose stream has another number on each node.
 pub(super) fn replicated_member_key(group: ConsumerKey, number: u64) -> Vec<u8> {
-    member_key(ConsumerKey { stream: Incarnation::new(1).expect("it is not zero"), ..group }, number)
+    member_key(ConsumerKey { stream: StreamId::new(1).expect("it is not zero"), ..group }, number)
 }
 
 /// Stream and consumer of a member's key.
 pub(super) fn group_of(key: &[u8]) -> Option<ConsumerKey> {
     let (stream, rest) = key.strip_prefix(&[MEMBER])?.split_first_chunk()?;
     let (number, _) = rest.split_first_chunk()?;
-    let stream = Incarnation::new(u64::from_be_bytes(*stream))?;
+    let stream = StreamId::new(u64::from_be_bytes(*stream))?;
     Some(ConsumerKey { stream, number: u32::from_be_bytes(*number) })
 }
 
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn keys() {
-        let group = ConsumerKey { stream: Incarnation::new(7).unwrap(), number: 9 };
+        let group = ConsumerKey { stream: StreamId::new(7).unwrap(), number: 9 };
         assert_eq!(group_of(&member_key(group, 3)), Some(group));
         assert_eq!(group_of(&client_key("abcdefghijklmnop")), None);
         assert_eq!(group_of(b"M"), None);

@@ -11,7 +11,7 @@ use super::service::{Clustered, Streaming};
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::shared::{Namesake, Places, SharedLog, pass_over_namesakes, set_strays_aside};
 
 /// The store is not one for a server with these options.
@@ -124,7 +124,7 @@ pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
     pass_over_namesakes("STREAM", logs, channels);
 }
 
-fn warn_of_twin(log: usize, of: Incarnation) {
+fn warn_of_twin(log: usize, of: StreamId) {
     tracing::warn!("STREAM: log {log}: stream {} is kept and not served: it has a twin", of.get());
 }
 

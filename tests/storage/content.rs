@@ -8,7 +8,7 @@ use leat::base::clock::Clock;
 use leat::io::disk::engine::Engine;
 use leat::storage::consumer::Event;
 use leat::storage::log::segments::Sizes;
-use leat::storage::log::{Durable, Incarnation, Message};
+use leat::storage::log::{Durable, Message, StreamId};
 use leat::storage::store::{ConsumerKey, Got, Notice, Options, Outlet, Report};
 use leat::storage::stream::{self, Inbound, RefusalReason, State};
 
@@ -59,7 +59,7 @@ pub(crate) fn open_with(path: &Path, options: Options) -> (Engine, Report) {
 }
 
 /// The streams by their names; those that are not there are created.
-pub(crate) fn streams(engine: &mut Engine) -> [Incarnation; 2] {
+pub(crate) fn streams(engine: &mut Engine) -> [StreamId; 2] {
     let limits = [None, Some(LIMIT)];
     [0_u8, 1].map(|name| {
         let found = engine.store().streams().find(|of| engine.store().stream_meta(*of) == Some(&[name]));
@@ -89,7 +89,7 @@ pub(crate) fn message(name: usize, seq: u64) -> (String, Vec<u8>) {
 
 pub(crate) fn publish(
     engine: &mut Engine,
-    of: Incarnation,
+    of: StreamId,
     name: usize,
 ) -> Result<(u64, leat::storage::log::Pending), RefusalReason> {
     let seq = engine.store().draft(of).ok_or(RefusalReason::NotFound)?.last_seq() + 1;
@@ -119,17 +119,12 @@ pub(crate) fn ask<T>(
     }
 }
 
-pub(crate) fn state(engine: &mut Engine, protocol: &mut Protocol, of: Incarnation) -> State {
+pub(crate) fn state(engine: &mut Engine, protocol: &mut Protocol, of: StreamId) -> State {
     ask(engine, protocol, |engine| engine.store_mut().state(of).expect("the stream is there"))
 }
 
 /// A message as it is stored, or `None`: also if it is told that its place cannot be read.
-pub(crate) fn get(
-    engine: &mut Engine,
-    protocol: &mut Protocol,
-    of: Incarnation,
-    seq: u64,
-) -> Option<(String, Vec<u8>)> {
+pub(crate) fn get(engine: &mut Engine, protocol: &mut Protocol, of: StreamId, seq: u64) -> Option<(String, Vec<u8>)> {
     ask(engine, protocol, |engine| {
         let mut found = None;
         let got = engine.store_mut().get(of, seq, |message| {

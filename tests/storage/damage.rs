@@ -8,7 +8,7 @@ use leat::base::clock::Clock;
 use leat::io::disk::engine::{Engine, Failure};
 use leat::io::disk::store_directory::StoreDirectory;
 use leat::storage::log::recovery::Repair;
-use leat::storage::log::{Incarnation, Kind, Note};
+use leat::storage::log::{Kind, Note, StreamId};
 
 use super::content::{Protocol, ask, get, message, open, options, publish, state, streams};
 use crate::support::disk;
@@ -16,7 +16,7 @@ use crate::support::disk;
 /// What was in the store when it was whole: the numbers of the messages of each stream.
 struct Whole {
     dir: tempfile::TempDir,
-    streams: [Incarnation; 2],
+    streams: [StreamId; 2],
     messages: [Vec<u64>; 2],
     /// Subject and payload of all that was published, from number 1 on. Making them takes longer than reading them.
     published: [Vec<(String, Vec<u8>)>; 2],

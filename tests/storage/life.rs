@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use leat::base::clock::Clock;
 use leat::io::disk::engine::Engine;
-use leat::storage::log::{Durable, Incarnation, Waiting};
+use leat::storage::log::{Durable, StreamId, Waiting};
 use leat::storage::store::{Notice, Options};
 use leat::storage::stream::{Purge, Purged, RefusalReason};
 
@@ -26,7 +26,7 @@ enum Told {
 pub(crate) struct Life {
     pub(crate) engine: Engine,
     pub(crate) protocol: Protocol,
-    pub(crate) streams: [Incarnation; 2],
+    pub(crate) streams: [StreamId; 2],
     pub(crate) journal: Journal,
     waiting: Waiting<Told>,
     dir: PathBuf,

@@ -16,7 +16,7 @@ use leat::server::{Server, store_options};
 use leat::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
 use leat::shard::snapshot::{Fault, Opaque, ServiceSnapshot};
 use leat::storage::consumer::{self, Delivery, Target};
-use leat::storage::log::{Durable, Incarnation, LogId, Message, Outcome, Request, RequestId, Waiting};
+use leat::storage::log::{Durable, LogId, Message, Outcome, Request, RequestId, StreamId, Waiting};
 use leat::storage::store::{ConsumerKey, Notice, Outlet, Store};
 use leat::storage::stream::{self, Inbound};
 use serde_json::json;
@@ -51,7 +51,7 @@ impl Outlet for Protocol {
 struct Keeper {
     log: LogId,
     store: Store,
-    stream: Incarnation,
+    stream: StreamId,
     protocol: Protocol,
     waiting: Waiting<(Vec<u8>, u64)>,
     requests: Vec<Request>,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use leat::base::clock::{Clock, Tick};
 use leat::storage::consumer::{self, Delivery, MemberId, Origin, Target};
 use leat::storage::log::segments::Sizes;
-use leat::storage::log::{Durable, Incarnation, LogId, Message, Outcome, Request, Slot, StoreId, Time};
+use leat::storage::log::{Durable, LogId, Message, Outcome, Request, Slot, StoreId, StreamId, Time};
 use leat::storage::store::{ConsumerKey, Next, Notice, Options, Outlet, Store};
 use leat::storage::stream::{self, Inbound};
 use tempfile::TempDir;
@@ -92,22 +92,22 @@ impl Writer {
         Self { path: log_path(directory, log), store, protocol: Protocol::default(), now: BEGIN }
     }
 
-    pub(crate) fn stream(&mut self, meta: &str, config: stream::Config) -> Incarnation {
+    pub(crate) fn stream(&mut self, meta: &str, config: stream::Config) -> StreamId {
         self.store.create_stream(&Clock::at(self.now), config, meta.as_bytes()).0
     }
 
-    pub(crate) fn publish(&mut self, of: Incarnation, subject: &str, payload: &[u8]) -> u64 {
+    pub(crate) fn publish(&mut self, of: StreamId, subject: &str, payload: &[u8]) -> u64 {
         let message = Inbound { subject: subject.as_bytes(), payload, ..Inbound::default() };
         self.publish_message(of, &message)
     }
 
-    pub(crate) fn publish_message(&mut self, of: Incarnation, message: &Inbound<'_>) -> u64 {
+    pub(crate) fn publish_message(&mut self, of: StreamId, message: &Inbound<'_>) -> u64 {
         self.now += 1_000;
         self.store.publish(&Clock::at(self.now), of, message).expect("a publish should be accepted").seq
     }
 
     /// A consumer that has been delivered everything and has acknowledged the first `acks`.
-    pub(crate) fn consume(&mut self, of: Incarnation, meta: &str, acks: u64) -> (ConsumerKey, MemberId) {
+    pub(crate) fn consume(&mut self, of: StreamId, meta: &str, acks: u64) -> (ConsumerKey, MemberId) {
         let created = self.store.create_consumer(
             &Clock::at(self.now),
             of,

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::describe::{self, Bytes};
 use super::directory::{StoreDirectory, Unusable};
 use super::reading::{Reading, open};
-use crate::storage::log::{Incarnation, LogId, Message};
+use crate::storage::log::{LogId, Message, StreamId};
 use crate::storage::stream::{Lookup, NEVER};
 
 /// Which messages of which stream.
@@ -35,7 +35,7 @@ pub(crate) struct Dumped {
 /// A stream that was found.
 pub(crate) struct Found<'a> {
     reading: Reading<'a>,
-    stream: Incarnation,
+    stream: StreamId,
 }
 
 /// Finds a stream by its number or its name. A number goes before a name of the same digits.
@@ -47,7 +47,7 @@ pub(crate) fn find<'a>(
     wanted: &Wanted,
     on_read: &'a dyn Fn(u64),
 ) -> Result<Found<'a>, Unusable> {
-    let number = wanted.stream.parse().ok().and_then(Incarnation::new);
+    let number = wanted.stream.parse().ok().and_then(StreamId::new);
     let (mut numbered, mut named) = (Vec::new(), Vec::new());
     for log in directory.logs().iter().filter(|log| wanted.log.is_none_or(|of| of == log.0)) {
         let reading = open(directory, *log, on_read)?;
@@ -67,7 +67,7 @@ pub(crate) fn find<'a>(
         [(log, stream, _)] => Ok(Found { reading: open(directory, *log, on_read)?, stream: *stream }),
         [] => Err(Unusable::Stream(format!("there is no stream {:?} (see leat store inspect)", wanted.stream))),
         _ => {
-            let place = |(log, of, name): &(LogId, Incarnation, String)| match *name == wanted.stream {
+            let place = |(log, of, name): &(LogId, StreamId, String)| match *name == wanted.stream {
                 true => format!("{} in log {}", of.get(), log.0),
                 false => format!("{} in log {} ({name})", of.get(), log.0),
             };

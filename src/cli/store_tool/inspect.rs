@@ -9,7 +9,7 @@ use crate::io::disk::layout::{directory_of, file_of};
 use crate::storage::consumer;
 use crate::storage::log::recovery::survey::{FoundCheckpoint, FoundSegment, Survey, survey};
 use crate::storage::log::recovery::{Files, Repair};
-use crate::storage::log::{Depth, Incarnation, Kind, LogId, SegmentNo, Slot, Step, Time};
+use crate::storage::log::{Depth, Kind, LogId, SegmentNo, Slot, Step, StreamId, Time};
 use crate::storage::store::{ConsumerKey, Store};
 use crate::storage::stream;
 
@@ -337,7 +337,7 @@ fn foreign(slot: Slot, repairs: &[Repair]) -> String {
     told.map_or_else(|| format!("{}: a copy of another segment", file_of(slot)), ToString::to_string)
 }
 
-fn facts_of_stream(reading: &mut Reading<'_>, of: Incarnation) -> Option<StreamFacts> {
+fn facts_of_stream(reading: &mut Reading<'_>, of: StreamId) -> Option<StreamFacts> {
     let state = reading.state(of);
     let store = reading.store();
     let (stream, meta) = (store.stream(of)?, store.stream_meta(of)?);
@@ -377,7 +377,7 @@ fn facts_of_consumer(store: &Store, key: ConsumerKey) -> Option<ConsumerFacts> {
     })
 }
 
-fn facts_of_set(store: &Store, of: Incarnation) -> SetFacts {
+fn facts_of_set(store: &Store, of: StreamId) -> SetFacts {
     let (mut values, mut bytes) = (0, 0);
     for (key, value) in store.values(of) {
         values += 1;

@@ -7,7 +7,7 @@ use crate::base::clock::{Clock, Time};
 use crate::storage::consumer;
 use crate::storage::log::recovery::Refusal;
 use crate::storage::log::recovery::survey::survey;
-use crate::storage::log::{Depth, Durable, Incarnation, LogId, Message, Outcome, Request, Step, StoreId};
+use crate::storage::log::{Depth, Durable, LogId, Message, Outcome, Request, Step, StoreId, StreamId};
 use crate::storage::store::{Access, ConsumerKey, Got, Notice, Options, Outlet, Report, Store};
 use crate::storage::stream::State;
 
@@ -79,7 +79,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Exact numbers of a stream; `None` if what they are counted from cannot be read.
-    pub(crate) fn state(&mut self, of: Incarnation) -> Option<State> {
+    pub(crate) fn state(&mut self, of: StreamId) -> Option<State> {
         loop {
             if let Some(state) = self.store.state(of).ok()? {
                 return Some(state);
@@ -92,7 +92,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Hands a message to `take`. Returns whether it is there and can be read.
-    pub(crate) fn message(&mut self, of: Incarnation, seq: u64, mut take: impl FnMut(&Message<'_>)) -> bool {
+    pub(crate) fn message(&mut self, of: StreamId, seq: u64, mut take: impl FnMut(&Message<'_>)) -> bool {
         loop {
             match self.store.get(of, seq, &mut take) {
                 Ok(Got::Message) => return true,

@@ -19,8 +19,7 @@ use crate::storage::log::checkpoint::parse_chunk;
 use crate::storage::log::recovery::survey::{FoundSegment, HiddenEnd, Survey, survey};
 use crate::storage::log::recovery::{Fileless, Files, Repair};
 use crate::storage::log::{
-    Batch, Depth, Flaw, Incarnation, Kind, LogId, Next, PlacedRun, Position, Run, Seal, Slot, Step, Transaction,
-    records,
+    Batch, Depth, Flaw, Kind, LogId, Next, PlacedRun, Position, Run, Seal, Slot, Step, StreamId, Transaction, records,
 };
 use crate::storage::store::Store;
 use crate::storage::stream::Lookup;
@@ -59,7 +58,7 @@ pub struct LogVerdict {
     /// What is wrong, in the order of the log.
     pub problems: Vec<Problem>,
     /// Names of streams.
-    names: BTreeMap<Incarnation, String>,
+    names: BTreeMap<StreamId, String>,
 }
 
 impl LogVerdict {
@@ -69,7 +68,7 @@ impl LogVerdict {
         Described { problem, verdict: self }.to_string()
     }
 
-    fn stream(&self, of: Incarnation) -> String {
+    fn stream(&self, of: StreamId) -> String {
         match self.names.get(&of) {
             Some(name) => format!("stream {} ({})", of.get(), name.escape_debug()),
             None => format!("stream {}", of.get()),
@@ -109,7 +108,7 @@ pub enum Problem {
         /// The batch.
         position: Position,
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The first number of the run.
         first_seq: u64,
         /// The last number before it.
@@ -118,14 +117,14 @@ pub enum Problem {
     /// Between messages of a stream batches have been lost; these numbers were perhaps in them.
     Gap {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// First and last number.
         seqs: (u64, u64),
     },
     /// Messages that live are not where the log has them, or cannot be read there.
     Unreadable {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// Their numbers.
         seqs: Vec<RangeInclusive<u64>>,
     },
@@ -292,13 +291,13 @@ struct Audit {
     messages: u64,
     problems: Vec<Problem>,
     /// Messages whose valid records are sound.
-    seen: HashMap<Incarnation, RoaringTreemap>,
+    seen: HashMap<StreamId, RoaringTreemap>,
     /// The last number of each stream where it was first written.
-    last: HashMap<Incarnation, u64>,
+    last: HashMap<StreamId, u64>,
     /// The same before batches that were lost.
-    before_loss: HashMap<Incarnation, u64>,
+    before_loss: HashMap<StreamId, u64>,
     /// Streams in which another leader may have given numbers again.
-    replicas: HashSet<Incarnation>,
+    replicas: HashSet<StreamId>,
     open: HashMap<Transaction, Open>,
 }
 

@@ -21,7 +21,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard::service::Roster;
-use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::store::Store;
 
 /// The key of the [`Record`], in a set of log 0.
@@ -75,7 +75,7 @@ pub(super) struct Entry {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Founding {
-    set: Option<Incarnation>,
+    set: Option<StreamId>,
     record: Record,
     /// Of the record: the standing is not told before.
     unflushed: Pending,

@@ -21,7 +21,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{Catalog, Command, Executive};
 use crate::jetstream::home::{Requester, post};
 use crate::shard::service::Outbox;
-use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::replication::GroupId;
 use crate::storage::store::Store;
 
@@ -46,7 +46,7 @@ pub(super) struct Leader {
 /// The directory as it will be when all is committed, and what waits for that.
 #[derive(Debug)]
 pub(super) struct Draft {
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     pub(super) directory: Directory,
     /// Of the last change.
     last: Pending,
@@ -80,7 +80,7 @@ impl Waiting {
 
 impl Leader {
     /// After an election, from all that is committed.
-    pub(super) fn new(of: Incarnation, cluster: u32, committed: &Directory) -> Self {
+    pub(super) fn new(of: StreamId, cluster: u32, committed: &Directory) -> Self {
         let assignments = committed.records().filter_map(|(_, record)| record.assignment());
         let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();

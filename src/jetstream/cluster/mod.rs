@@ -127,7 +127,7 @@ use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{Places, SharedLog};
@@ -322,7 +322,7 @@ pub(super) struct Cluster {
     /// Meta leaders that know what this server wants of them.
     briefed: Vec<ServerId>,
     /// Of the meta group.
-    replica: Option<Incarnation>,
+    replica: Option<StreamId>,
     /// Of that, at the last turn.
     seat: Seat,
     /// The version that the shard has been told with its id.
@@ -533,7 +533,7 @@ impl Cluster {
     }
 
     /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
-    fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: Incarnation, cluster: u32) {
+    fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: StreamId, cluster: u32) {
         tracing::error!(
             "JetStream cluster metadata of this server is set aside: the cluster has gone on with another history"
         );
@@ -940,7 +940,7 @@ impl Cluster {
         }
     }
 
-    fn follow_value(&mut self, context: &mut MetaContext<'_>, of: Incarnation, key: Key) -> serde_json::Result<()> {
+    fn follow_value(&mut self, context: &mut MetaContext<'_>, of: StreamId, key: Key) -> serde_json::Result<()> {
         let value = context.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
         match key {
             Key::LastNumber => {

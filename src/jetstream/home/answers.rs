@@ -17,7 +17,7 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::reply_address;
 use crate::shard::service::{Letter, Outbox, Purpose};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{Store, WaitingAnswers};
 
 /// What a home has to say.
@@ -28,7 +28,7 @@ pub(super) struct Answers {
     /// Those that wait for the proof of a replica, not for that of the log.
     replicated: WaitingAnswers<Head>,
     /// The replicas that are served, by account and name.
-    replicas: HashMap<(AccountNo, Box<str>), Incarnation, RandomState>,
+    replicas: HashMap<(AccountNo, Box<str>), StreamId, RandomState>,
     /// By account and name of the stream, until they are committed.
     changes: HashMap<(AccountNo, Box<str>), Changes, RandomState>,
     /// The earliest flush that deliveries wait for. They leave in the turn after it, and answers behind them.
@@ -47,7 +47,7 @@ struct Head {
 #[derive(Clone, Copy, Debug)]
 struct Changes {
     /// The last stream that had the name.
-    of: Incarnation,
+    of: StreamId,
     stream: Pending,
     /// Never before `stream`.
     consumers: Pending,
@@ -55,7 +55,7 @@ struct Changes {
 
 impl Answers {
     /// A replica is served under this name. What earlier streams of the name wait for means nothing to its proof.
-    pub(super) fn open_replica(&mut self, account: AccountNo, name: &str, of: Incarnation) {
+    pub(super) fn open_replica(&mut self, account: AccountNo, name: &str, of: StreamId) {
         self.changes.remove(&(account, name.into()));
         self.replicas.insert((account, name.into()), of);
     }
@@ -69,7 +69,7 @@ impl Answers {
     }
 
     /// The cluster has deleted the stream of a replica, so the outcome of all that waits is known.
-    pub(super) fn refuse_deleted(&mut self, out: &mut Outbox, name: &str, of: Incarnation) {
+    pub(super) fn refuse_deleted(&mut self, out: &mut Outbox, name: &str, of: StreamId) {
         self.replicated.withdraw(of, |head, text| {
             let (to, body) = text.split_at(head.subject_bytes as usize);
             let answer = &body[head.header_bytes as usize..];
@@ -87,13 +87,7 @@ impl Answers {
     }
 
     /// A stream was created, updated or deleted. Returns what has to be committed before that is told.
-    pub(super) fn stream_changed(
-        &mut self,
-        account: AccountNo,
-        name: &str,
-        of: Incarnation,
-        pending: Pending,
-    ) -> Pending {
+    pub(super) fn stream_changed(&mut self, account: AccountNo, name: &str, of: StreamId, pending: Pending) -> Pending {
         let changes = self.change(account, name, of, pending);
         changes.stream = changes.stream.max(pending);
         changes.stream
@@ -104,13 +98,13 @@ impl Answers {
         &mut self,
         account: AccountNo,
         stream: &str,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
     ) -> Pending {
         self.change(account, stream, of, pending).consumers
     }
 
-    fn change(&mut self, account: AccountNo, name: &str, of: Incarnation, pending: Pending) -> &mut Changes {
+    fn change(&mut self, account: AccountNo, name: &str, of: StreamId, pending: Pending) -> &mut Changes {
         let none = Changes { of, stream: Pending::NONE, consumers: Pending::NONE };
         let changes = self.changes.entry((account, name.into())).or_insert(none);
         (changes.of, changes.consumers) = (of, changes.consumers.max(pending));
@@ -135,7 +129,7 @@ impl Answers {
     pub(super) fn answer(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         requester: &Requester,
         body: &impl serde::Serialize,
@@ -147,7 +141,7 @@ impl Answers {
     pub(super) fn answer_with(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         requester: &Requester,
         headers: &[u8],
@@ -177,7 +171,7 @@ impl Answers {
     pub(super) fn refuse_after(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         requester: &Requester,
         error: &ApiError,
@@ -188,13 +182,7 @@ impl Answers {
     }
 
     /// Publishes an advisory when `pending` is committed.
-    pub(super) fn announce(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        pending: Pending,
-        advisory: &Advisory,
-    ) {
+    pub(super) fn announce(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending, advisory: &Advisory) {
         self.push_message(context, of, pending, &advisory.letter(), b"", &advisory.payload);
     }
 
@@ -203,7 +191,7 @@ impl Answers {
     pub(super) fn push(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         account: AccountNo,
         reply: &[u8],
@@ -219,7 +207,7 @@ impl Answers {
     pub(super) fn push_message(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         letter: &Letter<'_>,
         headers: &[u8],

@@ -18,7 +18,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
 use crate::jetstream::cluster::{self, Assignment, Fence, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Birth;
 use crate::storage::store::Set;
 
@@ -118,7 +118,7 @@ impl Home {
 
     /// Tells the cluster that a stream is led here, unless it cannot answer yet. In a handover the news would pass for
     /// that of the successor.
-    pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: StreamId) {
         let is_opening = self.leader.tenures.opening_in(of).is_some() || self.forwarding.is_taking_over(of);
         if !self.streams[&of].is_restoring_consumers() && !is_opening && !context.groups.has_handover(of) {
             cluster::leads(context.out, self.assigned[&of].number, true);
@@ -126,7 +126,7 @@ impl Home {
     }
 
     /// Gives its number to a stream that this server had before it joined the cluster.
-    fn adopt_own(&mut self, context: &mut Context<'_>, assignment: &Assignment) -> Option<(Incarnation, Pending)> {
+    fn adopt_own(&mut self, context: &mut Context<'_>, assignment: &Assignment) -> Option<(StreamId, Pending)> {
         if assignment.origin != Origin::Adopted {
             return None;
         }
@@ -154,7 +154,7 @@ impl Home {
         context: &mut Context<'_>,
         assignment: &Assignment,
         birth: Birth,
-    ) -> (Incarnation, Pending) {
+    ) -> (StreamId, Pending) {
         let Assignment { ref account, ref config, created, number, ref servers, origin, .. } = *assignment;
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
         let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && assignment.has_group();
@@ -180,7 +180,7 @@ impl Home {
     }
 
     /// Makes the entry of a stream that this server is to answer for.
-    pub(super) fn open_assigned(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn open_assigned(&mut self, context: &mut Context<'_>, of: StreamId) {
         let known = context.store.stream_meta(of).and_then(KnownStream::decode);
         let known = known.expect("a stream is assigned with its record");
         let mut entry = StreamEntry::found(known, context.server.options.domain.as_deref());
@@ -193,7 +193,7 @@ impl Home {
     }
 
     /// Serves a stream that is led here, as its latest assignment has it.
-    pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         let Assigned { number, ref assignment, .. } = self.assigned[&of];
         match assignment.as_ref().map(|assignment| assignment.origin) {
@@ -221,7 +221,7 @@ impl Home {
     }
 
     /// Tells the cluster that a restore is complete, when `pending` has committed that and the consumers would outlast it.
-    pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: Incarnation, pending: Pending) {
+    pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending) {
         let entry = self.streams.get(&of).filter(|entry| entry.intake.restorer.is_some());
         let is_written = entry.is_some_and(|entry| entry.has_written_definitions());
         match entry.and_then(|entry| entry.number) {
@@ -232,7 +232,7 @@ impl Home {
     }
 
     /// Serves a stream of the cluster, and announces it if no leader has done that.
-    pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
+    pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         let is_first = entry.fence == Fence::default();
         (entry.fence, entry.widenings) = (context.server.fences.raise(context.out), Widenings::default());
@@ -252,20 +252,20 @@ impl Home {
     }
 
     /// Updates a stream that is served to the latest revision of its assignment.
-    pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: StreamId) {
         if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
         }
     }
 
-    fn newer_config(&self, of: Incarnation) -> Option<(&StreamConfig, u64)> {
+    fn newer_config(&self, of: StreamId) -> Option<(&StreamConfig, u64)> {
         let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
         let is_newer = entry.account.is_some() && Some(assignment.revision) > entry.revision;
         is_newer.then_some((&assignment.config, assignment.revision))
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
-    fn answer_assigned(&mut self, context: &mut Context<'_>, requester: Requester, of: Incarnation, number: u64) {
+    fn answer_assigned(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, number: u64) {
         let entry = &self.streams[&of];
         let is_unclaimed = entry.is_restoring && !self.leader.restores.has(of) && context.draft(of).messages() == 0;
         let error = match &*requester.answer_type {
@@ -283,7 +283,7 @@ impl Home {
     }
 
     /// Has a stream deleted whose restore has not begun, or has ended with an earlier leader.
-    pub(super) fn abandon_if_unclaimed(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn abandon_if_unclaimed(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = self.streams.get(&of).filter(|entry| entry.is_restoring);
         let Some(number) = entry.and_then(|entry| entry.number) else { return };
         if !self.leader.restores.has(of) {
@@ -337,7 +337,7 @@ impl Home {
         pending
     }
 
-    pub(super) fn unassign(&mut self, context: &Context<'_>, of: Incarnation) -> u64 {
+    pub(super) fn unassign(&mut self, context: &Context<'_>, of: StreamId) -> u64 {
         let mut assigned = self.assigned.remove(&of).expect("a number stands for a stream");
         self.numbers.remove(&assigned.number);
         assigned.held.release(context.server);
@@ -346,7 +346,7 @@ impl Home {
 }
 
 /// Stores the record of a stream whose configuration stays. Returns what commits that.
-pub(super) fn save_record(context: &mut Context<'_>, of: Incarnation, entry: &StreamEntry) -> Pending {
+pub(super) fn save_record(context: &mut Context<'_>, of: StreamId, entry: &StreamEntry) -> Pending {
     let config = context.draft(of).config().clone();
     context.store.force(context.now, Operation::UpdateStream { of, config, meta: &entry.record().encode() }).after
 }

@@ -19,7 +19,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::shard::memory::Budget;
 use crate::shard::service::Source;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 
 /// So many may wait on a stream, with so many bytes.
 const WAITING_MAX: usize = 100_000;
@@ -153,7 +153,7 @@ impl Backlog {
 pub(super) struct BacklogBudget {
     spent: u64,
     /// The streams on which it was spent.
-    spenders: BTreeSet<Incarnation>,
+    spenders: BTreeSet<StreamId>,
     /// A request was taken from a backlog, at the end of a turn. What follows from it needs another.
     has_served: bool,
     /// The server is closing its clients: publishes wait for no budget, and requests that wait are refused.
@@ -162,7 +162,7 @@ pub(super) struct BacklogBudget {
 
 impl BacklogBudget {
     #[inline]
-    pub(super) fn charge(&mut self, of: Incarnation, meter: WorkMeter) {
+    pub(super) fn charge(&mut self, of: StreamId, meter: WorkMeter) {
         self.spent += meter.spent();
         if meter.spent() > TRIFLE {
             self.spenders.insert(of);
@@ -180,11 +180,11 @@ impl BacklogBudget {
 
     /// Whether a publish has to wait for the next turn. Most cost nothing.
     #[inline]
-    pub(super) fn defers(&self, of: Incarnation, publish: &Publish<'_>) -> bool {
+    pub(super) fn defers(&self, of: StreamId, publish: &Publish<'_>) -> bool {
         self.is_spent() && (self.spenders.contains(&of) || publish.may_scan())
     }
 
-    fn defers_again(&self, of: Incarnation, waiting: &Waiting) -> bool {
+    fn defers_again(&self, of: StreamId, waiting: &Waiting) -> bool {
         match waiting {
             Waiting::Publish(waiting) | Waiting::Copy(waiting) => self.defers(of, &waiting.publish()),
             Waiting::Request(_) | Waiting::Barrier(_) => self.is_spent(),
@@ -213,7 +213,7 @@ impl Home {
     }
 
     /// Lets the requests about consumers go first, since an update waits for them. Returns how many they are.
-    pub(super) fn put_consumers_first(&mut self, of: Incarnation) -> usize {
+    pub(super) fn put_consumers_first(&mut self, of: StreamId) -> usize {
         let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
         let is_urgent = |it: &Waiting| {
             matches!(it, Waiting::Barrier(_) | Waiting::Request(WaitingRequest { is_about_consumer: true, .. }))
@@ -223,13 +223,13 @@ impl Home {
     }
 
     /// Right behind those. It needs no room, since a stream gets one at a time.
-    pub(super) fn insert_barrier(&mut self, context: &Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
+    pub(super) fn insert_barrier(&mut self, context: &Context<'_>, of: StreamId, barrier: UpdateBarrier) {
         let index = self.put_consumers_first(of);
         self.insert_waiting(context, of, index, Waiting::Barrier(Box::new(barrier)));
     }
 
     /// Adds to the backlog of a stream, or refuses for want of room.
-    pub(super) fn keep_waiting(&mut self, context: &mut Context<'_>, of: Incarnation, source: Source, new: Waiting) {
+    pub(super) fn keep_waiting(&mut self, context: &mut Context<'_>, of: StreamId, source: Source, new: Waiting) {
         let entry = &self.streams[&of];
         if entry.intake.backlog.is_long() && !matches!(new, Waiting::Copy(_)) {
             if entry.is_replica {
@@ -247,7 +247,7 @@ impl Home {
     }
 
     /// Refuses what finds no room. A sender that has named no reply subject hears nothing, so the operator is told.
-    fn overflow(&mut self, context: &mut Context<'_>, of: Incarnation, waiting: &Waiting) {
+    fn overflow(&mut self, context: &mut Context<'_>, of: StreamId, waiting: &Waiting) {
         if matches!(waiting, Waiting::Copy(_)) {
             return;
         }
@@ -265,7 +265,7 @@ impl Home {
     }
 
     /// For requests that have waited elsewhere, and so are older than the backlog.
-    pub(super) fn put_first(&mut self, context: &mut Context<'_>, of: Incarnation, requests: Vec<WaitingRequest>) {
+    pub(super) fn put_first(&mut self, context: &mut Context<'_>, of: StreamId, requests: Vec<WaitingRequest>) {
         if self.streams.contains_key(&of) {
             return requests.into_iter().rev().for_each(|it| self.insert_waiting(context, of, 0, Waiting::Request(it)));
         }
@@ -273,7 +273,7 @@ impl Home {
         requests.iter().for_each(|request| request.refuse(context, &error));
     }
 
-    fn insert_waiting(&mut self, context: &Context<'_>, of: Incarnation, index: usize, waiting: Waiting) {
+    fn insert_waiting(&mut self, context: &Context<'_>, of: StreamId, index: usize, waiting: Waiting) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.intake.backlog.usage = entry.intake.backlog.usage.take().or_else(|| Some(entry.usage(context)));
         let backlog = &mut entry.intake.backlog;
@@ -301,14 +301,14 @@ impl Home {
             }
         }
         if let Some(spender) = spender.filter(|_| !unreached.is_empty()) {
-            let account = |of: &Incarnation| self.streams.get(of).and_then(|entry| entry.account);
+            let account = |of: &StreamId| self.streams.get(of).and_then(|entry| entry.account);
             self.leader.undecided.splice(..0, unreached);
             self.leader.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
         }
     }
 
     /// Goes on with the backlog of one stream, unless that has been deleted.
-    fn decide(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn decide(&mut self, context: &mut Context<'_>, of: StreamId) {
         let meter = WorkMeter::start();
         let has_found = context.store.advance_searches(of);
         self.leader.backlog_budget.charge(of, meter);
@@ -341,18 +341,18 @@ impl Home {
         }
     }
 
-    fn take_backlog(&mut self, of: Incarnation) -> Vec<Waiting> {
+    fn take_backlog(&mut self, of: StreamId) -> Vec<Waiting> {
         self.leader.undecided.retain(|other| *other != of);
         std::iter::from_fn(|| self.streams.get_mut(&of)?.intake.backlog.pop()).collect()
     }
 
     /// Refuses what waits on a stream which is being deleted.
-    pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.take_backlog(of).iter().for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
     }
 
     /// Empties the backlog of a stream that gets another leader. In a handover that goes on with it, in the same order.
-    pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: StreamId) {
         let made = if self.forwarding.is_forwarding(of) { self.take_unanswered_creations(of) } else { Vec::new() };
         let creations = made.into_iter().chain(self.take_creations(of)).map(Waiting::Request);
         for waiting in creations.chain(self.take_backlog(of)).rev() {
@@ -370,7 +370,7 @@ impl Home {
         }
     }
 
-    fn refuse_waiting(&mut self, context: &mut Context<'_>, of: Incarnation, waiting: &Waiting, error: &ApiError) {
+    fn refuse_waiting(&mut self, context: &mut Context<'_>, of: StreamId, waiting: &Waiting, error: &ApiError) {
         match waiting {
             Waiting::Publish(publish) => self.refuse_publish(context, of, &publish.publish(), Pending::NONE, error),
             Waiting::Copy(_) => {}

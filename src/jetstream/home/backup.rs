@@ -27,7 +27,7 @@ use crate::jetstream::api::requests::{self, SnapshotRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Subscription, Surroundings};
 use crate::storage::consumer::progress::Progress;
-use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::log::{Message, Pending, StreamId};
 use crate::storage::store::{Barrier, Got, Hold};
 
 /// Begins the subjects of acknowledgements.
@@ -57,7 +57,7 @@ pub(super) struct Backups {
 #[derive(Debug)]
 struct Backup {
     account: AccountNo,
-    of: Incarnation,
+    of: StreamId,
     /// The tag of its subscription.
     tag: u64,
     stream: String,
@@ -174,7 +174,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         mut options: Box<BackupOptions>,
     ) {
         let Some(entry) = self.streams.get(&of) else {
@@ -257,7 +257,7 @@ impl Backups {
     }
 
     /// Ends those of a stream with a status.
-    pub(super) fn end_all(&mut self, context: &mut Context<'_>, of: Incarnation, line: &str) {
+    pub(super) fn end_all(&mut self, context: &mut Context<'_>, of: StreamId, line: &str) {
         let numbers = self.by_number.iter().filter(|(_, backup)| backup.of == of).map(|(number, _)| *number);
         numbers.collect::<Vec<_>>().into_iter().for_each(|number| self.end(context, number, line));
     }

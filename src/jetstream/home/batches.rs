@@ -15,7 +15,7 @@ use super::{Context, Home, Requester, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::requests::GetRequest;
-use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::log::{Message, Pending, StreamId};
 use crate::storage::store::{Barrier, Got, Hold, ReadError, Search};
 use crate::storage::stream::{Lookup, Scanned};
 
@@ -29,7 +29,7 @@ const SLICE: usize = 1024;
 pub(super) struct Batch {
     pub(super) client: u64,
     requester: Requester,
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     sought: Sought,
     /// Payloads come alone.
     without_headers: bool,
@@ -116,7 +116,7 @@ impl Home {
 
 impl Batch {
     /// What a request asks for; `None` if that is one message, or contradicts itself.
-    pub(super) fn of(client: u64, requester: &Requester, of: Incarnation, request: &GetRequest) -> Option<Self> {
+    pub(super) fn of(client: u64, requester: &Requester, of: StreamId, request: &GetRequest) -> Option<Self> {
         let GetRequest { seq, start_time, next_by_subj, last_by_subj, multi_last, up_to_seq, up_to_time, .. } = request;
         let is_single = multi_last.is_empty() && request.batch <= 0;
         let contradicts = *seq > 0 && !start_time.is_none()
@@ -348,7 +348,7 @@ impl Batch {
 impl Found {
     /// Drops the messages that have gone since they were found, and holds the others if they are at least `least`.
     /// Changes nothing once they are held.
-    fn hold(&mut self, store: &mut StoreView<'_>, of: Incarnation, least: usize) {
+    fn hold(&mut self, store: &mut StoreView<'_>, of: StreamId, least: usize) {
         if self.held.is_some() {
             return;
         }

@@ -9,12 +9,12 @@ use crate::jetstream::catalog::{CATALOG, ChannelNews};
 use crate::jetstream::channels::config_of;
 use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::Source;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::shared::ChannelChange;
 use crate::storage::store::{ConsumerKey, Store};
 
 /// What clients of JetStream see of a channel; `None` if the stream is none.
-pub(in crate::jetstream) fn channel_config(store: &Store, of: Incarnation) -> Option<StreamConfig> {
+pub(in crate::jetstream) fn channel_config(store: &Store, of: StreamId) -> Option<StreamConfig> {
     let channel = crate::streaming::channel_of(store.stream_meta(of)?)?;
     Some(config_of(&channel, store.stream(of)?.config()))
 }
@@ -40,7 +40,7 @@ impl Home {
 
     /// Serves a channel as a stream, with this configuration.
     pub(super) fn adopt(&mut self, context: &mut Context<'_>, of: u64, created: i64, config: StreamConfig) {
-        let of = Incarnation::new(of).filter(|of| context.store.stream(*of).is_some());
+        let of = StreamId::new(of).filter(|of| context.store.stream(*of).is_some());
         let Some(of) = of.filter(|of| !self.streams.contains_key(of)) else { return };
         let domain = context.server.options.domain.as_deref();
         let mut entry = StreamEntry::new(None, Arc::from(DEFAULT_ACCOUNT), config, created, domain);
@@ -50,7 +50,7 @@ impl Home {
     }
 
     /// A channel has been deleted, and its stream with it.
-    fn forget_channel(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn forget_channel(&mut self, context: &mut Context<'_>, of: StreamId) {
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
         for number in numbers.collect::<Vec<_>>() {
             self.forget_consumer(context, ConsumerKey { stream: of, number });

@@ -24,7 +24,7 @@ use crate::jetstream::cluster::definitions::{Action, PAGE_BYTES, Reply, Request}
 use crate::jetstream::records::KnownConsumer;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::consumer::Origin;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::ConsumerKey;
 
 /// Writes are counted, in decimal digits. This is the key of the count among the values of a replica, which has none until its
@@ -114,7 +114,7 @@ pub(super) enum Answer {
 /// One that may have to wait for the meta group.
 #[derive(Debug)]
 pub(super) struct HeldAnswer {
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     name: Box<str>,
     requester: Requester,
     pending: Pending,
@@ -169,7 +169,7 @@ impl StreamEntry {
 
 impl Home {
     /// Begins to read the definitions of a stream of the cluster, if it is in memory.
-    pub(super) fn read_definitions(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn read_definitions(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(entry) = self.streams.get_mut(&of).filter(|it| it.config.storage == StorageType::Memory) else {
             return;
         };
@@ -258,7 +258,7 @@ impl Home {
     }
 
     /// Records the origin that a mirror has its first messages from. If that was another before, it numbers them anew.
-    pub(super) fn review_numbering(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn review_numbering(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.config.mirror.is_some()) else { return };
         let is_read = |it: &&mut Definitions| !matches!(it.phase, Phase::Restoring | Phase::Comparing);
         let Some(definitions) = entry.definitions.as_deref_mut().filter(is_read) else { return };
@@ -280,7 +280,7 @@ impl Home {
     }
 
     /// Ceases to serve a replica that has missed writes: all that had them have restarted.
-    fn take_serial(&mut self, context: &mut Context<'_>, of: Incarnation, ticket: u64, serial: u64) {
+    fn take_serial(&mut self, context: &mut Context<'_>, of: StreamId, ticket: u64, serial: u64) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket && it.serial < serial)
         else {
@@ -312,7 +312,7 @@ impl Home {
     }
 
     /// Goes on writing what has changed.
-    pub(super) fn write_definitions(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn write_definitions(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(definitions) = &mut entry.definitions else { return };
         if matches!(definitions.phase, Phase::Idle) && !definitions.unwritten.is_empty() {
@@ -336,7 +336,7 @@ impl Home {
     pub(super) fn answer_change(
         &mut self,
         context: &mut Context<'_>,
-        (of, name): (Incarnation, &str),
+        (of, name): (StreamId, &str),
         requester: Requester,
         pending: Pending,
         answer: Answer,
@@ -352,7 +352,7 @@ impl Home {
     pub(super) fn answer_read(
         &mut self,
         context: &mut Context<'_>,
-        (of, name): (Incarnation, &str),
+        (of, name): (StreamId, &str),
         requester: Requester,
     ) {
         let answer = self.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
@@ -396,7 +396,7 @@ impl Definitions {
         self.unwritten.contains(name) || self.writing.contains(name)
     }
 
-    fn record<'a>(&self, context: &'a Context<'_>, of: Incarnation, name: &str) -> Option<&'a [u8]> {
+    fn record<'a>(&self, context: &'a Context<'_>, of: StreamId, name: &str) -> Option<&'a [u8]> {
         context.store.consumer_meta(ConsumerKey { stream: of, number: *self.own.get(name)? })
     }
 
@@ -404,7 +404,7 @@ impl Definitions {
     fn take(
         &mut self,
         context: &mut Context<'_>,
-        (of, retention): (Incarnation, RetentionPolicy),
+        (of, retention): (StreamId, RetentionPolicy),
         name: String,
         record: &[u8],
     ) {
@@ -431,20 +431,20 @@ impl Definitions {
     }
 
     /// Of a stream that is not served.
-    fn delete(&mut self, context: &mut Context<'_>, of: Incarnation, name: &str) {
+    fn delete(&mut self, context: &mut Context<'_>, of: StreamId, name: &str) {
         if let Some(number) = self.own.remove(name) {
             context.store.force(context.now, Operation::DeleteConsumer(ConsumerKey { stream: of, number }));
         }
     }
 
-    fn note_serial(&self, context: &mut Context<'_>, of: Incarnation) {
+    fn note_serial(&self, context: &mut Context<'_>, of: StreamId) {
         if context.is_replica(of) {
             let (key, serial) = (SERIAL.as_bytes(), self.serial.to_string());
             context.store.force(context.now, Operation::Note { set: of, key, value: Some(serial.as_bytes()) });
         }
     }
 
-    fn next_write(&mut self, context: &Context<'_>, of: Incarnation) -> Action {
+    fn next_write(&mut self, context: &Context<'_>, of: StreamId) -> Action {
         let (mut changes, mut bytes) = (vec![(SERIAL.to_owned(), Some(self.serial.to_string()))], 0);
         while bytes < PAGE_BYTES
             && let Some(name) = self.unwritten.pop_first()
@@ -470,7 +470,7 @@ fn update(context: &mut Context<'_>, key: ConsumerKey, meta: &[u8]) -> Option<Ap
 }
 
 /// Creates a consumer from its record. It begins with the first message, unless its user has named a later one.
-fn restore(context: &mut Context<'_>, of: Incarnation, retention: RetentionPolicy, meta: &[u8]) -> Option<ConsumerKey> {
+fn restore(context: &mut Context<'_>, of: StreamId, retention: RetentionPolicy, meta: &[u8]) -> Option<ConsumerKey> {
     reach(Branch::ConsumerRestored);
     let config = KnownConsumer::decode(meta)?.config;
     // A work queue keeps its messages without one, and a copier that checks no identity would acknowledge what it passes over.

@@ -9,7 +9,7 @@ use super::assigned::save_record;
 use super::{Context, Home, Task, Timer};
 use crate::base::work::{self, WorkMeter};
 use crate::jetstream::api::headers::{PublishHeaders, Ttl};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Got, ReadError};
 
 /// After a read has failed, or while the update is not committed.
@@ -28,7 +28,7 @@ pub(super) struct TtlScan {
 
 impl Home {
     /// A stream is served, or has just begun to allow TTLs.
-    pub(super) fn begin_ttl_scan(&mut self, context: &Context<'_>, of: Incarnation) {
+    pub(super) fn begin_ttl_scan(&mut self, context: &Context<'_>, of: StreamId) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         if let Some(unread) = entry.earlier_ttls.clone() {
             entry.intake.ttl_scan = Some(Box::new(TtlScan { unread, found: None }));
@@ -36,13 +36,13 @@ impl Home {
         }
     }
 
-    pub(super) fn queue_ttl_scan(&mut self, of: Incarnation) {
+    pub(super) fn queue_ttl_scan(&mut self, of: StreamId) {
         let account = self.streams.get(&of).and_then(|entry| entry.account);
         self.leader.tasks.extend(account.map(|account| Task::ScanTtls(account, of)));
     }
 
     /// Takes a step.
-    pub(super) fn scan_ttls(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn scan_ttls(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(entry) = self.streams.get_mut(&of).filter(|it| it.account.is_some() && !it.has_yielded) else {
             return;
         };

@@ -17,7 +17,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::{self, Assignment, Inheritance, InheritedConsumer};
 use crate::jetstream::records::{ConsumerRecord, KnownConsumer, StreamRecord};
 use crate::storage::consumer::Origin;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Search;
 use crate::storage::stream::{self, Retention};
 
@@ -99,13 +99,13 @@ impl Home {
     }
 
     /// The one of that name, and its salt.
-    fn candidate(&self, account: &str, name: &str) -> Option<(Incarnation, u64)> {
+    fn candidate(&self, account: &str, name: &str) -> Option<(StreamId, u64)> {
         let mut candidates = self.streams.iter().filter(|(_, entry)| entry.is_candidate);
         let (of, entry) = candidates.find(|(_, entry)| *entry.account_name == *account && entry.config.name == name)?;
         Some((*of, entry.salt?))
     }
 
-    fn create_candidate(&mut self, context: &mut Context<'_>, assignment: &Assignment, salt: u64) -> Incarnation {
+    fn create_candidate(&mut self, context: &mut Context<'_>, assignment: &Assignment, salt: u64) -> StreamId {
         let Assignment { account, config, created, .. } = assignment;
         let record =
             StreamRecord { salt: Some(salt), is_candidate: true, ..StreamRecord::new(account, *created, config) };
@@ -116,7 +116,7 @@ impl Home {
     }
 
     /// Goes on with a preparation. Returns whether there is nothing more to do.
-    pub(super) fn prepare(&mut self, context: &mut Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn prepare(&mut self, context: &mut Context<'_>, of: StreamId) -> bool {
         let Some(Preparation { is_queue, waiting, ready, search }) = self.preparations.get_mut(&of) else {
             return true;
         };
@@ -139,7 +139,7 @@ impl Home {
     fn take_over(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         assignment: &Assignment,
         consumers: Vec<(InheritedConsumer, Origin)>,
     ) -> Pending {
@@ -198,7 +198,7 @@ fn start_of(InheritedConsumer { created, config, .. }: &InheritedConsumer) -> Co
 /// something has to be read first.
 fn remove_done_jobs(
     context: &mut Context<'_>,
-    of: Incarnation,
+    of: StreamId,
     config: &ConsumerConfig,
     state: &ConsumerState,
     search: &mut Searching,

@@ -13,7 +13,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
 use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Arrival, Mode};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event};
 use crate::storage::store::CONSUMERS_PER_TURN;
 
@@ -78,7 +78,7 @@ impl Home {
     }
 
     /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
-    pub(super) fn close(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn close(&mut self, context: &mut Context<'_>, of: StreamId) {
         let (restored_for, entry) = (self.end_restore(context, of), &self.streams[&of]);
         let (served_in, config) = (entry.account, entry.config.clone());
         if let Some(account) = served_in.or(restored_for) {
@@ -100,7 +100,7 @@ impl Home {
     }
 
     /// Drops what waits on a stream and cannot be forwarded, and resumes its publishers.
-    pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.give_up_backlog(context, of);
         let Some(entry) = self.streams.get_mut(&of) else { return };
         entry.intake.batches = Default::default();
@@ -133,7 +133,7 @@ impl Home {
     }
 
     /// Stops the deliveries of a stream, and has its clients paused.
-    pub(super) fn plan_handover(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn plan_handover(&mut self, context: &mut Context<'_>, of: StreamId) {
         if self.streams.contains_key(&of) {
             self.leader.held.drain(of);
         }
@@ -153,7 +153,7 @@ impl Home {
         self.leader.yielding.push(of);
     }
 
-    fn stop_taking(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn stop_taking(&mut self, context: &mut Context<'_>, of: StreamId) {
         context.groups.group_of(of).into_iter().for_each(|group| self.begin_forwarding(context, of, group));
     }
 
@@ -170,7 +170,7 @@ impl Home {
         }
     }
 
-    fn has_unfinished_work(&self, of: Incarnation) -> bool {
+    fn has_unfinished_work(&self, of: StreamId) -> bool {
         let Leader { undecided, tasks, scans, held, .. } = &self.leader;
         let has_tasks = self
             .streams
@@ -251,7 +251,7 @@ impl Home {
 
 impl<'a> Context<'a> {
     /// What infos say of the servers that have a stream; nothing on a standalone server.
-    pub(super) fn cluster_info(&self, of: Incarnation) -> Option<ClusterInfo<'a>> {
+    pub(super) fn cluster_info(&self, of: StreamId) -> Option<ClusterInfo<'a>> {
         let (server, membership) = (self.server, &self.server.membership);
         if membership.mode != Mode::Clustered {
             return None;

@@ -20,7 +20,7 @@ use crate::jetstream::api::headers;
 use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
-use crate::storage::log::{Incarnation, Message, Pending};
+use crate::storage::log::{Message, Pending, StreamId};
 use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
 
 /// A client is not read while its gets wait behind so many.
@@ -35,7 +35,7 @@ pub(super) struct Get {
     /// Id of the connection that it has come from.
     client: u64,
     requester: Requester,
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     which: Which,
     form: Form,
     barrier: Barrier,
@@ -137,13 +137,13 @@ impl Home {
         account: AccountNo,
         name: &str,
         of_origin: bool,
-    ) -> Option<Incarnation> {
+    ) -> Option<StreamId> {
         let allows = |config: &StreamConfig| if of_origin { config.mirror_direct } else { config.allow_direct };
         self.find(account, name.as_bytes()).filter(|of| self.streams.get(of).is_some_and(|entry| allows(&entry.config)))
     }
 
     /// The replica of the stream with this number, if it has no leader and has lost nothing.
-    pub(in crate::jetstream) fn leaderless_replica(&self, context: &Context<'_>, number: u64) -> Option<Incarnation> {
+    pub(in crate::jetstream) fn leaderless_replica(&self, context: &Context<'_>, number: u64) -> Option<StreamId> {
         let of = *self.numbers.get(&number)?;
         let is_sound = !context.groups.seat(of)?.is_in_doubt && !context.store.replica(of)?.is_incomplete();
         (is_sound && context.groups.leader(of).is_none() && context.store.has_stored(of)).then_some(of)
@@ -155,7 +155,7 @@ impl Home {
         context: &mut Context<'_>,
         source: Source,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         subject: &[u8],
         body: &[u8],
     ) {
@@ -193,7 +193,7 @@ impl Home {
         context: &mut Context<'_>,
         source: Source,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         which: Which,
         form: Form,
     ) {
@@ -344,7 +344,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         erases: bool,
     ) {

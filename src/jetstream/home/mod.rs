@@ -129,7 +129,7 @@ use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
 use crate::shard::memory::{Figures, Use};
 use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
-use crate::storage::log::{Durable, Incarnation, LogId, Pending};
+use crate::storage::log::{Durable, LogId, Pending, StreamId};
 use crate::storage::replication::Groups;
 use crate::storage::store::{Barrier, ConsumerKey, Store};
 use crate::storage::stream::{Draft, Marked};
@@ -155,23 +155,23 @@ impl Context<'_> {
     }
 
     /// The same for what a stream has given out, which is the number of an entry if the stream is replicated.
-    fn is_committed(&self, of: Incarnation, pending: Pending) -> bool {
+    fn is_committed(&self, of: StreamId, pending: Pending) -> bool {
         if self.is_replica(of) { self.store.is_committed(of, pending) } else { self.is_flushed(pending) }
     }
 
     #[inline]
-    fn is_replica(&self, of: Incarnation) -> bool {
+    fn is_replica(&self, of: StreamId) -> bool {
         self.store.replica(of).is_some()
     }
 
     /// Whether the log and the group of a stream take more.
-    fn has_room_in(&self, of: Incarnation) -> bool {
+    fn has_room_in(&self, of: StreamId) -> bool {
         self.store.has_room() && self.store.has_room_in(of)
     }
 
     /// What a stream of the home will be when all that is decided is committed.
     #[inline]
-    fn draft(&self, of: Incarnation) -> &Draft {
+    fn draft(&self, of: StreamId) -> &Draft {
         self.store.draft(of).expect("the store has each stream of the home")
     }
 }
@@ -277,19 +277,19 @@ pub(super) const COPIES: u64 = 1 << 60;
 /// A request that could not be answered at once.
 #[derive(Debug)]
 enum Task {
-    StreamInfo(Requester, Incarnation, Box<streams::InfoOptions>),
-    Purge(Requester, Incarnation, Box<streams::PurgeOptions>),
+    StreamInfo(Requester, StreamId, Box<streams::InfoOptions>),
+    Purge(Requester, StreamId, Box<streams::PurgeOptions>),
     Get(Get),
     /// Its messages are still being looked for.
     Batch(Box<batches::Batch>),
     /// The oldest batch get of this client needs a read to go on.
     SendBatch(u64),
     /// The message is not committed yet, and so has no place to be erased from.
-    Erase(Requester, Incarnation, u64),
+    Erase(Requester, StreamId, u64),
     CreateConsumer(Box<consumers::Creation>),
     /// The answer also waits for a flush.
     ConsumerInfo(Requester, ConsumerKey, Pending, Barrier),
-    ConsumerList(Requester, Incarnation, i64),
+    ConsumerList(Requester, StreamId, i64),
     /// The meta group has yet to commit the change of a consumer.
     Answer(Box<HeldAnswer>),
     /// A push consumer of a replicated stream delivers when the answer that waits for this has left.
@@ -298,22 +298,22 @@ enum Task {
     Describe {
         gather: u64,
         index: u32,
-        of: Incarnation,
+        of: StreamId,
         barrier: Barrier,
     },
     Pull(Box<Asked>),
     Reset(Box<consumers::resets::Reset>),
-    Snapshot(Requester, Incarnation, Box<backup::BackupOptions>),
+    Snapshot(Requester, StreamId, Box<backup::BackupOptions>),
     /// More of a stream that comes in can be stored.
-    Restore(Incarnation),
+    Restore(StreamId),
     /// The end of a restore waits for this commit. It outlasts a reload that takes the account away.
-    ReportRestore(Incarnation, Pending),
+    ReportRestore(StreamId, Pending),
     /// A stream becomes a replica when it is at rest.
-    Convert(Incarnation),
+    Convert(StreamId),
     /// A candidate that is chosen has to be read.
-    Prepare(Incarnation),
+    Prepare(StreamId),
     /// See [`earlier_ttls`]. No handover waits for it.
-    ScanTtls(AccountNo, Incarnation),
+    ScanTtls(AccountNo, StreamId),
 }
 
 /// When something is due.
@@ -328,14 +328,14 @@ enum Timer {
     /// A consumer whose receiver had much waiting goes on.
     Resume(ConsumerKey),
     /// The copy of another stream, by its key, is looked after.
-    Sourcer(Incarnation, u64),
+    Sourcer(StreamId, u64),
     /// A consumer that was paused until then goes on.
     EndOfPause(ConsumerKey, Time),
     /// The next message of a batch may have taken too long.
-    Batches(Incarnation),
+    Batches(StreamId),
     /// A schedule is due.
-    Schedules(Incarnation),
-    ScanTtls(Incarnation),
+    Schedules(StreamId),
+    ScanTtls(StreamId),
     /// The client that gets all messages may have been silent for too long.
     Pin(ConsumerKey),
     /// It is looked whether somebody listens who wants a snapshot.
@@ -343,25 +343,25 @@ enum Timer {
     /// Whoever gets a snapshot may have been silent for too long.
     Backup(u32),
     /// Whoever sends one may have been.
-    Restore(Incarnation),
+    Restore(StreamId),
     /// The disk may have room again for a stream that is being restored.
-    Room(Incarnation),
+    Room(StreamId),
     /// Nobody may have come to send the backup that a stream of the cluster waits for.
-    Unclaimed(Incarnation),
+    Unclaimed(StreamId),
     /// A replica may still have other members than its assignment.
-    Members(Incarnation),
+    Members(StreamId),
     /// The group of a stream whose publishers wait may have committed nothing for long.
-    Throttle(Incarnation),
+    Throttle(StreamId),
     /// An answer may have waited too long for the meta group.
     Definition,
     /// A plain stream that is to become a replica has waited long enough for its requests.
-    Convert(Incarnation),
+    Convert(StreamId),
     /// Its group is [new](Home::has_new_groups) no longer.
-    Converted(Incarnation),
+    Converted(StreamId),
 }
 
 impl Task {
-    fn is_about(&self, of: Incarnation, entry: &StreamEntry) -> bool {
+    fn is_about(&self, of: StreamId, entry: &StreamEntry) -> bool {
         match self {
             Self::Pull(asked) => Some(asked.account) == entry.account && *asked.stream == *entry.config.name,
             task => task.stream() == Some(of),
@@ -369,7 +369,7 @@ impl Task {
     }
 
     /// The stream that it is about, if it has found one.
-    fn stream(&self) -> Option<Incarnation> {
+    fn stream(&self) -> Option<StreamId> {
         Some(match self {
             Self::StreamInfo(_, of, _)
             | Self::Purge(_, of, _)
@@ -404,21 +404,21 @@ pub(crate) struct Home {
     log: LogId,
     /// What the tags of subscriptions to streams of this log begin with.
     tag: u64,
-    streams: HashMap<Incarnation, Box<StreamEntry>, RandomState>,
+    streams: HashMap<StreamId, Box<StreamEntry>, RandomState>,
     /// The streams that are served, by account and name.
-    names: HashMap<AccountNo, HashMap<Box<[u8]>, Incarnation, RandomState>, RandomState>,
+    names: HashMap<AccountNo, HashMap<Box<[u8]>, StreamId, RandomState>, RandomState>,
     consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
     /// The streams of the cluster, followers among them, and the same by their numbers.
-    assigned: HashMap<Incarnation, Assigned, RandomState>,
-    numbers: HashMap<u64, Incarnation, RandomState>,
-    preparations: HashMap<Incarnation, Preparation, RandomState>,
+    assigned: HashMap<StreamId, Assigned, RandomState>,
+    numbers: HashMap<u64, StreamId, RandomState>,
+    preparations: HashMap<StreamId, Preparation, RandomState>,
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
     /// Streams that had not come in completely when the server ended.
-    unfinished: Vec<Incarnation>,
+    unfinished: Vec<StreamId>,
     /// Streams that have changed in size.
-    grown: Vec<Incarnation>,
+    grown: Vec<StreamId>,
     leader: Leader,
     forwarding: Forwarding,
     /// It has learnt the accounts once.
@@ -446,26 +446,26 @@ struct Leader {
     /// For consumers.
     updates_without_room: Allowance,
     /// Streams with a backlog.
-    undecided: Vec<Incarnation>,
+    undecided: Vec<StreamId>,
     backlog_budget: BacklogBudget,
     fenced_barriers: update_barriers::FencedBarriers,
     /// Streams that are handed over when their backlog and their tasks are done.
-    yielding: Vec<Incarnation>,
+    yielding: Vec<StreamId>,
     /// See [`Home::has_new_groups`].
-    converted: BTreeSet<Incarnation>,
+    converted: BTreeSet<StreamId>,
     /// Streams with [`Definitions`] that may have something to write.
-    redefined: BTreeSet<Incarnation>,
+    redefined: BTreeSet<StreamId>,
     /// Streams that may have atomic batches which are not complete.
-    batching: BTreeSet<Incarnation>,
+    batching: BTreeSet<StreamId>,
     /// Publishers that wait for room in the log, and those that wait until backlogs are short.
     log_pressure: Backpressure,
-    backlog_pressure: BTreeMap<Incarnation, Backpressure>,
+    backlog_pressure: BTreeMap<StreamId, Backpressure>,
     /// Those that wait for one replicated stream, for either reason.
-    throttles: BTreeMap<Incarnation, Throttle>,
+    throttles: BTreeMap<StreamId, Throttle>,
     /// Clients that wait until few gets do.
     get_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
-    marked: Vec<(Incarnation, Marked)>,
+    marked: Vec<(StreamId, Marked)>,
     circles: CircleGuard,
     /// Consumers by the flow that their messages are of.
     flows: HashMap<u64, ConsumerKey, RandomState>,
@@ -489,7 +489,7 @@ impl Home {
 
     /// The stream of that name.
     #[inline]
-    pub(super) fn find(&self, account: AccountNo, name: &[u8]) -> Option<Incarnation> {
+    pub(super) fn find(&self, account: AccountNo, name: &[u8]) -> Option<StreamId> {
         self.names.get(&account)?.get(name).copied()
     }
 
@@ -500,7 +500,7 @@ impl Home {
 
     /// The consumer of that name.
     #[inline]
-    pub(super) fn find_consumer(&self, of: Incarnation, name: &[u8]) -> Option<ConsumerKey> {
+    pub(super) fn find_consumer(&self, of: StreamId, name: &[u8]) -> Option<ConsumerKey> {
         let number = *self.streams.get(&of)?.consumers.get(name)?;
         Some(ConsumerKey { stream: of, number })
     }
@@ -517,14 +517,14 @@ impl Home {
     }
 
     /// The same for what comes by one of its subscriptions, which may be newer.
-    pub(super) fn fence_of_subject(&self, of: Incarnation, subject: &[u8]) -> Fence {
+    pub(super) fn fence_of_subject(&self, of: StreamId, subject: &[u8]) -> Fence {
         let Some(entry) = self.streams.get(&of) else { return Fence::default() };
         entry.widenings.fence_of(subject).unwrap_or(entry.fence)
     }
 
     /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream
     /// must not be able to write into another by naming its subject as an inbox.
-    pub(super) fn stores_from_server(&self, of: Incarnation, purpose: Purpose, mail: &ServiceMessage<'_>) -> bool {
+    pub(super) fn stores_from_server(&self, of: StreamId, purpose: Purpose, mail: &ServiceMessage<'_>) -> bool {
         let Some(config) = self.streams.get(&of).map(|entry| &entry.config) else { return false };
         let is_literal = || config.subjects.iter().any(|subject| subject.as_bytes() == mail.subject);
         // A stream without acknowledgements records traffic, replies included.
@@ -532,7 +532,7 @@ impl Home {
     }
 
     /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore or a sourcer.
-    pub(super) fn copied(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
+    pub(super) fn copied(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let is_for_backup = mail.subject.starts_with(ACKS);
         if !is_for_backup && !self.leader.restores.has(of) {
             return self.hear_origin(context, of, mail);
@@ -549,7 +549,7 @@ impl Home {
     }
 
     /// The tag of a stream's subscriptions for copies and snapshots.
-    fn copies_tag(&self, of: Incarnation) -> u64 {
+    fn copies_tag(&self, of: StreamId) -> u64 {
         self.tag | COPIES | of.get()
     }
 
@@ -632,7 +632,7 @@ impl Home {
     }
 
     /// The intakes of those streams that are still there.
-    fn intakes<'a>(&'a self, streams: impl IntoIterator<Item = &'a Incarnation>) -> impl Iterator<Item = &'a Intake> {
+    fn intakes<'a>(&'a self, streams: impl IntoIterator<Item = &'a StreamId>) -> impl Iterator<Item = &'a Intake> {
         streams.into_iter().filter_map(|of| Some(&self.streams.get(of)?.intake))
     }
 

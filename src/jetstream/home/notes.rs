@@ -8,7 +8,7 @@
 
 use super::Context;
 use super::operations::Operation;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Store, Values};
 
 type Prefix = [u8; 8];
@@ -18,7 +18,7 @@ type Prefix = [u8; 8];
 pub(super) struct Notes {
     identity: &'static [u8],
     /// Created with the first note.
-    set: Option<Incarnation>,
+    set: Option<StreamId>,
 }
 
 impl Notes {
@@ -28,7 +28,7 @@ impl Notes {
     }
 
     /// The set that has the notes of a stream, and what their keys begin with.
-    fn place(&self, store: &Store, of: Incarnation) -> Option<(Incarnation, Prefix)> {
+    fn place(&self, store: &Store, of: StreamId) -> Option<(StreamId, Prefix)> {
         if store.replica(of).is_none() {
             return Some((self.set?, of.get().to_be_bytes()));
         }
@@ -47,7 +47,7 @@ impl Notes {
     }
 
     /// Removes the notes that a stream has or had without a group.
-    pub(super) fn drop_unreplicated(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn drop_unreplicated(&self, context: &mut Context<'_>, of: StreamId) {
         let prefix = of.get().to_be_bytes();
         if let Some(set) = self.set.filter(|set| context.store.values_under(*set, prefix).next().is_some()) {
             context.store.force(context.now, Operation::DeleteNotes { set, prefix: &prefix });
@@ -55,7 +55,7 @@ impl Notes {
     }
 
     /// One note of a stream.
-    pub(super) fn get<'a>(&self, store: &'a Store, of: Incarnation, name: &[u8]) -> Option<&'a [u8]> {
+    pub(super) fn get<'a>(&self, store: &'a Store, of: StreamId, name: &[u8]) -> Option<&'a [u8]> {
         let (set, prefix) = self.place(store, of)?;
         store.value(set, &key_of(prefix, name))
     }
@@ -64,7 +64,7 @@ impl Notes {
     pub(super) fn of_stream<'a>(
         &self,
         store: &'a Store,
-        of: Incarnation,
+        of: StreamId,
     ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.place(store, of).into_iter().flat_map(move |(set, prefix)| store.values_under(set, prefix))
     }
@@ -73,7 +73,7 @@ impl Notes {
     pub(super) fn for_entry<'a>(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         changes: impl IntoIterator<Item = (&'a [u8], Option<impl AsRef<[u8]>>)>,
     ) -> Option<Values> {
         let (set, prefix) = self.place_for(context, of)?;
@@ -85,14 +85,14 @@ impl Notes {
     }
 
     /// Sets or removes a note where no message is stored with that.
-    pub(super) fn write(&mut self, context: &mut Context<'_>, of: Incarnation, name: &[u8], value: Option<&[u8]>) {
+    pub(super) fn write(&mut self, context: &mut Context<'_>, of: StreamId, name: &[u8], value: Option<&[u8]>) {
         if let Some((set, prefix)) = self.place_for(context, of) {
             put(context, set, &key_of(prefix, name), value);
         }
     }
 
     /// Removes the notes of a stream, but for those whose names `keeps` accepts.
-    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(&[u8]) -> bool) {
+    pub(super) fn retain(&self, context: &mut Context<'_>, of: StreamId, keeps: impl Fn(&[u8]) -> bool) {
         let Some((set, prefix)) = self.place(&context.store, of) else { return };
         let names = self.of_stream(&context.store, of).map(|(name, _)| name);
         let (kept, gone): (Vec<_>, Vec<_>) = names.partition(|name| keeps(name));
@@ -106,7 +106,7 @@ impl Notes {
     }
 
     /// As [`Notes::place`], for a change.
-    fn place_for(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<(Incarnation, Prefix)> {
+    fn place_for(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<(StreamId, Prefix)> {
         if !context.is_replica(of) {
             if context.draft(of).config().is_memory() {
                 return None;
@@ -125,6 +125,6 @@ fn key_of(prefix: Prefix, name: &[u8]) -> Vec<u8> {
     [&prefix, name].concat()
 }
 
-fn put(context: &mut Context<'_>, set: Incarnation, key: &[u8], value: Option<&[u8]>) {
+fn put(context: &mut Context<'_>, set: StreamId, key: &[u8], value: Option<&[u8]>) {
     context.store.force(context.now, Operation::Note { set, key, value });
 }

@@ -16,7 +16,7 @@ use crate::storage::consumer::progress::Progress;
 use crate::storage::consumer::{
     self, Consumer, Delivery, Event, MemberId, NotAccepted, Occupied, PullRequest, RequestId, Target,
 };
-use crate::storage::log::{Durable, Incarnation, Message, Pending, Urgency};
+use crate::storage::log::{Durable, Message, Pending, StreamId, Urgency};
 use crate::storage::replication::{Birth, GroupId, Groups, Members};
 use crate::storage::store::{
     self, Backwards, Barrier, ConsumerKey, Got, Hold, Messages, NotFound, Notice, ReadError, Search, Store, Values,
@@ -31,39 +31,39 @@ pub(super) enum Operation<'a> {
         meta: &'a [u8],
     },
     UpdateStream {
-        of: Incarnation,
+        of: StreamId,
         config: stream::Config,
         meta: &'a [u8],
     },
-    DeleteStream(Incarnation),
+    DeleteStream(StreamId),
     /// Stores messages, in one entry with the notes that they change.
     Append {
-        of: Incarnation,
+        of: StreamId,
         messages: Messages<'a>,
         notes: Option<&'a Values>,
     },
     Remove {
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
     },
     /// Removes a message and overwrites it on disk.
     Erase {
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
     },
     Purge {
-        of: Incarnation,
+        of: StreamId,
         purge: Purge<'a>,
     },
     CreateConsumer {
-        of: Incarnation,
+        of: StreamId,
         config: consumer::Config,
         origin: consumer::Origin,
         meta: &'a [u8],
     },
     /// Creates a consumer that goes on where another one was.
     ResumeConsumer {
-        of: Incarnation,
+        of: StreamId,
         config: consumer::Config,
         progress: &'a Progress,
         meta: &'a [u8],
@@ -82,13 +82,13 @@ pub(super) enum Operation<'a> {
     CreateSet,
     /// Sets or removes a note. Nobody waits for that.
     Note {
-        set: Incarnation,
+        set: StreamId,
         key: &'a [u8],
         value: Option<&'a [u8]>,
     },
     /// Removes the notes whose keys begin so. Nobody waits for that.
     DeleteNotes {
-        set: Incarnation,
+        set: StreamId,
         prefix: &'a [u8],
     },
 }
@@ -106,7 +106,7 @@ pub(super) struct Applied {
 pub(super) enum Outcome {
     Nothing,
     /// The new stream or set.
-    Created(Incarnation),
+    Created(StreamId),
     Stored(Admitted),
     /// So many messages were removed.
     Purged(u64),
@@ -207,7 +207,7 @@ impl<'a> StoreView<'a> {
         (id, members, birth): (GroupId, &[ServerId], Birth),
         config: stream::Config,
         meta: &[u8],
-    ) -> Incarnation {
+    ) -> StreamId {
         groups.create(now, self.0, id, members, birth, config, meta)
     }
 
@@ -216,7 +216,7 @@ impl<'a> StoreView<'a> {
         &mut self,
         now: &Clock,
         groups: &mut Groups,
-        stream: (Incarnation, GroupId),
+        stream: (StreamId, GroupId),
         servers: &[ServerId],
         values: &crate::storage::store::Set,
     ) -> bool {
@@ -224,16 +224,16 @@ impl<'a> StoreView<'a> {
     }
 
     /// See [`Groups::set_aside`].
-    pub(super) fn set_aside(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation) {
+    pub(super) fn set_aside(&mut self, now: &Clock, groups: &mut Groups, of: StreamId) {
         groups.set_aside(now, self.0, of);
     }
 
     /// See [`Groups::learn_members`].
-    pub(super) fn learn_members(&mut self, now: &Clock, groups: &mut Groups, of: Incarnation, members: Members) {
+    pub(super) fn learn_members(&mut self, now: &Clock, groups: &mut Groups, of: StreamId, members: Members) {
         groups.learn_members(now, self.0, of, members);
     }
 
-    pub(super) fn release_aging(&mut self, of: Incarnation) {
+    pub(super) fn release_aging(&mut self, of: StreamId) {
         self.0.hold_aging(of, false);
     }
 
@@ -258,44 +258,44 @@ macro_rules! forward {
 
 // Reads, which may have to begin one of the disk, or to ask for a flush.
 forward! {
-    fn get(of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
-    fn hold(of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold>;
+    fn get(of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
+    fn hold(of: StreamId, seqs: Option<&[u64]>) -> Option<Hold>;
     fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
-    fn frees_as_much(of: Incarnation, message: &Inbound<'_>) -> bool;
-    fn foresee(now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<bool, RefusalReason>;
-    fn grows_indexes(now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool;
-    fn last_on(of: Incarnation, subject: &[u8]) -> Option<u64>;
-    fn first_match(of: Incarnation, filter: &[u8], from: &mut u64) -> Search;
-    fn last_match(of: Incarnation, filter: &[u8], upto: &mut u64) -> Search;
-    fn newest_match(of: Incarnation, filter: &[u8], search: &mut Backwards) -> Search;
-    fn first_since(of: Incarnation, time: Time) -> Option<u64>;
-    fn search_since(of: Incarnation, time: Time) -> Option<Result<u64, ReadError>>;
-    fn state_after(of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
-    fn is_current(of: Incarnation, barrier: &mut Barrier) -> bool;
-    fn has_acknowledged(of: Incarnation, barrier: &mut Barrier) -> bool;
+    fn frees_as_much(of: StreamId, message: &Inbound<'_>) -> bool;
+    fn foresee(now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason>;
+    fn grows_indexes(now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool;
+    fn last_on(of: StreamId, subject: &[u8]) -> Option<u64>;
+    fn first_match(of: StreamId, filter: &[u8], from: &mut u64) -> Search;
+    fn last_match(of: StreamId, filter: &[u8], upto: &mut u64) -> Search;
+    fn newest_match(of: StreamId, filter: &[u8], search: &mut Backwards) -> Search;
+    fn first_since(of: StreamId, time: Time) -> Option<u64>;
+    fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>>;
+    fn state_after(of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
+    fn is_current(of: StreamId, barrier: &mut Barrier) -> bool;
+    fn has_acknowledged(of: StreamId, barrier: &mut Barrier) -> bool;
     fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
-    fn advance_searches(of: Incarnation) -> bool;
-    fn forget_old_searches(of: Incarnation);
-    fn learn_deadline(of: Incarnation, seq: u64, deadline: Time);
-    fn wake_stream(of: Incarnation);
-    fn confirmation(now: &Clock, of: Incarnation, pending: Pending) -> Pending;
+    fn advance_searches(of: StreamId) -> bool;
+    fn forget_old_searches(of: StreamId);
+    fn learn_deadline(of: StreamId, seq: u64, deadline: Time);
+    fn wake_stream(of: StreamId);
+    fn confirmation(now: &Clock, of: StreamId, pending: Pending) -> Pending;
 }
 
 // How this copy of a stream lies on its disk.
 forward! {
-    fn set_compression(of: Incarnation, compresses: bool);
+    fn set_compression(of: StreamId, compresses: bool);
 }
 
 // Consumers at work.
 forward! {
     fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;
-    fn expire_before_reading(now: &Clock, of: Incarnation);
+    fn expire_before_reading(now: &Clock, of: StreamId);
     fn has_delivery_lease(now: &Clock, key: ConsumerKey) -> bool;
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
     fn wake_consumer(key: ConsumerKey);
-    fn set_account(of: Incarnation, account: u32);
-    fn progress_of_consumers(now: &Clock, of: Incarnation) -> BTreeMap<u32, Progress>;
+    fn set_account(of: StreamId, account: u32);
+    fn progress_of_consumers(now: &Clock, of: StreamId) -> BTreeMap<u32, Progress>;
 }
 
 impl Deref for StoreView<'_> {
@@ -309,7 +309,7 @@ impl Deref for StoreView<'_> {
 
 impl Applied {
     /// The stream or set that the operation has created.
-    pub(super) fn created(&self) -> Incarnation {
+    pub(super) fn created(&self) -> StreamId {
         let Outcome::Created(of) = self.result else { unreachable!("{self:?} has created nothing") };
         of
     }

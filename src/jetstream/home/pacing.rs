@@ -19,7 +19,7 @@ use super::{Context, Home, Leader, Task};
 use crate::shard::memory::Budget;
 use crate::shard::service::{LagState, Surroundings, TURN_BYTES};
 use crate::storage::consumer::RequestId;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 
 /// What the waiting batch gets of one client may take, or 1/16 of the memory budget if that is less.
@@ -80,7 +80,7 @@ impl Pacing {
     }
 
     /// Has the waiting batch gets of a stream end when it is their turn.
-    pub(super) fn cut_off(&mut self, of: Incarnation) {
+    pub(super) fn cut_off(&mut self, of: StreamId) {
         for (batch, _) in self.queues.values_mut().flat_map(|queue| &mut queue.batches) {
             batch.is_cut_off |= batch.of == of;
         }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Context;
 use super::notes::Notes;
 use crate::jetstream::api::config::origins::StreamSource;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Store, Values};
 
 const POSITION: u8 = b'P';
@@ -89,12 +89,12 @@ impl Positions {
         &self.0
     }
 
-    pub(super) fn get(&self, store: &Store, of: Incarnation, key: u64) -> Option<Position> {
+    pub(super) fn get(&self, store: &Store, of: StreamId, key: u64) -> Option<Position> {
         Position::decode(self.0.get(store, of, &name(POSITION, key))?).ok()
     }
 
     /// The position that an earlier Leat has written under this name. It wrote them some time after the copies.
-    pub(super) fn get_earlier(&self, store: &Store, of: Incarnation, name: &str) -> Option<Position> {
+    pub(super) fn get_earlier(&self, store: &Store, of: StreamId, name: &str) -> Option<Position> {
         let position = Position::decode(self.0.get(store, of, name.as_bytes())?).ok()?;
         Some(Position { searched: position.searched.or(Some(0)), ..position })
     }
@@ -103,7 +103,7 @@ impl Positions {
     pub(super) fn for_entry(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         key: u64,
         position: &Position,
     ) -> Option<Values> {
@@ -116,22 +116,22 @@ impl Positions {
     }
 
     /// Sets a position where no message is stored with that.
-    pub(super) fn set(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, position: &Position) {
+    pub(super) fn set(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, position: &Position) {
         self.0.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));
     }
 
     /// `None` if no copier of this version has worked on that origin.
-    pub(super) fn consumers(&self, store: &Store, of: Incarnation, key: u64) -> Option<Vec<String>> {
+    pub(super) fn consumers(&self, store: &Store, of: StreamId, key: u64) -> Option<Vec<String>> {
         let names = String::from_utf8_lossy(self.0.get(store, of, &name(CONSUMERS, key))?);
         Some(names.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
     }
 
-    pub(super) fn set_consumers(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, names: &[String]) {
+    pub(super) fn set_consumers(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, names: &[String]) {
         self.0.write(context, of, &name(CONSUMERS, key), Some((names.join("\n") + "\n").as_bytes()));
     }
 
     /// The origins at which a stream has or had consumers of its own, with their keys.
-    pub(super) fn origins(&self, store: &Store, of: Incarnation) -> Vec<(u64, StreamSource)> {
+    pub(super) fn origins(&self, store: &Store, of: StreamId) -> Vec<(u64, StreamSource)> {
         let origin = |(name, value)| match parse_name(name)? {
             (ORIGIN, key) => Some((key, serde_json::from_slice(value).ok()?)),
             _ => None,
@@ -139,7 +139,7 @@ impl Positions {
         self.0.of_stream(store, of).filter_map(origin).collect()
     }
 
-    pub(super) fn set_origin(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64, origin: &StreamSource) {
+    pub(super) fn set_origin(&mut self, context: &mut Context<'_>, of: StreamId, key: u64, origin: &StreamSource) {
         let address =
             StreamSource { name: origin.name.clone(), external: origin.external.clone(), ..Default::default() };
         let (name, value) = (name(ORIGIN, key), serde_json::to_vec(&address).expect("it is plain data"));
@@ -149,14 +149,14 @@ impl Positions {
     }
 
     /// Removes the notes of an origin that is retired.
-    pub(super) fn forget(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+    pub(super) fn forget(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
         for kind in [ORIGIN, CONSUMERS, POSITION] {
             self.0.write(context, of, &name(kind, key), None);
         }
     }
 
     /// Removes the notes of a stream, but for those of the origins whose keys `keeps` accepts.
-    pub(super) fn retain(&self, context: &mut Context<'_>, of: Incarnation, keeps: impl Fn(u64) -> bool) {
+    pub(super) fn retain(&self, context: &mut Context<'_>, of: StreamId, keeps: impl Fn(u64) -> bool) {
         self.0.retain(context, of, |name| parse_name(name).is_some_and(|(_, key)| keeps(key)));
     }
 }

@@ -12,7 +12,7 @@ use super::Task;
 use super::scans::FEW;
 use crate::jetstream::request_queue::WAITING_BYTES_MAX;
 use crate::shard::service::{Backpressure, Outbox};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// A purge runs until its task drops this.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl RunningPurge {
 
 /// Those of one home.
 #[derive(Debug, Default)]
-pub(super) struct PurgeQueues(BTreeMap<Incarnation, Queue>);
+pub(super) struct PurgeQueues(BTreeMap<StreamId, Queue>);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -70,7 +70,7 @@ impl Queue {
     }
 }
 
-fn stream_of(task: &Task) -> Option<Incarnation> {
+fn stream_of(task: &Task) -> Option<StreamId> {
     if let Task::Purge(_, of, _) | Task::StreamInfo(_, of, _) = task { Some(*of) } else { None }
 }
 
@@ -120,7 +120,7 @@ impl PurgeQueues {
     }
 
     /// Takes out those of a stream that is led here no longer.
-    pub(super) fn abandon(&mut self, of: Incarnation, out: &mut Outbox) -> impl Iterator<Item = Task> + use<> {
+    pub(super) fn abandon(&mut self, of: StreamId, out: &mut Outbox) -> impl Iterator<Item = Task> + use<> {
         let mut queue = self.0.remove(&of).unwrap_or_default();
         queue.pressure.resume(out);
         queue.purges.into_iter().chain(queue.others).map(|(_, task)| task)

@@ -9,7 +9,7 @@ use crate::jetstream::Server;
 use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::stream::Inbound;
 
 /// What a stream or a consumer with this record takes in memory, about. Its configuration is kept in several forms, in which
@@ -164,7 +164,7 @@ impl Home {
     pub(super) fn check_quota(
         &mut self,
         context: &Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         quota: &Quota<'_>,
         messages: &[Inbound<'_>],
     ) -> Result<(), ApiError> {
@@ -187,7 +187,7 @@ impl Home {
     }
 
     /// A stream that is served has another number of replicas, and so counts in another tier.
-    pub(super) fn rescale(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn rescale(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
         entry.charge.replicas = entry.config.replicas();
@@ -195,7 +195,7 @@ impl Home {
     }
 
     /// A stream may have changed in size.
-    pub(super) fn note_growth(&mut self, of: Incarnation) {
+    pub(super) fn note_growth(&mut self, of: StreamId) {
         let is_new = match self.streams.get_mut(&of) {
             Some(entry) => entry.charge.outdate(),
             None => self.assigned.get_mut(&of).is_some_and(|assigned| assigned.held.outdate()),

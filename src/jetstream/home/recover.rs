@@ -16,7 +16,7 @@ use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
 use crate::jetstream::start::KnownChannel;
 use crate::jetstream::twins::streams_of;
 use crate::storage::consumer::RequestId;
-use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::log::{LogId, Pending, StreamId};
 use crate::storage::replication::Groups;
 use crate::storage::store::Store;
 
@@ -28,7 +28,7 @@ impl Home {
         tag: u64,
         store: &Store,
         domain: Option<&str>,
-        named: impl Fn(Incarnation) -> Option<HashSet<String>>,
+        named: impl Fn(StreamId) -> Option<HashSet<String>>,
         channels: impl Iterator<Item = &'a KnownChannel>,
     ) -> Self {
         let (replicas, known) = streams_of(store).partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
@@ -36,7 +36,7 @@ impl Home {
         let numbers = replicas.iter().chain(&known).filter_map(|(of, known)| Some((known.number?, *of)));
         let numbers: HashMap<_, _, _> = numbers.collect();
         // The record that is lost may be the one that has completed the restore.
-        let is_certain = |of: &Incarnation| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
+        let is_certain = |of: &StreamId| store.stream(*of).is_some_and(|stream| !stream.config().is_fallback);
         let schedule_notes = Notes::open(store, schedules::IDENTITY);
         let streams = known.into_iter().filter_map(|(of, known)| {
             let shared_subjects = named(of).or(known.number.map(|_| HashSet::new()))?;
@@ -98,7 +98,7 @@ impl Home {
     }
 
     /// Begins or ceases to serve a stream, as the accounts and the server's mode have it.
-    pub(super) fn review(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn review(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = &self.streams[&of];
         let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
         let unconfirmed = self.assigned.get(&of).filter(|assigned| assigned.assignment.is_none());
@@ -155,7 +155,7 @@ impl Home {
     }
 
     /// Ceases to serve a stream that stays.
-    pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn withhold(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.abandon_opening(context, of);
         let StreamEntry { account: Some(account), ref config, is_replica, .. } = *self.streams[&of] else { return };
         let config = config.clone();
@@ -178,7 +178,7 @@ impl Home {
     }
 
     /// Serves a stream that the store has, and its consumers.
-    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: Incarnation, number: AccountNo, occasion: Occasion) {
+    pub(super) fn serve(&mut self, context: &mut Context<'_>, of: StreamId, number: AccountNo, occasion: Occasion) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         (entry.account, entry.served_since) = (Some(number), context.now.tick());
         entry.charge.assign_to(number);

@@ -8,7 +8,7 @@ use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
 use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::{GroupId, History, Members};
 use crate::storage::shared::describe_superseded;
 
@@ -23,7 +23,7 @@ pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupI
 }
 
 /// For a replica that is about to be deleted: afterwards a notice of the store would find no name.
-fn warn_of_dropped_tail(context: &Context<'_>, of: Incarnation, history: &History) {
+fn warn_of_dropped_tail(context: &Context<'_>, of: StreamId, history: &History) {
     let dropped = context.store.replica(of).and_then(|it| it.dropped_tail(of, |id| history.has_passed_by(id)));
     if let Some((notice, name)) = dropped.zip(context.store.stream_meta(of).and_then(crate::jetstream::name_in_meta)) {
         tracing::warn!("JetStream: {notice} ({name})");
@@ -31,14 +31,14 @@ fn warn_of_dropped_tail(context: &Context<'_>, of: Incarnation, history: &Histor
 }
 
 impl Home {
-    fn assignment(&self, of: Incarnation) -> Option<&Assignment> {
+    fn assignment(&self, of: StreamId) -> Option<&Assignment> {
         self.assigned.get(&of)?.assignment.as_deref()
     }
 
     /// Sets a plain stream aside whose group has other voters: damage has taken the record by which it became a replica, or
     /// the volume is from before that. Likewise a replica in the copy of another server's store.
     pub(super) fn set_aside_if_outgrown(&mut self, context: &mut Context<'_>, assignment: &Assignment) {
-        let is_of_other_server = |of: &Incarnation| context.is_replica(*of) && context.groups.seat(*of).is_none();
+        let is_of_other_server = |of: &StreamId| context.is_replica(*of) && context.groups.seat(*of).is_none();
         if let Some(of) = self.numbers.get(&assignment.number).copied().filter(is_of_other_server) {
             return self.supersede(context, of);
         }
@@ -51,7 +51,7 @@ impl Home {
     }
 
     /// Gives a stream the group that its latest assignment wants, and tells that of its members.
-    pub(super) fn follow_relocation(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn follow_relocation(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(assignment) = self.assignment(of).filter(|assignment| assignment.has_group()) else { return };
         if context.is_replica(of) {
             let members = Members::new(assignment.members_version, assignment.voters(), &assignment.servers);
@@ -74,12 +74,12 @@ impl Home {
     }
 
     /// Whether a plain stream is to become a replica, and is not closed for that yet.
-    pub(super) fn awaits_conversion(&self, of: Incarnation) -> bool {
+    pub(super) fn awaits_conversion(&self, of: StreamId) -> bool {
         self.streams.get(&of).is_some_and(|it| !it.is_replica) && self.assignment(of).is_some_and(Assignment::has_group)
     }
 
     /// From now on, what comes for such a stream is for the replica.
-    pub(super) fn forward_to_replica(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn forward_to_replica(&mut self, context: &mut Context<'_>, of: StreamId) {
         let group = group_of(context, self.assignment(of).expect("it awaits its conversion"));
         self.begin_forwarding(context, of, group);
     }
@@ -91,7 +91,7 @@ impl Home {
     }
 
     /// Closes such a stream, whatever it has not finished.
-    pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: StreamId) {
         if !self.awaits_conversion(of) {
             return;
         }
@@ -110,7 +110,7 @@ impl Home {
         self.go_on_converting(context, of);
     }
 
-    pub(super) fn go_on_converting(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn go_on_converting(&mut self, context: &mut Context<'_>, of: StreamId) {
         let notes = self.assigned.get(&of).and_then(|assigned| assigned.conversion.as_ref());
         let Some((assignment, notes)) = self.assignment(of).zip(notes) else { return };
         let stream = (of, group_of(context, assignment));
@@ -122,12 +122,12 @@ impl Home {
         self.follow_relocation(context, of);
     }
 
-    fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: Incarnation) {
+    fn drop_unreplicated_notes(&self, context: &mut Context<'_>, of: StreamId) {
         [&self.schedule_notes, self.positions.notes()].iter().for_each(|notes| notes.drop_unreplicated(context, of));
     }
 
     /// Has a group that is led here change its members, if its stream is to move.
-    pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: StreamId) {
         if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of)
             && !self.is_ahead(context, of)
         {
@@ -137,7 +137,7 @@ impl Home {
 
     /// Tells the meta leader if a stream that is to shrink would keep a replica that lags. Only a leader knows that, and a
     /// new one does not yet.
-    pub(super) fn report_lag(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn report_lag(&self, context: &mut Context<'_>, of: StreamId) {
         let Some(Assignment { number, revision, relocation: Some(relocation), .. }) = self.assignment(of) else {
             return;
         };
@@ -174,7 +174,7 @@ impl Home {
 
     /// Confirms the members of a replica if its voters are those of the assignment. Other voters may be a majority beside
     /// those, on volumes that were restored to a later moment. So they leave a leader that has gone on the time to reach them.
-    pub(super) fn check_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn check_members(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
         if assignment.accounts_for(members) && assignment.has_voters_of(members) {
             return self.confirm_members(context, of);
@@ -186,7 +186,7 @@ impl Home {
 
     /// That time is over. Members that are ahead of the assignment go to the meta leader, which alone knows whether a
     /// later one is on its way.
-    pub(super) fn settle_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn settle_members(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
         if self.is_ahead(context, of) {
             let (number, assignment_version) = (assignment.number, assignment.version());
@@ -196,19 +196,19 @@ impl Home {
         self.confirm_members(context, of);
     }
 
-    fn confirm_members(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn confirm_members(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.assigned.get_mut(&of).expect("it has an assignment").is_confirmed = true;
         context.groups.confirm_members(of);
     }
 
     /// Whether a replica may be of a directory that was set aside. That may have given out the same versions of members.
-    fn is_suspect(&self, context: &Context<'_>, of: Incarnation) -> bool {
+    fn is_suspect(&self, context: &Context<'_>, of: StreamId) -> bool {
         context.server.membership.has_replaced_directory && !self.assigned[&of].is_confirmed
     }
 
     /// Whether a replica has members that its assignment does not account for. If it is suspect, only another leader
     /// vouches for voters that have changed.
-    pub(super) fn is_ahead(&self, context: &Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn is_ahead(&self, context: &Context<'_>, of: StreamId) -> bool {
         let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return false };
         let follows = || context.groups.leader(of).is_some_and(|leader| leader != ServerId::of(&context.server.name));
         !assignment.accounts_for(members)
@@ -216,13 +216,13 @@ impl Home {
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.
-    pub(super) fn supersede(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn supersede(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.resign_from(context, of);
         self.set_aside(context, of);
     }
 
     /// Keeps the messages of a stream that is not served, if it has any on disk.
-    pub(super) fn set_aside(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn set_aside(&self, context: &mut Context<'_>, of: StreamId) {
         let is_memory = context.store.stream(of).is_some_and(|stream| stream.config().is_memory());
         if is_memory || !context.store.has_stored(of) {
             self.delete_quietly(context, of);
@@ -235,12 +235,12 @@ impl Home {
     }
 
     /// Deletes what this server has of a stream, and tells nobody that the stream has ended.
-    pub(super) fn discard(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+    pub(super) fn discard(&mut self, context: &mut Context<'_>, of: StreamId) -> Pending {
         self.resign_from(context, of);
         self.delete_quietly(context, of)
     }
 
-    fn resign_from(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn resign_from(&mut self, context: &mut Context<'_>, of: StreamId) {
         let is_led = self.streams.contains_key(&of);
         if is_led {
             self.close(context, of);
@@ -251,7 +251,7 @@ impl Home {
         }
     }
 
-    fn delete_quietly(&self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+    fn delete_quietly(&self, context: &mut Context<'_>, of: StreamId) -> Pending {
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         self.drop_unreplicated_notes(context, of);
@@ -259,7 +259,7 @@ impl Home {
     }
 
     /// What the info of a stream says of its servers.
-    pub(super) fn stream_cluster_info<'a>(&self, context: &Context<'a>, of: Incarnation) -> Option<ClusterInfo<'a>> {
+    pub(super) fn stream_cluster_info<'a>(&self, context: &Context<'a>, of: StreamId) -> Option<ClusterInfo<'a>> {
         let relocation = self.assignment(of).and_then(|assignment| assignment.relocation.as_deref());
         let desired = relocation.map(|relocation| Box::new(context.server.membership.desired(relocation)));
         Some(ClusterInfo { desired, ..context.cluster_info(of)? })

@@ -13,7 +13,7 @@ use crate::jetstream::report::{
     StreamSnapshot,
 };
 use crate::storage::consumer::{Consumer, Pair};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::Stream;
 
@@ -49,7 +49,7 @@ impl Home {
     }
 
     /// The record of a stream, if its replica here follows.
-    pub(super) fn follower(&self, context: &Context<'_>, of: Incarnation) -> Option<KnownStream> {
+    pub(super) fn follower(&self, context: &Context<'_>, of: StreamId) -> Option<KnownStream> {
         let follows = self.assigned.contains_key(&of) && !self.streams.contains_key(&of);
         KnownStream::decode(context.store.stream_meta(of).filter(|_| follows)?).filter(|known| !known.is_restoring)
     }
@@ -108,7 +108,7 @@ impl Home {
         (page, None)
     }
 
-    pub(super) fn report_origins(&self, context: &Context<'_>, of: Incarnation) -> Origins {
+    pub(super) fn report_origins(&self, context: &Context<'_>, of: StreamId) -> Origins {
         let Some(entry) = self.streams.get(&of) else { return Origins::default() };
         let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
         Origins { mirror: mirror.map(Box::new), sources }
@@ -128,7 +128,7 @@ impl Home {
     fn stream_snapshot(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         states: bool,
         wants: impl Fn(&str) -> bool,
     ) -> Option<StreamSnapshot> {
@@ -155,7 +155,7 @@ impl Home {
         })
     }
 
-    fn follower_snapshot(&self, context: &Context<'_>, of: Incarnation) -> Option<StreamSnapshot> {
+    fn follower_snapshot(&self, context: &Context<'_>, of: StreamId) -> Option<StreamSnapshot> {
         let (known, stream) = (self.follower(context, of)?, context.store.stream(of)?);
         let consumers = context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
         let listed = consumers.filter(|known| known.config.is_listed()).count();

@@ -11,7 +11,7 @@ use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::jetstream::request_queue::{REQUEST_BYTES, work_of};
 use crate::shard::service::Source;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Barrier, Store};
 
 /// A request of the API, with what its subject says.
@@ -65,7 +65,7 @@ impl WaitingRequest {
 
 impl Home {
     /// The stream that a request is about.
-    pub(in crate::jetstream) fn stream_of(&self, request: &Request<'_>) -> Option<Incarnation> {
+    pub(in crate::jetstream) fn stream_of(&self, request: &Request<'_>) -> Option<StreamId> {
         self.find(request.passed.account, request.call.at_home_of()?.as_bytes())
     }
 
@@ -99,7 +99,7 @@ impl Home {
         }
     }
 
-    pub(super) fn serve_metered(&mut self, context: &mut Context<'_>, of: Incarnation, request: Request<'_>) {
+    pub(super) fn serve_metered(&mut self, context: &mut Context<'_>, of: StreamId, request: Request<'_>) {
         let meter = WorkMeter::start();
         work::count(self.work_of(&context.store, &request));
         self.serve_request(context, request);

@@ -12,7 +12,7 @@ use crate::base::work::{WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
 use crate::jetstream::request_queue::{ALLOWANCE_BYTES, REQUEST_BYTES, WAITING_BYTES_MAX};
 use crate::shard::service::{Backpressure, Source};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// Suspended clients go on when so many requests are left.
 pub(super) const FEW: usize = 16;
@@ -36,7 +36,7 @@ pub(super) struct Scans {
     pressure: BTreeMap<Lane, Backpressure>,
     pub(super) purges: PurgeQueues,
     /// Consumers that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
-    creations: BTreeMap<(Incarnation, String), (Weak<()>, Vec<WaitingRequest>)>,
+    creations: BTreeMap<(StreamId, String), (Weak<()>, Vec<WaitingRequest>)>,
     behind_bytes: usize,
 }
 
@@ -50,14 +50,14 @@ impl Scans {
         self.queue.iter().chain(self.purges.tasks())
     }
 
-    pub(super) fn begin_creation(&mut self, of: Incarnation, name: &str) -> Arc<()> {
+    pub(super) fn begin_creation(&mut self, of: StreamId, name: &str) -> Arc<()> {
         let token = Arc::default();
         self.creations.entry((of, name.to_owned())).or_default().0 = Arc::downgrade(&token);
         token
     }
 
     /// Lets the clients go on that have no reason to wait any longer, and returns such requests.
-    fn release(&mut self, context: &mut Context<'_>) -> Vec<(Incarnation, Vec<WaitingRequest>)> {
+    fn release(&mut self, context: &mut Context<'_>) -> Vec<(StreamId, Vec<WaitingRequest>)> {
         self.pressure.retain(|lane, suspended| {
             suspended.resume_if(context.out, |_| self.queue.len_of(*lane) <= FEW);
             !suspended.is_empty()
@@ -76,7 +76,7 @@ impl Scans {
 }
 
 impl Task {
-    pub(super) fn creates_consumer_of(&self, of: Incarnation) -> bool {
+    pub(super) fn creates_consumer_of(&self, of: StreamId) -> bool {
         matches!(self, Self::CreateConsumer(creation) if creation.of == of)
     }
 
@@ -98,7 +98,7 @@ impl Task {
 
 impl Home {
     /// Ends the creations of a stream's consumers that are under way. Returns their requests, and those that wait behind them.
-    pub(super) fn take_creations(&mut self, of: Incarnation) -> Vec<WaitingRequest> {
+    pub(super) fn take_creations(&mut self, of: StreamId) -> Vec<WaitingRequest> {
         let scans = &mut self.leader.scans;
         let queued = scans.queue.extract(|task| task.creates_consumer_of(of));
         let tasks = self.leader.tasks.extract_if(.., |task| task.creates_consumer_of(of)).chain(queued);

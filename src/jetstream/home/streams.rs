@@ -29,7 +29,7 @@ use crate::jetstream::cluster::{Fence, Mode};
 use crate::jetstream::listening::{self, OF_LEADER, Pattern};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::shard::service::{Source, Subscription};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{Barrier, ConsumerKey};
 use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
 
@@ -302,7 +302,7 @@ impl Home {
     }
 
     /// Answers a request to create or update a stream that is as it was asked for.
-    pub(super) fn show(&mut self, context: &mut Context<'_>, requester: Requester, of: Incarnation) {
+    pub(super) fn show(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId) {
         let did_create = requester.answer_type == "stream_create_response";
         self.stream_info(context, requester, of, Box::new(InfoOptions { did_create, ..Default::default() }));
     }
@@ -333,7 +333,7 @@ impl Home {
     pub(super) fn announce(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
         account: AccountNo,
         name: &str,
@@ -349,7 +349,7 @@ impl Home {
         &self,
         server: &Server,
         account: AccountNo,
-        of: Incarnation,
+        of: StreamId,
         config: &StreamConfig,
     ) -> Vec<Pattern> {
         let tag = self.tag | of.get();
@@ -364,7 +364,7 @@ impl Home {
         &self,
         context: &mut Context<'_>,
         account: AccountNo,
-        of: Incarnation,
+        of: StreamId,
         old: Option<&StreamConfig>,
         new: Option<&StreamConfig>,
     ) {
@@ -394,7 +394,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         account: AccountNo,
-        of: Incarnation,
+        of: StreamId,
         config: StreamConfig,
         revision: Option<u64>,
     ) {
@@ -480,7 +480,7 @@ impl Home {
     }
 
     /// Deletes a stream that is served, is being restored, or belongs to an account without JetStream.
-    pub(super) fn remove_stream(&mut self, context: &mut Context<'_>, of: Incarnation) -> Pending {
+    pub(super) fn remove_stream(&mut self, context: &mut Context<'_>, of: StreamId) -> Pending {
         self.end_restore(context, of);
         self.refuse_backlog(context, of);
         for key in self.consumers_of(of) {
@@ -492,13 +492,13 @@ impl Home {
     }
 
     /// The consumers of a stream that are served.
-    pub(super) fn consumers_of(&self, of: Incarnation) -> Vec<ConsumerKey> {
+    pub(super) fn consumers_of(&self, of: StreamId) -> Vec<ConsumerKey> {
         let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values());
         numbers.map(|number| ConsumerKey { stream: of, number: *number }).collect()
     }
 
     /// Takes note that the store has deleted a stream, which `pending` commits.
-    pub(super) fn forget_stream(&mut self, context: &mut Context<'_>, of: Incarnation, pending: Pending) {
+    pub(super) fn forget_stream(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending) {
         self.end_sourcing(context, of, pending);
         let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
@@ -520,7 +520,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
     ) {
         self.stream_info(context, requester, of, Box::new(InfoOptions { after: pending, ..InfoOptions::default() }));
@@ -531,7 +531,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         mut options: Box<InfoOptions>,
     ) {
         let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut options.barrier))
@@ -555,7 +555,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
-        of: Incarnation,
+        of: StreamId,
         options: InfoOptions,
         state: State,
     ) {
@@ -600,7 +600,7 @@ impl Home {
         context: &mut Context<'_>,
         gather: u64,
         index: u32,
-        of: Incarnation,
+        of: StreamId,
         mut barrier: Barrier,
     ) {
         let Some(entry) = self.streams.get(&of) else {
@@ -691,7 +691,7 @@ impl Home {
         self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(options)));
     }
 
-    fn check_purge(&self, of: Incarnation) -> Result<(), ApiError> {
+    fn check_purge(&self, of: StreamId) -> Result<(), ApiError> {
         match &self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?.config {
             config if config.sealed => Err(errors::SEALED),
             config if config.deny_purge => Err(errors::PURGE_DENIED),
@@ -700,14 +700,14 @@ impl Home {
     }
 
     /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
-    pub(super) fn begin_at_one(&self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn begin_at_one(&self, context: &mut Context<'_>, of: StreamId) {
         let config = crate::storage::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
         let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
         context.store.force(context.now, Operation::UpdateStream { of, config, meta: &meta });
     }
 
     /// Removes all messages that a stream has, without a word to anybody.
-    pub(super) fn clear(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn clear(&mut self, context: &mut Context<'_>, of: StreamId) {
         context.store.force(context.now, Operation::Purge { of, purge: Purge::default() });
         self.note_growth(of);
     }
@@ -716,7 +716,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         options: Box<PurgeOptions>,
     ) {
         let filter = Some(&*options.filter).filter(|filter| !filter.is_empty());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Context, Home};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::report::{ConsumerSummary, Place, StreamSummary, Summaries};
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::store::ConsumerKey;
 
 impl Home {
@@ -42,7 +42,7 @@ impl Home {
         }
     }
 
-    fn stream_summary(&self, context: &Context<'_>, of: Incarnation) -> Option<StreamSummary> {
+    fn stream_summary(&self, context: &Context<'_>, of: StreamId) -> Option<StreamSummary> {
         let state = context.store.stream(of)?.rough_state();
         let summary = |account: Arc<str>, config: &StreamConfig, consumers| {
             let status = context.groups.status(context.now, &context.store, of);

@@ -13,7 +13,7 @@ use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::cluster;
 use crate::jetstream::records::{KnownConsumer, KnownStream};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
 
 /// Each is a line of the log and two advisories.
@@ -22,10 +22,10 @@ const ANNOUNCEMENTS_PER_TURN: usize = 64;
 /// What is left to do for the streams of one home.
 #[derive(Debug, Default)]
 pub(super) struct Tenures {
-    openings: BTreeMap<Incarnation, Opening>,
+    openings: BTreeMap<StreamId, Opening>,
     /// The numbers of the consumers that have yet to be forgotten.
-    closings: BTreeMap<Incarnation, hash_map::IntoValues<Box<[u8]>, u32>>,
-    announcements: BTreeMap<Incarnation, Announcement>,
+    closings: BTreeMap<StreamId, hash_map::IntoValues<Box<[u8]>, u32>>,
+    announcements: BTreeMap<StreamId, Announcement>,
 }
 
 #[derive(Debug)]
@@ -46,7 +46,7 @@ struct Announcement {
 
 impl Tenures {
     /// The account of a stream whose consumers are being opened.
-    pub(super) fn opening_in(&self, of: Incarnation) -> Option<AccountNo> {
+    pub(super) fn opening_in(&self, of: StreamId) -> Option<AccountNo> {
         self.openings.get(&of).map(|opening| opening.account)
     }
 
@@ -55,7 +55,7 @@ impl Tenures {
     }
 
     /// Begins to tell that this server was elected for a stream, or that nobody can be.
-    pub(super) fn announce(&mut self, context: &mut Context<'_>, of: Incarnation, is_elected: bool) {
+    pub(super) fn announce(&mut self, context: &mut Context<'_>, of: StreamId, is_elected: bool) {
         self.announcements.remove(&of);
         let rest = announce_slice(context, of, Announcement { is_elected, from: 0 });
         self.announcements.extend(rest.map(|rest| (of, rest)));
@@ -78,12 +78,7 @@ impl Home {
     }
 
     /// Opens a slice of the consumers of a replica, if more than that are left. Returns whether it has.
-    pub(super) fn open_some_consumers(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        account: AccountNo,
-    ) -> bool {
+    pub(super) fn open_some_consumers(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) -> bool {
         let mut keys = self.unopened(context, of, CONSUMERS_PER_TURN + 1);
         let Some(next) = keys.pop().filter(|_| keys.len() == CONSUMERS_PER_TURN && context.is_replica(of)) else {
             return false;
@@ -106,7 +101,7 @@ impl Home {
     }
 
     /// The stream is served now.
-    pub(super) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.unopened(context, of, usize::MAX).into_iter().for_each(|key| self.open_consumer(context, key));
         self.leader.touched.extend(self.leader.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
         if context.store.consumer_count(of) > 0 && context.server.membership.mode != cluster::Mode::Standalone {
@@ -114,13 +109,13 @@ impl Home {
         }
     }
 
-    pub(super) fn abandon_opening(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn abandon_opening(&mut self, context: &mut Context<'_>, of: StreamId) {
         if self.leader.tenures.openings.remove(&of).is_some() {
             self.consumers_of(of).into_iter().for_each(|key| _ = self.forget_consumer(context, key));
         }
     }
 
-    fn unopened(&self, context: &Context<'_>, stream: Incarnation, count: usize) -> Vec<ConsumerKey> {
+    fn unopened(&self, context: &Context<'_>, stream: StreamId, count: usize) -> Vec<ConsumerKey> {
         let from = Bound::Included(self.leader.tenures.openings.get(&stream).map_or(0, |opening| opening.from));
         context.store.consumers_from(stream, from).take(count).map(|number| ConsumerKey { stream, number }).collect()
     }
@@ -150,14 +145,14 @@ impl Home {
     }
 
     /// Begins to forget the consumers of a stream that has lost its entry. Those of a plain stream could still deliver.
-    pub(super) fn begin_closing(&mut self, context: &mut Context<'_>, of: Incarnation, entry: StreamEntry) {
+    pub(super) fn begin_closing(&mut self, context: &mut Context<'_>, of: StreamId, entry: StreamEntry) {
         self.leader.tenures.openings.remove(&of);
         self.leader.tenures.closings.insert(of, entry.consumers.into_values());
         self.close_consumers(context, of, if entry.is_replica { CONSUMERS_PER_TURN } else { usize::MAX });
     }
 
     /// Forgets so many more, and ends their pull requests.
-    pub(super) fn close_consumers(&mut self, context: &mut Context<'_>, stream: Incarnation, count: usize) {
+    pub(super) fn close_consumers(&mut self, context: &mut Context<'_>, stream: StreamId, count: usize) {
         let Some(mut numbers) = self.leader.tenures.closings.remove(&stream) else { return };
         for number in numbers.by_ref().take(count) {
             let consumer =
@@ -181,7 +176,7 @@ impl Home {
 /// is left of that.
 fn announce_slice(
     context: &mut Context<'_>,
-    of: Incarnation,
+    of: StreamId,
     Announcement { is_elected, from }: Announcement,
 ) -> Option<Announcement> {
     let (server, known) = (context.server, context.store.stream_meta(of).and_then(KnownStream::decode));

@@ -12,7 +12,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::cluster::Overdue;
 use crate::jetstream::update_barriers::{BarrierId, PASSED, TIMEOUT_NS};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::stream::{self, Retention};
 
 /// An update that comes so soon after an interruption may have been paused, or sent with a creation that was refused.
@@ -40,7 +40,7 @@ pub(super) struct UpdateBarrier {
 #[derive(Debug, Default)]
 pub(super) struct FencedBarriers {
     /// The wait is `None` once the routes have passed the fence.
-    waits: Vec<(Incarnation, Option<FenceWait>, UpdateBarrier)>,
+    waits: Vec<(StreamId, Option<FenceWait>, UpdateBarrier)>,
     overdue: Overdue,
 }
 
@@ -78,7 +78,7 @@ impl Home {
         }
     }
 
-    pub(super) fn raise_barrier(&mut self, context: &mut Context<'_>, of: Incarnation, waiter: Waiter) {
+    pub(super) fn raise_barrier(&mut self, context: &mut Context<'_>, of: StreamId, waiter: Waiter) {
         let entry = &self.streams[&of];
         let barrier =
             UpdateBarrier { waiter, served_since: entry.served_since, deadline: context.now.tick() + TIMEOUT_NS };
@@ -101,19 +101,19 @@ impl Home {
         Vec::from_iter(released).into_iter().for_each(|(of, _, barrier)| self.queue_barrier(context, of, barrier));
     }
 
-    fn queue_barrier(&mut self, context: &mut Context<'_>, of: Incarnation, barrier: UpdateBarrier) {
+    fn queue_barrier(&mut self, context: &mut Context<'_>, of: StreamId, barrier: UpdateBarrier) {
         if self.is_broken(of, &barrier) || self.forwarding.is_forwarding(of) {
             return self.fail_barrier(context, of, &barrier);
         }
         self.insert_barrier(context, of, barrier);
     }
 
-    fn is_broken(&self, of: Incarnation, barrier: &UpdateBarrier) -> bool {
+    fn is_broken(&self, of: StreamId, barrier: &UpdateBarrier) -> bool {
         self.streams.get(&of).is_none_or(|entry| entry.account.is_none() || entry.served_since != barrier.served_since)
     }
 
     /// Whether a consumer of a stream waits for a scan or a read before it exists.
-    pub(super) fn has_creations(&self, of: Incarnation) -> bool {
+    pub(super) fn has_creations(&self, of: StreamId) -> bool {
         self.leader.tasks.iter().chain(self.leader.scans.tasks()).any(|task| task.creates_consumer_of(of))
     }
 
@@ -121,7 +121,7 @@ impl Home {
     pub(super) fn pass_barrier(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         barrier: &UpdateBarrier,
     ) -> Result<(), Undecided> {
         match &barrier.waiter {
@@ -147,7 +147,7 @@ impl Home {
     /// Whether a stream is to keep its messages although `config` has interest retention. A store that has not passed the barrier of that
     /// update is restored from before it, and may lack consumers; so may one in a cluster without barriers.
     /// That lasts until it gets this retention anew.
-    pub(super) fn defers_interest(&self, context: &Context<'_>, of: Incarnation, config: &StreamConfig) -> bool {
+    pub(super) fn defers_interest(&self, context: &Context<'_>, of: StreamId, config: &StreamConfig) -> bool {
         let draft = context.draft(of);
         let would_remove = config.retention == RetentionPolicy::Interest
             && draft.config().retention == Retention::Limits
@@ -159,23 +159,23 @@ impl Home {
         would_remove && (may_lack_consumers || self.has_deferred_interest(context, of))
     }
 
-    fn has_missed_barrier(&self, of: Incarnation) -> bool {
+    fn has_missed_barrier(&self, of: StreamId) -> bool {
         self.streams[&of].barrier_token < self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.barrier_token)
     }
 
-    fn has_waiting_work(&self, of: Incarnation) -> bool {
+    fn has_waiting_work(&self, of: StreamId) -> bool {
         !self.streams[&of].intake.backlog.is_empty() || self.has_creations(of)
     }
 
     /// Whether the consumers that an update may have overtaken are all still to come.
-    pub(super) fn awaits_consumers(&self, context: &Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn awaits_consumers(&self, context: &Context<'_>, of: StreamId) -> bool {
         let entry = &self.streams[&of];
         is_without_barriers(context, entry)
             && !entry.was_just_interrupted(context.now.tick())
             && !self.has_missed_barrier(of)
     }
 
-    fn apply_deferred_interest(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn apply_deferred_interest(&mut self, context: &mut Context<'_>, of: StreamId) {
         if !self.has_deferred_interest(context, of) {
             return;
         }
@@ -188,19 +188,19 @@ impl Home {
         }
     }
 
-    pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: StreamId) -> bool {
         self.streams[&of].config.retention == RetentionPolicy::Interest
             && context.draft(of).config().retention == Retention::Limits
     }
 
-    pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: Incarnation) {
+    pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: StreamId) {
         if self.has_deferred_interest(context, of) {
             warn_of_kept_messages(&self.streams[&of]);
         }
     }
 
     /// In a handover the next leader is asked instead.
-    pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: Incarnation, barrier: &UpdateBarrier) {
+    pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: StreamId, barrier: &UpdateBarrier) {
         match (&barrier.waiter, self.streams.get(&of)) {
             (Waiter::Catalog(id, _), _) if !self.forwarding.is_forwarding(of) => id.answer(context.out, false),
             (Waiter::Retention, Some(entry)) => warn_of_kept_messages(entry),

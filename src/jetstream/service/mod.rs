@@ -26,7 +26,7 @@ use crate::shard::service::{
     Surroundings,
 };
 use crate::storage::consumer::Consumer;
-use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::log::{LogId, Pending, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, Places, SharedLog};
 use crate::storage::store::ConsumerKey;
@@ -38,9 +38,9 @@ const LOG_BITS: u32 = 48;
 
 /// The place of the log and the stream that a tag with [`STREAMS`] names.
 #[inline]
-fn stream_of(tag: u64) -> (usize, Option<Incarnation>) {
+fn stream_of(tag: u64) -> (usize, Option<StreamId>) {
     let place = ((tag & !STREAMS & !KINDS & !OF_LEADER) >> LOG_BITS) as usize;
-    (place, Incarnation::new(tag & ((1 << LOG_BITS) - 1)))
+    (place, StreamId::new(tag & ((1 << LOG_BITS) - 1)))
 }
 
 /// One shard's instance.

@@ -22,7 +22,7 @@ use crate::jetstream::report::{ConsumerSnapshot, JetStreamWant, ListWant, Place,
 use crate::monitor::http::query::Query;
 use crate::monitor::{Facts, ServiceReport, ServiceWant};
 use crate::shard::snapshot::{ShardSnapshot, Want};
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::{Role, Status};
 
 /// Accounts in one answer, if nothing else is said.
@@ -442,7 +442,7 @@ pub(crate) struct Everything {
     /// `None` on a standalone server.
     pub(crate) cluster: Option<ClusterSnapshot>,
     /// Only once each, whatever is told twice.
-    streams: BTreeMap<(LogId, Incarnation), StreamSnapshot>,
+    streams: BTreeMap<(LogId, StreamId), StreamSnapshot>,
     consumers: BTreeMap<(LogId, Place), ConsumerSnapshot>,
 }
 

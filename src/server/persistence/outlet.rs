@@ -5,7 +5,7 @@ use crate::base::clock::Clock;
 use crate::jetstream;
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{Delivery, Event, Target};
-use crate::storage::log::{Durable, Incarnation, Message, Outcome, Pending, RequestId};
+use crate::storage::log::{Durable, Message, Outcome, Pending, RequestId, StreamId};
 use crate::storage::shared::SharedLog;
 use crate::storage::store::{self, ConsumerKey, Next, Notice, Store, Takes};
 use crate::storage::stream::Marked;
@@ -79,7 +79,7 @@ impl Interest for Nobody {
 
 impl<'a> Outlet<'a> {
     /// The protocol of a stream, if it is JetStream.
-    fn jetstream_of(&mut self, stream: Incarnation) -> Option<&mut jetstream::Outlet<'a>> {
+    fn jetstream_of(&mut self, stream: StreamId) -> Option<&mut jetstream::Outlet<'a>> {
         let is_only = self.streaming.is_none();
         self.jetstream.as_mut().filter(|jetstream| is_only || jetstream.has(stream))
     }
@@ -143,13 +143,13 @@ impl store::Outlet for Outlet<'_> {
         *self.proof = Some(*proof);
     }
 
-    fn marked(&mut self, stream: Incarnation, marked: &Marked) {
+    fn marked(&mut self, stream: StreamId, marked: &Marked) {
         if let Some(jetstream) = self.jetstream_of(stream) {
             jetstream.marked(stream, marked);
         }
     }
 
-    fn shrunk(&mut self, stream: Incarnation) {
+    fn shrunk(&mut self, stream: StreamId) {
         if let Some(jetstream) = self.jetstream_of(stream) {
             jetstream.shrunk(stream);
         }

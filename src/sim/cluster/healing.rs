@@ -5,7 +5,7 @@ use super::load::Ask;
 use super::server::{Phase, Process};
 use super::world::World;
 use super::{MS, SECOND};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Got, Search, Store};
 
 /// What the files of a log without messages may take.
@@ -127,7 +127,7 @@ impl World {
     }
 
     /// Reads each message from the disk by its number, and finds each by its subject.
-    fn read_replica(&mut self, group: usize, index: usize, of: Incarnation) {
+    fn read_replica(&mut self, group: usize, index: usize, of: StreamId) {
         let store = &mut self.servers[index].process.as_mut().expect("all servers run").store;
         store.clear_cache();
         let stream = store.stream(of).expect("a group has its replica");

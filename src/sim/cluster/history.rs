@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::MS;
 use super::roster::Roster;
 use crate::storage::consumer::progress::Progress;
-use crate::storage::log::{Incarnation, Message, Time};
+use crate::storage::log::{Message, StreamId, Time};
 use crate::storage::replication::GroupId;
 use crate::storage::store::{EntryId, Store};
 use crate::storage::stream::{Config, Discard, Durability, Marker, Retention};
@@ -247,7 +247,7 @@ impl History {
     }
 
     /// Compares a replica with those that have applied the same entry.
-    pub(super) fn note_state(&mut self, server: usize, store: &Store, of: Incarnation) {
+    pub(super) fn note_state(&mut self, server: usize, store: &Store, of: StreamId) {
         let (replica, stream) = store.replica(of).zip(store.stream(of)).expect("the replica is there");
         let (id, group) = (replica.applied(), self.id.number);
         let term = *self.terms.entry(id.index).or_insert(id.term);
@@ -324,7 +324,7 @@ impl History {
     }
 
     /// Holds a replica that has applied everything against all that was answered.
-    pub(super) fn check_promises(&self, server: usize, store: &Store, of: Incarnation) {
+    pub(super) fn check_promises(&self, server: usize, store: &Store, of: StreamId) {
         let stream = store.stream(of).expect("the replica is there");
         let require = |holds, otherwise: std::fmt::Arguments<'_>| {
             self.require(holds, format_args!("server {server}: {otherwise}"));

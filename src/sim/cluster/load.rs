@@ -9,7 +9,7 @@ use super::server::{Delivered, Protocol};
 use super::world::Shared;
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::{self, Origin, Reply};
-use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::store::{ConsumerKey, Messages, Store, Values};
 use crate::storage::stream::{Checks, Inbound, NEVER, Purge, RefusalReason, Retention, Rollup, SubjectSeq};
 
@@ -32,7 +32,7 @@ pub(super) enum Ask {
 
 /// What a server keeps of a group while it leads.
 pub(super) struct Tenure {
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     pub(super) term: u64,
     pub(super) is_yielding: bool,
     pub(super) misses_member: bool,
@@ -70,7 +70,7 @@ pub(super) struct Leader<'a> {
 }
 
 impl Tenure {
-    pub(super) fn new(of: Incarnation, term: u64) -> Self {
+    pub(super) fn new(of: StreamId, term: u64) -> Self {
         Self {
             of,
             term,

@@ -6,7 +6,7 @@ use super::disk::Faults;
 use super::world::{Shape, World};
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::{self, AckPolicy, Delivery, Origin, PullRequest, Target};
-use crate::storage::log::{Durable, Incarnation, Message};
+use crate::storage::log::{Durable, Message, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::store::{ConsumerKey, Got, Notice, Outlet, consumers_served};
 use crate::storage::stream::{self, Inbound, Numbering, Retention, Stamp};
@@ -42,17 +42,17 @@ impl Receiver {
     }
 }
 
-fn stream(world: &mut World, config: stream::Config) -> Incarnation {
+fn stream(world: &mut World, config: stream::Config) -> StreamId {
     config.validate().expect("a sound configuration");
     world.store.create_stream(&Clock::at(world.now), config, b"").0
 }
 
-fn publish(world: &mut World, of: Incarnation, subject: &str, payload: &[u8]) -> u64 {
+fn publish(world: &mut World, of: StreamId, subject: &str, payload: &[u8]) -> u64 {
     let message = Inbound { subject: subject.as_bytes(), payload, ..Default::default() };
     world.store.publish(&Clock::at(world.now), of, &message).expect("there is room").seq
 }
 
-fn consumer(world: &mut World, of: Incarnation, filters: &[&str]) -> ConsumerKey {
+fn consumer(world: &mut World, of: StreamId, filters: &[&str]) -> ConsumerKey {
     let filters = filters.iter().map(|filter| (*filter).to_owned()).collect();
     let config = consumer::Config { filters, ack: AckPolicy::None, ..Default::default() };
     let made = world.store.create_consumer(&Clock::at(world.now), of, config, Origin::at(1), b"");
@@ -245,7 +245,7 @@ fn copies_keep_numbers_and_times() {
     let copy = stream(&mut world, stream::Config::default());
     world.settle();
     world.now += 1_000_000_000;
-    let read = |world: &mut World, of: Incarnation, seq: u64| {
+    let read = |world: &mut World, of: StreamId, seq: u64| {
         let mut found: Option<(Time, Vec<u8>, Vec<u8>)> = None;
         for _ in 0..1000 {
             let take = |message: &Message<'_>| {

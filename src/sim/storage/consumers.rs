@@ -10,7 +10,7 @@ use crate::storage::consumer::{
     self, AckPolicy, Choice, Delivery, MemberId, Origin, PullRequest, Reply, RequestId, Sharing,
 };
 use crate::storage::consumer::{RedeliveryOrder, Target};
-use crate::storage::log::{Durable, Incarnation, Message, Pending, Time};
+use crate::storage::log::{Durable, Message, Pending, StreamId, Time};
 use crate::storage::store::{ConsumerKey, Notice, Outlet};
 use crate::storage::stream::Retention;
 
@@ -475,7 +475,7 @@ impl World {
 
     /// Acknowledges everything until nothing comes any more: everything must have come then.
     pub(super) fn drain(&mut self) {
-        let idle = |world: &Self, of: Incarnation| {
+        let idle = |world: &Self, of: StreamId| {
             let infos = world.store.consumers(of).filter_map(|key| Some(world.store.consumer(key)?.info()));
             infos.into_iter().all(|info| info.num_pending == 0 && info.num_ack_pending == 0)
         };

@@ -10,7 +10,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
 use crate::sim::seeds::seeds;
 use crate::storage::consumer::{self, Origin, PullRequest};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 use crate::storage::store::Messages;
 use crate::storage::stream::{self, Durability, Inbound, Numbering, Purge, RefusalReason, Retention, Rollup, Stamp};
@@ -20,7 +20,7 @@ const SUBJECTS: u8 = 30;
 
 struct Crowd {
     world: World,
-    of: Incarnation,
+    of: StreamId,
     config: stream::Config,
     /// With their filters.
     consumers: Vec<(ConsumerKey, Vec<String>)>,

@@ -17,7 +17,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::consumer;
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{self, Incarnation, Pending};
+use crate::storage::log::{self, Pending, StreamId};
 use crate::storage::replication::{Birth, Event, GroupId, Groups, Limits, Members, Status, Transport};
 use crate::storage::rules::{Rule, break_rule};
 use crate::storage::store::{Options, Store};
@@ -228,7 +228,7 @@ impl Cluster {
         panic!("not within {ms_max} ms: {what}\n{}", all.map(|status| format!("{status:?}\n")).collect::<String>());
     }
 
-    fn of(&self, server: usize) -> Incarnation {
+    fn of(&self, server: usize) -> StreamId {
         self.servers[server].groups.find(GROUP).expect("has a replica")
     }
 

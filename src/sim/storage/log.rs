@@ -9,8 +9,8 @@ use crate::sim::seeds::seeds;
 use crate::storage::log::recovery::{Effect, Recovered, Repair, Visitor, recover};
 use crate::storage::log::segments::Sizes;
 use crate::storage::log::{
-    BLOCK_BYTES, BatchNo, Durable, Event, Flaw, Incarnation, Kind, Log, LogId, Message, Options, Pending, PlacedRun,
-    SegmentNo, Slot, StoreId, Time, Urgency,
+    BLOCK_BYTES, BatchNo, Durable, Event, Flaw, Kind, Log, LogId, Message, Options, Pending, PlacedRun, SegmentNo,
+    Slot, StoreId, StreamId, Time, Urgency,
 };
 
 const STORE: StoreId = StoreId([7; 16]);
@@ -37,7 +37,7 @@ struct Collected {
 }
 
 impl Visitor for Collected {
-    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str> {
+    fn snapshot(&mut self, of: StreamId, snapshot: Vec<u8>) -> Result<(), &'static str> {
         self.snapshots.insert(of.get(), snapshot);
         Ok(())
     }
@@ -80,7 +80,7 @@ struct World {
     disk: Disk,
     log: Log,
     now: Time,
-    streams: Vec<(Incarnation, u64)>,
+    streams: Vec<(StreamId, u64)>,
     /// Everything appended since the last opening, and what each waits for.
     appended: Vec<(Entry, Pending)>,
     /// What earlier lives are known to have left, in order.
@@ -95,7 +95,7 @@ impl World {
         let mut disk = Disk::new(seed);
         disk.faults = faults;
         let mut log = Log::create(ID, STORE, options);
-        let streams = (0..rng.usize(1..4)).map(|_| (log.new_incarnation(), 0)).collect();
+        let streams = (0..rng.usize(1..4)).map(|_| (log.new_stream_id(), 0)).collect();
         Self { rng, options, disk, log, now: 0, streams, appended: Vec::new(), kept: Vec::new(), proof: None }
     }
 

@@ -6,14 +6,14 @@ use super::world::{Shape, World};
 use crate::base::clock::Clock;
 use crate::storage::consumer::{self, AckPolicy, Origin};
 use crate::storage::log::recovery::Repair;
-use crate::storage::log::{BLOCK_BYTES, Incarnation, Slot};
+use crate::storage::log::{BLOCK_BYTES, Slot, StreamId};
 use crate::storage::store::{Got, Messages};
 use crate::storage::stream::{Accounting, Config, Counted, Inbound, Retention};
 
 /// A store with one stream of interest.
 struct Case {
     world: World,
-    of: Incarnation,
+    of: StreamId,
 }
 
 impl Case {

@@ -6,12 +6,12 @@ use super::disk::Faults;
 use super::world::{Shape, World};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::{self, Origin, PullRequest};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::{self, Inbound, Retention};
 
 /// A stream with a consumer for each filter, and 300 messages of 1 KiB on `s.0`, `s.1` and `s.2` in turn.
-fn filled(retention: Retention, filters: &[&str]) -> (World, Incarnation, Vec<ConsumerKey>) {
+fn filled(retention: Retention, filters: &[&str]) -> (World, StreamId, Vec<ConsumerKey>) {
     let mut world = World::new(3, Faults::default(), Shape::Plain);
     let config = stream::Config { retention, ..Default::default() };
     let of = world.store.create_stream(&Clock::at(world.now), config, b"").0;
@@ -50,7 +50,7 @@ fn consume(world: &mut World, key: ConsumerKey) {
     world.settle();
 }
 
-fn messages(world: &mut World, of: Incarnation) -> u64 {
+fn messages(world: &mut World, of: StreamId) -> u64 {
     for _ in 0..1000 {
         if let Some(state) = world.store.state(of).expect("is there") {
             return state.messages;
@@ -61,7 +61,7 @@ fn messages(world: &mut World, of: Incarnation) -> u64 {
 }
 
 /// Asks for a purge until it is done; how many messages it has removed.
-fn purged(world: &mut World, of: Incarnation, purge: &stream::Purge<'_>) -> Option<u64> {
+fn purged(world: &mut World, of: StreamId, purge: &stream::Purge<'_>) -> Option<u64> {
     (0..100_000).find_map(|_| {
         world.step();
         world.store.purge(&Clock::at(world.now), of, purge).expect("is no error").map(|purged| purged.count)
@@ -193,7 +193,7 @@ fn slices_go_oldest_first_whatever_else_is_read() {
 }
 
 /// A stream with so many messages, on `s.even` and `s.odd` in turn.
-fn alternating(count: u64) -> (World, Incarnation) {
+fn alternating(count: u64) -> (World, StreamId) {
     let mut world = World::new(5, Faults::default(), Shape::Plain);
     let of = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
     for index in 0..count {

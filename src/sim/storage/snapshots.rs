@@ -5,7 +5,7 @@ use super::stream::Sent;
 use super::world::{Shape, World, subject_of};
 use crate::base::clock::Clock;
 use crate::sim::seeds::seeds;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 use crate::storage::stream::{Config, Inbound, Purge};
 
@@ -13,7 +13,7 @@ use crate::storage::stream::{Config, Inbound, Purge};
 const ONE_BY_ONE: u64 = 3;
 
 /// Has a checkpoint begin, and goes on until it is in the middle of the subjects of a stream.
-fn reach_snapshot(world: &mut World, of: Incarnation) {
+fn reach_snapshot(world: &mut World, of: StreamId) {
     world.store.clean_all(&Clock::at(world.now));
     let is_reached = (0..20_000).any(|_| {
         world.step();

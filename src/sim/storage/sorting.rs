@@ -6,52 +6,52 @@ use super::disk::Faults;
 use super::world::{Shape, World};
 use crate::base::clock::Clock;
 use crate::sim::seeds::seeds;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Notice;
 use crate::storage::stream::{Config, Inbound};
 
 /// Streams that are written in turn.
 struct Mixed {
     world: World,
-    streams: Vec<Incarnation>,
+    streams: Vec<StreamId>,
     /// So many of them are compressed.
     compressed: usize,
     /// Messages of each.
     last: u64,
-    payload: fn(Incarnation, u64) -> Vec<u8>,
-    removed: BTreeSet<(Incarnation, u64)>,
+    payload: fn(StreamId, u64) -> Vec<u8>,
+    removed: BTreeSet<(StreamId, u64)>,
 }
 
-fn text(of: Incarnation, seq: u64) -> Vec<u8> {
+fn text(of: StreamId, seq: u64) -> Vec<u8> {
     // One stream in 32 has a message in parts now and then.
     let lines = if of.get().is_multiple_of(32) && seq % 50 == 7 { 10_000 } else { 12 };
     format!("message {seq:06} of stream {:06}.", of.get()).repeat(lines).into_bytes()
 }
 
-fn long_text(of: Incarnation, seq: u64) -> Vec<u8> {
+fn long_text(of: StreamId, seq: u64) -> Vec<u8> {
     format!("message {seq:06} of stream {:06}.", of.get()).repeat(500).into_bytes()
 }
 
 /// Shrinks to a quarter.
-fn diluted(of: Incarnation, seq: u64) -> Vec<u8> {
+fn diluted(of: StreamId, seq: u64) -> Vec<u8> {
     let mut payload = noise(of, seq);
     payload[7_500..].fill(0);
     payload
 }
 
 /// Each second one does not shrink, and the others to nearly nothing.
-fn uneven(of: Incarnation, seq: u64) -> Vec<u8> {
+fn uneven(of: StreamId, seq: u64) -> Vec<u8> {
     if seq.is_multiple_of(2) { noise(of, seq) } else { vec![0; 30_000] }
 }
 
-fn noise(_: Incarnation, seq: u64) -> Vec<u8> {
+fn noise(_: StreamId, seq: u64) -> Vec<u8> {
     let mut payload = vec![0; 30_000];
     fastrand::Rng::with_seed(seq).fill(&mut payload);
     payload
 }
 
 impl Mixed {
-    fn new(seed: u64, streams: usize, compressed: usize, payload: fn(Incarnation, u64) -> Vec<u8>) -> Self {
+    fn new(seed: u64, streams: usize, compressed: usize, payload: fn(StreamId, u64) -> Vec<u8>) -> Self {
         let mut world = World::new(seed, Faults::default(), Shape::Bare);
         let create = |_| world.store.create_stream(&Clock::at(world.now), Config::default(), b"meta").0;
         let streams = (0..streams).map(create).collect();
@@ -82,7 +82,7 @@ impl Mixed {
         }
     }
 
-    fn remove(&mut self, of: Incarnation, seq: u64) {
+    fn remove(&mut self, of: StreamId, seq: u64) {
         let after = self.world.store.remove(&Clock::at(self.world.now), of, seq).unwrap();
         while !self.world.protocol.is_proven(after) {
             self.world.step();
@@ -122,7 +122,7 @@ impl Mixed {
     /// Messages that are not served although they should be. None is served wrongly.
     fn missing(&mut self) -> usize {
         let all = self.streams.iter().flat_map(|of| (1..=self.last).map(|seq| (*of, seq)));
-        let is_missing = |&(of, seq): &(Incarnation, u64)| {
+        let is_missing = |&(of, seq): &(StreamId, u64)| {
             let found = self.world.get(of, seq).map(|(_, payload)| payload);
             let expected = (!self.removed.contains(&(of, seq))).then(|| (self.payload)(of, seq));
             assert!(found.is_none() || found == expected, "{}: {seq} of {of:?} is wrong", self.world.context);
@@ -164,7 +164,7 @@ fn streams_are_sorted_once_and_when_publishers_have_time() {
 /// One stream in order, many of a few messages each, and one that does not shrink.
 #[test]
 fn nothing_is_copied_without_a_gain() {
-    let small: fn(Incarnation, u64) -> Vec<u8> = |_, _| vec![7; 200];
+    let small: fn(StreamId, u64) -> Vec<u8> = |_, _| vec![7; 200];
     for (streams, compressed, payload, commits) in
         [(1, 0, noise as _, 120), (2_000, 2_000, small, 3), (1, 1, noise, 120)]
     {

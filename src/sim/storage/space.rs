@@ -6,7 +6,7 @@ use crate::base::clock::Clock;
 use crate::sim::seeds::seeds;
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::{Config, Inbound, Purge, RefusalReason, State};
 
@@ -17,7 +17,7 @@ const MIB: u64 = 1 << 20;
 /// A stream of empty messages with long subjects, so that the records of their removal are as large as they are.
 struct Filler {
     world: World,
-    of: Incarnation,
+    of: StreamId,
     /// Subjects that are used in turn. If each message has its own, a checkpoint is as large as all messages too.
     subjects: u64,
 }
@@ -39,7 +39,7 @@ impl Filler {
     }
 
     /// With a quota on a large disk, and a stream that keeps one message of each subject.
-    fn with_quota(quota: u64) -> (Self, Incarnation) {
+    fn with_quota(quota: u64) -> (Self, StreamId) {
         let mut filler = Self::with_large_segments(1 << 40, 1);
         filler.world.options.log.quota = quota;
         filler.world.restart(true);
@@ -47,11 +47,11 @@ impl Filler {
         (filler, keys)
     }
 
-    fn create(&mut self, config: Config) -> Incarnation {
+    fn create(&mut self, config: Config) -> StreamId {
         self.world.store.create_stream(&Clock::at(self.world.now), config, b"").0
     }
 
-    fn delete(&mut self, of: Incarnation) {
+    fn delete(&mut self, of: StreamId) {
         let World { store, now, protocol, .. } = &mut self.world;
         let deleted = store.delete_stream(&Clock::at(*now), of, protocol).expect("is there");
         while !self.world.protocol.is_proven(deleted) {
@@ -60,12 +60,12 @@ impl Filler {
     }
 
     /// Publishes 64 KiB to each of these, and lets the disk and the cleaner work for a moment.
-    fn publish_large(&mut self, to: impl IntoIterator<Item = (Incarnation, u64)>) {
+    fn publish_large(&mut self, to: impl IntoIterator<Item = (StreamId, u64)>) {
         self.send_large(to);
         self.settle();
     }
 
-    fn send_large(&mut self, to: impl IntoIterator<Item = (Incarnation, u64)>) {
+    fn send_large(&mut self, to: impl IntoIterator<Item = (StreamId, u64)>) {
         for (of, subject) in to {
             let subject = subject.to_string();
             let message = Inbound { subject: subject.as_bytes(), payload: &[7; 64 << 10], ..Default::default() };

@@ -5,7 +5,7 @@ use super::world::{Shape, World};
 use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::storage::consumer::{self, AckPolicy, Origin, Target};
-use crate::storage::log::{DiskFault, Durable, Incarnation, Message, Position, RECORD_BYTES_MAX, Slot};
+use crate::storage::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot, StreamId};
 use crate::storage::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
 use crate::storage::stream::{self, Inbound, Purge, Rollup};
 
@@ -642,7 +642,7 @@ fn all_configurations_on_failing_disks() {
 }
 
 /// Publishes what may have to wait for a read.
-fn publish_when_settled(world: &mut World, of: Incarnation, message: &Inbound<'_>) {
+fn publish_when_settled(world: &mut World, of: StreamId, message: &Inbound<'_>) {
     while let Err(refused) = world.store.publish(&Clock::at(world.now), of, message) {
         assert_eq!(refused.why, stream::RefusalReason::Unsettled);
         world.settle();

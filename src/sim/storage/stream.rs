@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::consumers::ConsumerUnderTest;
 use super::world::EXPIRY_STEP_BITS;
-use crate::storage::log::{Incarnation, Pending, Time};
+use crate::storage::log::{Pending, StreamId, Time};
 use crate::storage::stream::Inbound;
 use crate::storage::stream::Retention;
 use crate::storage::stream::tests::model::{Model, Stored};
@@ -71,7 +71,7 @@ impl Op {
 }
 
 pub(super) struct StreamUnderTest {
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     pub(super) created: Pending,
     /// What had been done when the store was opened last.
     pub(super) base: Model,

@@ -9,7 +9,7 @@ use super::world::{ID, STORE};
 use crate::base::clock::Clock;
 use crate::storage::log::recovery::Files;
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{self, AlignedBuf, BLOCK_BYTES, DiskFault, Incarnation, Outcome, Request, Slot};
+use crate::storage::log::{self, AlignedBuf, BLOCK_BYTES, DiskFault, Outcome, Request, Slot, StreamId};
 use crate::storage::store::{Options, Store};
 use crate::storage::stream::Config;
 
@@ -24,7 +24,7 @@ struct Case {
     disk: Disk,
     store: Store,
     options: Options,
-    replicas: [Incarnation; 3],
+    replicas: [StreamId; 3],
 }
 
 impl Case {

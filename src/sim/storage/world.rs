@@ -8,7 +8,7 @@ use super::disk::{Disk, Faults};
 use super::stream::{Op, Sent, StreamUnderTest};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{Incarnation, LogId, StoreId, Time};
+use crate::storage::log::{LogId, StoreId, StreamId, Time};
 use crate::storage::store::Messages;
 use crate::storage::store::{Got, Indexing, Next, Options, ReadError, Store};
 use crate::storage::stream::tests::model::Model;
@@ -45,9 +45,9 @@ pub(super) struct World {
     /// A write has broken off: only a crash can follow.
     pub(super) is_torn: bool,
     /// Streams that have lost messages.
-    pub(super) has_lost: BTreeSet<Incarnation>,
+    pub(super) has_lost: BTreeSet<StreamId>,
     /// Messages that could not be read after damage, and that their streams still had.
-    pub(super) unreadable: BTreeSet<(Incarnation, u64)>,
+    pub(super) unreadable: BTreeSet<(StreamId, u64)>,
     /// Publishes that were refused for want of space.
     pub(super) refused: u64,
     /// Publishes that were recognised as duplicates, and messages that a consumer got again.
@@ -471,7 +471,7 @@ impl World {
     }
 
     /// Reads a message: its subject and payload.
-    pub(super) fn get(&mut self, of: Incarnation, seq: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+    pub(super) fn get(&mut self, of: StreamId, seq: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         for _ in 0..20_000 {
             let mut found = None;
             let got = self.store.get(of, seq, |message| {

@@ -18,7 +18,7 @@ use super::durable::{Durable, Pending};
 use super::format::batch::Next;
 use super::format::run::{ENTRY_BYTES, Kind, PlacedRun};
 use super::format::varint;
-use super::ids::{BatchNo, Incarnation, Position, SegmentNo};
+use super::ids::{BatchNo, Position, SegmentNo, StreamId};
 
 /// A snapshot is cut into chunks of this size. With the heads of their batches, eight fit into the smallest segment.
 pub(crate) const CHUNK_BYTES: usize = 124 << 10;
@@ -40,12 +40,12 @@ pub(crate) struct CheckpointEnd {
     pub(crate) next: Option<Next>,
     /// The complete checkpoint before this one.
     pub(crate) previous: Option<Position>,
-    /// No incarnation has this number or a greater one yet, as far as the checkpoint knows.
-    pub(crate) next_incarnation: u64,
+    /// No stream has this number or a greater one yet, as far as the checkpoint knows.
+    pub(crate) next_stream_id: u64,
     /// Segments that hold something: their numbers, and bytes of records of messages in them.
     pub(crate) segments: Vec<(SegmentNo, u64)>,
     /// The chunks of each snapshot: the batches they lie in, in order.
-    pub(crate) snapshots: Vec<(Incarnation, Vec<Position>)>,
+    pub(crate) snapshots: Vec<(StreamId, Vec<Position>)>,
     /// Segments whose files are to be overwritten; zero for files that are in use no longer.
     pub(crate) erase: Vec<SegmentNo>,
 }
@@ -67,7 +67,7 @@ impl CheckpointEnd {
         put(next.chain.into());
         put(next.epoch.into());
         put(self.previous.map_or(0, Position::to_bits));
-        put(self.next_incarnation);
+        put(self.next_stream_id);
         put(self.segments.len() as u64);
         for (segment, records) in &self.segments {
             put(segment.0.into());
@@ -95,7 +95,7 @@ impl CheckpointEnd {
             floor,
             next: (batch != 0).then_some(next),
             previous: Position::from_bits(take()?),
-            next_incarnation: take()?,
+            next_stream_id: take()?,
             segments: Vec::new(),
             snapshots: Vec::new(),
             erase: Vec::new(),
@@ -104,7 +104,7 @@ impl CheckpointEnd {
             end.segments.push((SegmentNo(u32::try_from(take()?).ok()?), take()?));
         }
         for _ in 0..take()? {
-            let stream = Incarnation::new(take()?)?;
+            let stream = StreamId::new(take()?)?;
             let mut chunks = Vec::new();
             for _ in 0..take()? {
                 chunks.push(Position::from_bits(take()?)?);
@@ -400,14 +400,14 @@ impl Checkpoints {
     pub(super) fn end(
         &mut self,
         proof: &Durable,
-        next_incarnation: u64,
+        next_stream_id: u64,
         segments: impl FnOnce() -> (Vec<(SegmentNo, u64)>, Vec<SegmentNo>),
     ) -> Option<Vec<u8>> {
         let writing = self.writing.as_mut()?;
         if writing.end.is_some() || !writing.last.is_some_and(|last| proof.covers(last)) {
             return None;
         }
-        writing.content.next_incarnation = next_incarnation;
+        writing.content.next_stream_id = next_stream_id;
         (writing.content.segments, writing.content.erase) = segments();
         Some(writing.content.encode())
     }

@@ -11,7 +11,7 @@
 
 use super::durable::Pending;
 use super::format::run::{Kind, Urgency};
-use super::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo, Slot};
+use super::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, StreamId};
 use super::log::{Event, Log, OpenSegment, Retired};
 use super::request::{Request, RequestId};
 use super::segments::Segment;
@@ -85,7 +85,7 @@ impl Log {
         self.checkpoints.is_busy(&self.proof())
     }
 
-    /// Begins a checkpoint, to which every stream and every other incarnation with control records adds its snapshot.
+    /// Begins a checkpoint, to which every stream and every other id with control records adds its snapshot.
     pub(crate) fn begin_checkpoint(&mut self) {
         let (floor, next) = self.walk_from();
         self.checkpoints.begin(floor, next);
@@ -94,10 +94,10 @@ impl Log {
 
     /// Appends a chunk of a snapshot, see [`Cutter`]. The first one comes at once, since its place
     /// tells which records came before the snapshot. The others come behind it, before those of any other
-    /// snapshot; what happens to the incarnation meanwhile is replayed.
+    /// snapshot; what happens to the stream meanwhile is replayed.
     ///
     /// [`Cutter`]: crate::storage::log::Cutter
-    pub(crate) fn snapshot(&mut self, now: &Clock, of: Incarnation, chunk: &[u8]) -> Pending {
+    pub(crate) fn snapshot(&mut self, now: &Clock, of: StreamId, chunk: &[u8]) -> Pending {
         self.control(now, Some(of), Kind::Snapshot, chunk, Urgency::RideAlong)
     }
 

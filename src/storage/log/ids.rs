@@ -12,14 +12,14 @@ pub const BLOCK_BYTES: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LogId(pub u16);
 
-/// One life of a stream. A stream that is created again under the same name is another incarnation.
+/// One life of a stream. A stream that is created again under the same name has another id.
 ///
 /// Unique in its log for ever; counted from one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Incarnation(pub(crate) NonZeroU64);
+pub struct StreamId(pub(crate) NonZeroU64);
 
-impl Incarnation {
-    /// The incarnation of that number; `None` for zero, which no stream has.
+impl StreamId {
+    /// The id with that number; `None` for zero, which no stream has.
     #[must_use]
     pub fn new(number: u64) -> Option<Self> {
         NonZeroU64::new(number).map(Self)

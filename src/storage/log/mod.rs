@@ -98,7 +98,7 @@
 //! * **Size.** A run of [`RUN_BYTES`] takes no more records: a single message is found by reading and verifying about
 //!   as much, and a damaged byte spoils no more. Messages above [`RECORD_BYTES_MAX`] come in parts, cut from the
 //!   string of headers and payload, in runs of one transaction, the last of which completes it. A transaction counts
-//!   when it is complete. So come atomic batches and larger control records too: the records of one incarnation and
+//!   when it is complete. So come atomic batches and larger control records too: the records of one stream and
 //!   kind in a transaction are the shares of one control record.
 //! * **First live.** A run tells the first sequence number of its stream, so that what limits have removed stays
 //!   removed without records of its own. No flag announces it: zero says that it was not told.
@@ -150,7 +150,7 @@ pub use self::recovery::scan::{Damage, Depth, Plan, Proven, Scan, ScanEnd, Step,
 pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
-pub use ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot, Time};
+pub use ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId, Time};
 pub use log::{COMMIT_BOUNDS_US, Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub(crate) use log::{Control, Entry};
 pub use message::Message;

@@ -16,7 +16,7 @@ use super::{Birth, Elections, Event, GroupId, Seat, Status, StepDownError, Trans
 use crate::base::clock::{Clock, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::log::{LogId, Pending, StreamId};
 use crate::storage::store::{Next, Proposal, Set, Store};
 use crate::storage::stream;
 
@@ -52,19 +52,19 @@ pub(crate) struct Groups {
     /// Known from [`Groups::start`] on.
     me: Option<ServerId>,
     common: Common,
-    slots: BTreeMap<Incarnation, Box<Slot>>,
+    slots: BTreeMap<StreamId, Box<Slot>>,
     /// Replicas that take no part: all before the start, then those of a server with another name.
-    dormant: BTreeMap<Incarnation, State>,
-    by_id: BTreeMap<GroupId, Incarnation>,
+    dormant: BTreeMap<StreamId, State>,
+    by_id: BTreeMap<GroupId, StreamId>,
     /// The streams that are [set aside](Groups::set_aside).
-    aside: BTreeSet<Incarnation>,
+    aside: BTreeSet<StreamId>,
     /// To be visited in this turn.
-    dirty: Vec<Incarnation>,
+    dirty: Vec<StreamId>,
     /// To be visited in the next turn.
-    polled: BTreeSet<Incarnation>,
-    timers: BTreeSet<(Tick, Incarnation)>,
+    polled: BTreeSet<StreamId>,
+    timers: BTreeSet<(Tick, StreamId)>,
     /// Those that want to begin a transfer, in order.
-    awaiting_transfer: VecDeque<Incarnation>,
+    awaiting_transfer: VecDeque<StreamId>,
     repairer: Repairer,
     /// Sums over the slots.
     cached_bytes: usize,
@@ -140,7 +140,7 @@ impl Groups {
     /// Leaves each group one replica, before the start, and returns the others. A file that is put back brings replicas that
     /// were created again meanwhile. The later one has the later votes, so it counts; unless it had nobody to be refilled by,
     /// and is still empty.
-    pub(crate) fn set_twins_aside(&mut self, now: &Clock, store: &mut Store) -> Vec<Incarnation> {
+    pub(crate) fn set_twins_aside(&mut self, now: &Clock, store: &mut Store) -> Vec<StreamId> {
         assert!(self.me.is_none(), "no replica takes part yet");
         self.by_id.clear();
         let mut twins = Vec::new();
@@ -158,21 +158,21 @@ impl Groups {
     }
 
     /// Before the start: whether a replica is the only member of its group, and knows of no later members than its twin.
-    pub(crate) fn is_alone_since(&self, of: Incarnation, (others, twin): (&Self, Incarnation)) -> bool {
+    pub(crate) fn is_alone_since(&self, of: StreamId, (others, twin): (&Self, StreamId)) -> bool {
         self.dormant.get(&of).zip(others.dormant.get(&twin)).is_some_and(|(State { me, members, .. }, twin)| {
             members.all().eq([*me]) && members.version <= twin.members.version
         })
     }
 
     /// Takes a stream out of service for good, and a replica out of its group, without an event. It keeps its messages.
-    pub(crate) fn set_aside(&mut self, now: &Clock, store: &mut Store, of: Incarnation) {
+    pub(crate) fn set_aside(&mut self, now: &Clock, store: &mut Store, of: StreamId) {
         self.remove(of);
         self.aside.insert(of);
         store.set_aside(now, of);
     }
 
     /// The streams that are set aside.
-    pub(crate) fn aside(&self) -> &BTreeSet<Incarnation> {
+    pub(crate) fn aside(&self) -> &BTreeSet<StreamId> {
         &self.aside
     }
 
@@ -192,7 +192,7 @@ impl Groups {
     }
 
     /// The server whose votes a replica holds.
-    pub(crate) fn owner(&self, of: Incarnation) -> Option<ServerId> {
+    pub(crate) fn owner(&self, of: StreamId) -> Option<ServerId> {
         self.dormant.get(&of).map(|state| state.me).or(self.me)
     }
 
@@ -234,7 +234,7 @@ impl Groups {
         birth: Birth,
         config: stream::Config,
         meta: &[u8],
-    ) -> Incarnation {
+    ) -> StreamId {
         let me = self.me.expect("groups are created after the start");
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = Group::first_state(id, me, members, birth);
@@ -249,7 +249,7 @@ impl Groups {
         &mut self,
         now: &Clock,
         store: &mut Store,
-        (of, id): (Incarnation, GroupId),
+        (of, id): (StreamId, GroupId),
         servers: &[ServerId],
         values: &Set,
     ) -> bool {
@@ -264,7 +264,7 @@ impl Groups {
         &mut self,
         now: &Clock,
         store: &mut Store,
-        new: (Incarnation, Pending),
+        new: (StreamId, Pending),
         state: State,
         beginning: (&[ServerId], Birth),
     ) {
@@ -283,7 +283,7 @@ impl Groups {
     }
 
     /// Forgets a group, without an event. The caller deletes its stream.
-    pub(crate) fn remove(&mut self, of: Incarnation) {
+    pub(crate) fn remove(&mut self, of: StreamId) {
         // Of twins, one has the id.
         if let Some(id) = self.group_of(of).filter(|id| self.find(*id) == Some(of)) {
             self.by_id.remove(&id);
@@ -299,61 +299,61 @@ impl Groups {
     }
 
     /// The replica of a group.
-    pub(crate) fn find(&self, id: GroupId) -> Option<Incarnation> {
+    pub(crate) fn find(&self, id: GroupId) -> Option<StreamId> {
         self.by_id.get(&id).copied()
     }
 
     /// The group of a replica.
-    pub(crate) fn group_of(&self, of: Incarnation) -> Option<GroupId> {
+    pub(crate) fn group_of(&self, of: StreamId) -> Option<GroupId> {
         self.group(of).map(Group::id).or_else(|| self.dormant.get(&of).map(|state| state.id))
     }
 
     /// Whether a replica is between [`Event::Leads`] and [`Event::Follows`].
     #[cfg(test)]
-    pub(crate) fn leads(&self, of: Incarnation) -> bool {
+    pub(crate) fn leads(&self, of: StreamId) -> bool {
         self.group(of).is_some_and(Group::serves)
     }
 
     /// The leader that a replica knows of.
-    pub(crate) fn leader(&self, of: Incarnation) -> Option<ServerId> {
+    pub(crate) fn leader(&self, of: StreamId) -> Option<ServerId> {
         self.group(of)?.leader()
     }
 
     /// `None` also for a replica that takes no part, since it is of a server with another name.
-    pub(crate) fn status(&self, now: &Clock, store: &Store, of: Incarnation) -> Option<Status> {
+    pub(crate) fn status(&self, now: &Clock, store: &Store, of: StreamId) -> Option<Status> {
         Some(self.group(of)?.status(now.tick(), store.replica(of)?, &self.common.links))
     }
 
     /// Whether a replica has a leader, votes, and has caught up, so that another server of its group may be stopped.
-    pub(crate) fn is_current(&self, of: Incarnation) -> bool {
+    pub(crate) fn is_current(&self, of: StreamId) -> bool {
         self.group(of).is_some_and(|group| group.is_current(&self.common.links))
     }
 
     /// The same for a member that need not vote.
-    pub(crate) fn is_caught_up(&self, of: Incarnation) -> bool {
+    pub(crate) fn is_caught_up(&self, of: StreamId) -> bool {
         self.group(of).is_some_and(|group| group.is_caught_up(&self.common.links))
     }
 
     /// Those that are in effect at a replica.
-    pub(crate) fn members(&self, of: Incarnation) -> Option<&Members> {
+    pub(crate) fn members(&self, of: StreamId) -> Option<&Members> {
         self.group(of).map(Group::members)
     }
 
-    pub(crate) fn seat(&self, of: Incarnation) -> Option<Seat> {
+    pub(crate) fn seat(&self, of: StreamId) -> Option<Seat> {
         self.group(of).map(Group::seat)
     }
 
     /// What a leader has committed, once the cluster has the version to compare that.
-    pub(crate) fn history(&self, of: Incarnation) -> Option<History> {
+    pub(crate) fn history(&self, of: StreamId) -> Option<History> {
         self.group(of).filter(|_| self.common.has_histories()).map(Group::history)
     }
 
-    pub(crate) fn term(&self, of: Incarnation) -> Option<u64> {
+    pub(crate) fn term(&self, of: StreamId) -> Option<u64> {
         self.group(of).map(Group::term)
     }
 
     /// Whether a history is known to have all that a replica has committed.
-    pub(crate) fn is_part_of(&self, of: Incarnation, history: &History) -> bool {
+    pub(crate) fn is_part_of(&self, of: StreamId, history: &History) -> bool {
         self.group(of).is_some_and(|group| group.is_part_of(history))
     }
 
@@ -371,7 +371,7 @@ impl Groups {
     pub(crate) fn step_down(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         preferred: Option<ServerId>,
     ) -> Result<(), StepDownError> {
         let slot = self.slots.get_mut(&of).ok_or(StepDownError::NotLeader)?;
@@ -381,19 +381,19 @@ impl Groups {
     }
 
     /// Hands the lead to `successor` and to no other, if that one can have it now. Returns whether it does.
-    pub(crate) fn hand_over(&mut self, now: &Clock, store: &Store, of: Incarnation, successor: ServerId) -> bool {
+    pub(crate) fn hand_over(&mut self, now: &Clock, store: &Store, of: StreamId, successor: ServerId) -> bool {
         let mut members = self.status(now, store, of).into_iter().flat_map(|status| status.members);
         members.any(|member| member.id == successor && member.is_current && member.is_voter)
             && self.step_down(now, of, Some(successor)).is_ok()
     }
 
     /// Whether a replica leads, and is giving that up.
-    pub(crate) fn has_handover(&self, of: Incarnation) -> bool {
+    pub(crate) fn has_handover(&self, of: StreamId) -> bool {
         self.group(of).is_some_and(Group::has_handover)
     }
 
     /// The users of a replica are busy until then, so the time that a handover gives them begins later.
-    pub(crate) fn postpone_handover(&mut self, of: Incarnation, until: Tick) {
+    pub(crate) fn postpone_handover(&mut self, of: StreamId, until: Tick) {
         self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.postpone_handover(until));
     }
 
@@ -403,7 +403,7 @@ impl Groups {
     }
 
     /// Answers that event. Without this the handover goes on after a second.
-    pub(crate) fn continue_handover(&mut self, of: Incarnation) {
+    pub(crate) fn continue_handover(&mut self, of: StreamId) {
         if let Some(slot) = self.slots.get_mut(&of) {
             slot.group.continue_handover();
             self.touch(of);
@@ -412,19 +412,19 @@ impl Groups {
 
     /// Has a leader change the members until they are `voters`; the first of these is its preferred successor. It forgets
     /// the goal with its lead. Once a change for a goal is committed, goals with lower numbers have no effect.
-    pub(crate) fn set_goal(&mut self, of: Incarnation, number: u64, voters: &[ServerId]) {
+    pub(crate) fn set_goal(&mut self, of: StreamId, number: u64, voters: &[ServerId]) {
         if self.slots.get_mut(&of).is_some_and(|slot| slot.group.set_goal(number, voters)) {
             self.touch(of);
         }
     }
 
     /// Adds members that never vote to the goal that has just been set.
-    pub(crate) fn add_observers(&mut self, of: Incarnation, observers: &[ServerId]) {
+    pub(crate) fn add_observers(&mut self, of: StreamId, observers: &[ServerId]) {
         self.slots.get_mut(&of).into_iter().for_each(|slot| slot.group.add_observers(observers));
     }
 
     /// Tells a replica of members that are known to be committed.
-    pub(crate) fn learn_members(&mut self, now: &Clock, store: &mut Store, of: Incarnation, members: Members) {
+    pub(crate) fn learn_members(&mut self, now: &Clock, store: &mut Store, of: StreamId, members: Members) {
         let cx = &mut context(now, store, &mut self.common);
         if self.slots.get_mut(&of).is_some_and(|slot| slot.group.learn_members(cx, members)) {
             self.touch(of);
@@ -433,14 +433,14 @@ impl Groups {
 
     /// Keeps a replica that the store had at its start from campaigning before [`Groups::confirm_members`], or before
     /// `until`. On volumes that were set back, former members could commit beside the present ones.
-    pub(crate) fn await_members(&mut self, of: Incarnation, until: Tick) {
+    pub(crate) fn await_members(&mut self, of: StreamId, until: Tick) {
         if let Some(end) = self.slots.get_mut(&of).and_then(|slot| slot.group.confirmation_deadline.as_mut()) {
             *end = until.max(*end);
         }
     }
 
     /// The members of a replica are those that its user expects.
-    pub(crate) fn confirm_members(&mut self, of: Incarnation) {
+    pub(crate) fn confirm_members(&mut self, of: StreamId) {
         if self.slots.get_mut(&of).is_some_and(|slot| slot.group.confirmation_deadline.take().is_some()) {
             self.touch(of);
         }
@@ -567,11 +567,11 @@ impl Groups {
         self.proposals.shrink_to_fit();
     }
 
-    fn group(&self, of: Incarnation) -> Option<&Group> {
+    fn group(&self, of: StreamId) -> Option<&Group> {
         self.slots.get(&of).map(|slot| &slot.group)
     }
 
-    fn insert(&mut self, of: Incarnation, group: Group) {
+    fn insert(&mut self, of: StreamId, group: Group) {
         let slot = Slot { group, is_dirty: false, awaits_transfer: false, armed: None, cached_bytes: 0, transfers: 0 };
         self.slots.insert(of, Box::new(slot));
     }
@@ -640,7 +640,7 @@ impl Groups {
         Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })
     }
 
-    fn touch(&mut self, of: Incarnation) {
+    fn touch(&mut self, of: StreamId) {
         if self.slots.get_mut(&of).is_some_and(|slot| !std::mem::replace(&mut slot.is_dirty, true)) {
             self.dirty.push(of);
         }
@@ -648,7 +648,7 @@ impl Groups {
 
     /// Makes sure of a visit by `due`. A timer is never moved back: a visit that comes too early sets it anew, which is
     /// cheaper than moving it with each message.
-    fn arm(&mut self, of: Incarnation, due: Tick) {
+    fn arm(&mut self, of: StreamId, due: Tick) {
         let slot = self.slots.get_mut(&of).filter(|slot| slot.armed.is_none_or(|armed| due < armed));
         let Some(slot) = slot else { return };
         if let Some(before) = slot.armed.replace(due) {
@@ -670,7 +670,7 @@ impl Groups {
     }
 
     /// The group may begin so many transfers.
-    fn visit(&mut self, now: &Clock, store: &mut Store, of: Incarnation, transfers: usize) {
+    fn visit(&mut self, now: &Clock, store: &mut Store, of: StreamId, transfers: usize) {
         let Some(slot) = self.slots.get_mut(&of) else { return };
         (slot.is_dirty, self.common.free_transfers) = (false, transfers);
         let wants = slot.group.visit(&mut context(now, store, &mut self.common));

@@ -2,7 +2,7 @@
 
 use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// A Raft group: the same on all servers that have a replica of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -47,35 +47,35 @@ pub(crate) enum Birth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// It leads, and has applied all entries: the stream may be changed.
-    Leads(Incarnation),
+    Leads(StreamId),
     /// It has a successor, and serves until its user [is ready](super::Groups::continue_handover). Comes only on
     /// [request](super::Groups::announce_handovers).
-    HandoverPlanned(Incarnation),
+    HandoverPlanned(StreamId),
     /// It is about to hand over: nothing new should be taken. What was decided until the end of this turn is still
     /// committed and may be answered.
-    Yields(Incarnation),
+    Yields(StreamId),
     /// Its consumers have stopped, and are still there. Comes between `Yields` and `Follows`, on the same request as
     /// `HandoverPlanned`.
-    Drained(Incarnation),
+    Drained(StreamId),
     /// It has led, and does so no longer. What was not committed has an unknown outcome.
-    Follows(Incarnation),
+    Follows(StreamId),
     /// Another server leads, or none is known to. Comes after `Follows`, and before `Leads`.
-    LeaderChanged(Incarnation),
+    LeaderChanged(StreamId),
     /// Members of another version are in effect here.
-    MembersChanged(Incarnation),
+    MembersChanged(StreamId),
     /// It has been without a leader for longer than elections take. Comes once until there is a leader again.
-    QuorumLost(Incarnation),
+    QuorumLost(StreamId),
     /// It leads, and members of this version are committed that are what a [goal](super::Groups::set_goal) wants.
-    GoalReached { of: Incarnation, goal: u64, members_version: u64 },
+    GoalReached { of: StreamId, goal: u64, members_version: u64 },
     /// Its group goes on with another history, or was forced to go on without it. It has to be
     /// [set aside](super::Groups::set_aside), and a new replica may take its place. Comes after `Follows`.
-    Superseded(Incarnation),
+    Superseded(StreamId),
 }
 
 impl Event {
     /// The replica that it is about.
     #[must_use]
-    pub(crate) fn of(self) -> Incarnation {
+    pub(crate) fn of(self) -> StreamId {
         let (Self::Leads(of)
         | Self::HandoverPlanned(of)
         | Self::Yields(of)

@@ -2,7 +2,7 @@
 
 use super::{Quiet, SharedLog};
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, LogId, Urgency};
+use crate::storage::log::{LogId, StreamId, Urgency};
 use crate::storage::store::Store;
 
 /// So many of a log are named.
@@ -11,11 +11,11 @@ const NAMED_MAX: usize = 16;
 const REPLACED_KEY: &[u8] = b"replaced directory";
 
 /// For the log, when a stream or channel of this `name` has just been set aside.
-pub(crate) fn describe_superseded(name: &str, log: LogId, of: Incarnation) -> String {
+pub(crate) fn describe_superseded(name: &str, log: LogId, of: StreamId) -> String {
     format!("{name} has gone on with another history than this server had. {}", describe("Its copy", log, of))
 }
 
-fn describe(name: &str, LogId(log): LogId, of: Incarnation) -> String {
+fn describe(name: &str, LogId(log): LogId, of: StreamId) -> String {
     format!(
         "{name} here is set aside: stop the server, read it with `leat store dump DIR {} --log {log}`, and start with --drop_set_aside to delete it",
         of.get()

@@ -1,14 +1,14 @@
 //! What one protocol must know of the other where clients of both use a channel of NATS Streaming.
 
 use crate::base::clock::Time;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// That a channel has come, or gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelChange {
     /// The stream that it is.
-    Made(Incarnation, Time),
-    Deleted(Incarnation),
+    Made(StreamId, Time),
+    Deleted(StreamId),
 }
 
 /// Whether the consumer that is stored with `meta` belongs to JetStream, which stores a JSON object. NATS Streaming

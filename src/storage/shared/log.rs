@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use crate::base::clock::Clock;
-use crate::storage::log::{DiskFault, Durable, Incarnation, LogId, Request};
+use crate::storage::log::{DiskFault, Durable, LogId, Request, StreamId};
 use crate::storage::replication::{GroupId, Groups, Limits};
 use crate::storage::store::{Notice, Store};
 
@@ -19,7 +19,7 @@ pub(crate) struct SharedLog {
     /// The Raft groups of the replicas in the store.
     pub(crate) groups: Groups,
     /// The streams that are not served, because another log has their names.
-    pub(crate) passed_over: HashSet<Incarnation>,
+    pub(crate) passed_over: HashSet<StreamId>,
     /// How far it is flushed.
     pub(crate) proof: Option<Durable>,
     /// What is wrong with it.
@@ -36,12 +36,12 @@ impl SharedLog {
     }
 
     /// The streams without a replica, but for those that are passed over.
-    pub(crate) fn unreplicated(&self) -> impl Iterator<Item = Incarnation> {
+    pub(crate) fn unreplicated(&self) -> impl Iterator<Item = StreamId> {
         self.store.streams().filter(|of| self.store.replica(*of).is_none() && !self.passed_over.contains(of))
     }
 
     /// The streams that have a group.
-    pub(crate) fn replicas(&self) -> impl Iterator<Item = (Incarnation, GroupId)> {
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = (StreamId, GroupId)> {
         self.store.streams().filter_map(|of| Some((of, self.groups.group_of(of)?)))
     }
 

@@ -7,13 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::SharedLog;
 use crate::base::clock::Time;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// A stream or channel that no cluster has.
 pub(crate) struct Namesake {
     /// The place of its log among all.
     pub(crate) log: usize,
-    pub(crate) of: Incarnation,
+    pub(crate) of: StreamId,
     /// Names that differ only in the case of letters have one hash, and so one log.
     pub(crate) hash: u64,
     /// When it was created or restored. `None` where the hash chooses the log: the later one is in the higher log then.

@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use super::SharedLog;
 use super::places::may_choose;
 use crate::base::clock::Clock;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::GroupId;
 
 /// The place of a log among all, and a stream in it.
-type Located = (usize, Incarnation);
+type Located = (usize, StreamId);
 
 /// A log's streams of one name, by their numbers.
-type Namesakes = (usize, BTreeMap<u64, Incarnation>);
+type Namesakes = (usize, BTreeMap<u64, StreamId>);
 
 /// Returns the strays among `streams`, which have no twins in their own logs. Those that are replicas are set aside.
 pub(crate) fn set_strays_aside(now: &Clock, logs: &mut [SharedLog], streams: Vec<(Located, GroupId)>) -> Vec<Located> {

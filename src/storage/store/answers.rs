@@ -7,7 +7,7 @@ use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
 use crate::base::parts::append_parts;
-use crate::storage::log::{Durable, Incarnation, Pending, Waiting};
+use crate::storage::log::{Durable, Pending, StreamId, Waiting};
 
 /// Empty queues that are kept for their buffers, and the bytes of text that each keeps.
 const SPARE_MAX: usize = 16;
@@ -16,7 +16,7 @@ const SPARE_TEXT_BYTES: usize = 256 << 10;
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct WaitingAnswers<H> {
-    queues: IndexMap<Incarnation, Queue<H>, RandomState>,
+    queues: IndexMap<StreamId, Queue<H>, RandomState>,
     spare: Vec<Queue<H>>,
     /// Nothing leaves before this is committed.
     earliest: Option<Pending>,
@@ -40,7 +40,7 @@ impl<H> Default for WaitingAnswers<H> {
 impl<H> WaitingAnswers<H> {
     /// Keeps an answer about a stream until `pending` is committed. Its text is `parts`, one after the other.
     #[inline]
-    pub(crate) fn push<const N: usize>(&mut self, of: Incarnation, pending: Pending, head: H, parts: [&[u8]; N]) {
+    pub(crate) fn push<const N: usize>(&mut self, of: StreamId, pending: Pending, head: H, parts: [&[u8]; N]) {
         self.earliest = Some(self.earliest.map_or(pending, |earliest| earliest.min(pending)));
         let queue = match self.queues.last_mut() {
             Some((last, queue)) if *last == of => queue,
@@ -64,7 +64,7 @@ impl<H> WaitingAnswers<H> {
     /// The same where each stream has a proof of its own. It visits every stream with waiting answers.
     pub(crate) fn release_each(
         &mut self,
-        proof_of: impl Fn(Incarnation) -> Option<Durable>,
+        proof_of: impl Fn(StreamId) -> Option<Durable>,
         mut send: impl FnMut(H, &[u8]),
     ) {
         self.queues.retain(|of, queue| {
@@ -80,17 +80,17 @@ impl<H> WaitingAnswers<H> {
     }
 
     /// Each stream with waiting answers, and what the first of them waits for.
-    pub(crate) fn firsts(&self) -> impl Iterator<Item = (Incarnation, Pending)> {
+    pub(crate) fn firsts(&self) -> impl Iterator<Item = (StreamId, Pending)> {
         self.queues.iter().filter_map(|(of, queue)| Some((*of, queue.waiting.first()?)))
     }
 
     /// Drops the answers about a stream.
-    pub(crate) fn abandon(&mut self, of: Incarnation) {
+    pub(crate) fn abandon(&mut self, of: StreamId) {
         self.queues.swap_remove(&of);
     }
 
     /// Takes the answers about a stream out without a proof, so that refusals can be sent in their place.
-    pub(crate) fn withdraw(&mut self, of: Incarnation, mut take: impl FnMut(H, &[u8])) {
+    pub(crate) fn withdraw(&mut self, of: StreamId, mut take: impl FnMut(H, &[u8])) {
         let Some(Queue { mut waiting, text, mut used }) = self.queues.swap_remove(&of) else { return };
         for (head, bytes) in waiting.abandon() {
             take(head, &text[used..][..bytes as usize]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     fn push(answers: &mut WaitingAnswers<u64>, stream: u64, pending: u64, number: u64) {
-        let of = Incarnation::new(stream).unwrap();
+        let of = StreamId::new(stream).unwrap();
         answers.push(of, Pending::nth(pending), number, [b"reply", number.to_string().as_bytes()]);
     }
 

@@ -6,7 +6,7 @@ use super::recording::{Destination, StreamObserver, StreamRecorder};
 use super::{Access, NO_STREAM, NotFound, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
-use crate::storage::log::{Control, Durable, Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Control, Durable, Kind, Pending, StreamId, Urgency};
 use crate::storage::stream::{
     self, Admitted, BatchRefused, Draft, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
@@ -15,8 +15,8 @@ const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE }
 
 impl Store {
     /// Creates a stream. `meta` is the protocol's own: names, options; it comes back when the store is opened.
-    pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (Incarnation, Pending) {
-        let of = self.log.new_incarnation();
+    pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (StreamId, Pending) {
+        let of = self.log.new_stream_id();
         let pending = self.append_meta(now, of, &config, meta);
         let mut slot = StreamSlot::new(Stream::new(config, of), meta);
         // Whoever hears of it before must not hear of it in vain.
@@ -33,7 +33,7 @@ impl Store {
     pub(crate) fn update_stream(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         config: stream::Config,
         meta: &[u8],
     ) -> Result<Pending, NotFound> {
@@ -55,7 +55,7 @@ impl Store {
         Ok(pending)
     }
 
-    fn append_meta(&mut self, now: &Clock, of: Incarnation, config: &stream::Config, meta: &[u8]) -> Pending {
+    fn append_meta(&mut self, now: &Clock, of: StreamId, config: &stream::Config, meta: &[u8]) -> Pending {
         if config.is_memory() && self.replica(of).is_none() {
             return Pending::NONE;
         }
@@ -69,7 +69,7 @@ impl Store {
     pub fn delete_stream(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         outlet: &mut impl super::Outlet,
     ) -> Result<Pending, NotFound> {
         let mut slot = self.streams.remove(&of).ok_or(NotFound)?;
@@ -99,7 +99,7 @@ impl Store {
     /// # Errors
     /// The refusal and what it waits for. [`RefusalReason::NotFound`] if there is no such stream.
     #[inline]
-    pub fn publish(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> Result<Admitted, Refused> {
+    pub fn publish(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<Admitted, Refused> {
         self.append(now, of, Messages::One(message), None).map_err(|refusal| refusal.refused)
     }
 
@@ -111,7 +111,7 @@ impl Store {
     pub fn append(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         messages: Messages<'_>,
         values: Option<&Values>,
     ) -> Result<Admitted, BatchRefused> {
@@ -152,7 +152,7 @@ impl Store {
     ///
     /// # Errors
     /// The refusal and what it waits for.
-    pub fn remove(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Pending, Refused> {
+    pub fn remove(&mut self, now: &Clock, of: StreamId, seq: u64) -> Result<Pending, Refused> {
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let outcome = draft.on(stream).remove(seq, &mut recorder);
         self.decided(of, &[]);
@@ -165,7 +165,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::remove`].
-    pub fn erase(&mut self, now: &Clock, of: Incarnation, seq: u64) -> Result<Option<Pending>, Refused> {
+    pub fn erase(&mut self, now: &Clock, of: StreamId, seq: u64) -> Result<Option<Pending>, Refused> {
         let slot = self.slot(of).ok_or(NO_STREAM)?;
         if (slot.stream.last_seq() + 1..=slot.draft.last_seq()).contains(&seq) {
             return Ok(None);
@@ -195,7 +195,7 @@ impl Store {
     ///
     /// # Errors
     /// There is no such stream, or the disk is too full for the record of all that a filter has chosen.
-    pub fn purge(&mut self, now: &Clock, of: Incarnation, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
+    pub fn purge(&mut self, now: &Clock, of: StreamId, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
         let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
         if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.get_mut(&of)) {
@@ -213,27 +213,22 @@ impl Store {
     }
 
     /// Whether storing a message would remove about as much as it adds.
-    pub(crate) fn frees_as_much(&mut self, of: Incarnation, message: &Inbound<'_>) -> bool {
+    pub(crate) fn frees_as_much(&mut self, of: StreamId, message: &Inbound<'_>) -> bool {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
     }
 
     /// Whether a message would be a duplicate, or why its stream would refuse it whatever room there is.
-    pub(crate) fn foresee(
-        &mut self,
-        now: &Clock,
-        of: Incarnation,
-        message: &Inbound<'_>,
-    ) -> Result<bool, RefusalReason> {
+    pub(crate) fn foresee(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason> {
         self.streams.get_mut(&of).map_or(Ok(false), |slot| slot.draft.on(&slot.stream).foresee(now, message))
     }
 
     /// Whether storing a message would make the indexes of its stream take more memory.
-    pub(crate) fn grows_indexes(&mut self, now: &Clock, of: Incarnation, message: &Inbound<'_>) -> bool {
+    pub(crate) fn grows_indexes(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
     }
 
     /// Takes a step of what waiting publishes have a stream search for. Returns whether they can be tried again.
-    pub(crate) fn advance_searches(&mut self, of: Incarnation) -> bool {
+    pub(crate) fn advance_searches(&mut self, of: StreamId) -> bool {
         let meter = WorkMeter::start();
         let is_done = self.streams.get_mut(&of).is_none_or(|slot| slot.draft.on(&slot.stream).advance_searches());
         if !is_done {
@@ -244,19 +239,19 @@ impl Store {
     }
 
     /// Such a publish has been decided.
-    pub(crate) fn forget_old_searches(&mut self, of: Incarnation) {
+    pub(crate) fn forget_old_searches(&mut self, of: StreamId) {
         self.streams.get_mut(&of).into_iter().for_each(|slot| slot.draft.on(&slot.stream).forget_old_searches());
     }
 
     /// The bytes at which a stream discards its oldest messages, if it does.
-    pub(crate) fn ring_bytes(&self, of: Incarnation) -> Option<u64> {
+    pub(crate) fn ring_bytes(&self, of: StreamId) -> Option<u64> {
         let config = self.streams.get(&of)?.draft.config();
         config.max_bytes.filter(|_| config.discard == stream::Discard::Old)
     }
 
     /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be
     /// read first: ask again after the next turn.
-    pub(crate) fn last_on(&mut self, of: Incarnation, subject: &[u8]) -> Option<u64> {
+    pub(crate) fn last_on(&mut self, of: StreamId, subject: &[u8]) -> Option<u64> {
         let Some(slot) = self.streams.get_mut(&of) else { return Some(0) };
         let last = slot.draft.on(&slot.stream).last_on(subject);
         if last.is_none() {
@@ -267,7 +262,7 @@ impl Store {
 
     /// Whether a message is there when all that is decided is committed.
     #[cfg(test)]
-    pub(crate) fn will_live(&mut self, of: Incarnation, seq: u64) -> bool {
+    pub(crate) fn will_live(&mut self, of: StreamId, seq: u64) -> bool {
         self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).is_live(seq))
     }
 
@@ -276,7 +271,7 @@ impl Store {
     pub(super) fn decide<'a>(
         &'a mut self,
         now: &'a Clock,
-        of: Incarnation,
+        of: StreamId,
     ) -> Option<(&'a mut Stream, &'a mut Draft, StreamRecorder<'a>)> {
         let Self { streams, log, marked, scratch, access, memory_bytes, replicas, .. } = self;
         let slot = streams.get_mut(&of).filter(|slot| !slot.is_follower())?;
@@ -296,14 +291,14 @@ impl Store {
 
     /// Sees to the commit of what was decided, and lets the stream settle. `stored` are the messages among it.
     #[inline]
-    pub(super) fn decided(&mut self, of: Incarnation, stored: &[Inbound<'_>]) {
+    pub(super) fn decided(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
         self.await_commit(of, stored);
         self.wake(Wake::Stream(of));
     }
 
     /// Commits at once what waits for nothing, and else has the stream hear of the flush.
     #[inline]
-    pub(super) fn await_commit(&mut self, of: Incarnation, stored: &[Inbound<'_>]) {
+    pub(super) fn await_commit(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
         let slot = self.streams.get_mut(&of).expect("the stream has just decided");
         let pending = slot.draft.pending();
         if pending.is_none() {
@@ -317,7 +312,7 @@ impl Store {
 
     /// Applies the entries of a stream that are committed, and tells its consumers. They hear of the messages of a log
     /// when those are placed; `stored` are the new ones of a stream in memory.
-    pub(super) fn commit(&mut self, of: Incarnation, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
+    pub(super) fn commit(&mut self, of: StreamId, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
         let Some((stream, draft, mut observer)) = self.observe(of) else { return };
         let before = stream.last_seq();
         draft.commit(stream, proof, &mut observer);
@@ -329,7 +324,7 @@ impl Store {
 
     /// A stream, its draft, and who hears what happens to it.
     #[inline]
-    pub(super) fn observe(&mut self, of: Incarnation) -> Option<(&mut Stream, &mut Draft, StreamObserver<'_>)> {
+    pub(super) fn observe(&mut self, of: StreamId) -> Option<(&mut Stream, &mut Draft, StreamObserver<'_>)> {
         let Self { streams, log, removed, memory_bytes, .. } = self;
         debug_assert!(removed.is_empty(), "consumers have heard of all that went before");
         let StreamSlot { stream, draft, consumers, audience, memory, .. } = streams.get_mut(&of)?.as_mut();
@@ -342,7 +337,7 @@ impl Store {
     }
 
     /// Somebody waits for what the stream has decided: it does not ride along with a later commit.
-    pub(super) fn expedite(&mut self, of: Incarnation) {
+    pub(super) fn expedite(&mut self, of: StreamId) {
         if let Some(slot) = self.streams.get(&of) {
             self.expedite_commit(of, slot.draft.pending());
         }

@@ -10,7 +10,7 @@ use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Cutter, Incarnation, Kind, Log, Pending, Urgency};
+use crate::storage::log::{Cutter, Kind, Log, Pending, StreamId, Urgency};
 use crate::storage::stream::{Remainder, Stream};
 
 /// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
@@ -32,7 +32,7 @@ pub(super) const OF_REPLICA_IN_MEMORY: u8 = 4;
 #[derive(Debug)]
 pub(super) struct Snapshots {
     /// What is left to take snapshots of.
-    left: VecDeque<Incarnation>,
+    left: VecDeque<StreamId>,
     current: Option<Snapshot>,
     /// The beginning of the last slice: the next one comes when that is flushed.
     after: Pending,
@@ -45,7 +45,7 @@ pub(super) struct Snapshots {
 /// A snapshot that is being appended.
 #[derive(Debug)]
 struct Snapshot {
-    of: Incarnation,
+    of: StreamId,
     cutter: Cutter,
     /// What follows the subjects of a stream, until those are encoded.
     behind: Option<Vec<u8>>,
@@ -182,15 +182,14 @@ impl Store {
     /// Takes a stream that was deleted, in case its snapshot still needs it.
     pub(super) fn keep_for_snapshot(&mut self, stream: Stream) {
         let current = self.checkpoint.as_mut().and_then(|snapshots| snapshots.current.as_mut());
-        if let Some(current) = current.filter(|current| current.of == stream.incarnation() && current.behind.is_some())
-        {
+        if let Some(current) = current.filter(|current| current.of == stream.stream_id() && current.behind.is_some()) {
             current.deleted = Some(stream);
         }
     }
 
     /// The stream whose subjects are being encoded.
     #[cfg(test)]
-    pub(crate) fn snapshot_under_way(&self) -> Option<Incarnation> {
+    pub(crate) fn snapshot_under_way(&self) -> Option<StreamId> {
         let current = self.checkpoint.as_ref()?.current.as_ref()?;
         current.behind.is_some().then_some(current.of)
     }
@@ -219,7 +218,7 @@ impl Store {
     }
 
     /// The streams and sets that a checkpoint holds.
-    fn checkpointed(&self) -> impl Iterator<Item = Incarnation> {
+    fn checkpointed(&self) -> impl Iterator<Item = StreamId> {
         let streams = self.streams.iter().filter(|(_, slot)| !slot.is_unrecorded()).map(|(of, _)| *of);
         streams.chain(self.key_values.sets())
     }
@@ -257,7 +256,7 @@ impl Store {
 
     /// The snapshot of a set, or that of a stream without its ids and subjects: configuration, the stream's own, and each
     /// consumer's. `None` if there is no such thing.
-    fn frame_snapshot(&mut self, of: Incarnation) -> Option<(Snapshot, Option<Remainder>)> {
+    fn frame_snapshot(&mut self, of: StreamId) -> Option<(Snapshot, Option<Remainder>)> {
         if self.key_values.contains(of) {
             let mut whole = vec![OF_SET];
             self.key_values.snapshot(of, &mut whole);

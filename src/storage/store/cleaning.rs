@@ -24,7 +24,7 @@ use super::{Stopping, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::codec::Compressor;
-use crate::storage::log::{Durable, Incarnation, Outcome, Pending, PlacedRun, RequestId, SegmentNo};
+use crate::storage::log::{Durable, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
@@ -46,9 +46,9 @@ pub(super) struct Cleaner {
     /// Its last step was of a segment that has to be cleaned.
     is_reclaiming: bool,
     /// Runs whose copies are not flushed yet.
-    copies: Vec<(Pending, Incarnation, RangeInclusive<u64>)>,
+    copies: Vec<(Pending, StreamId, RangeInclusive<u64>)>,
     /// Messages in those runs that a replica has erased meanwhile.
-    erased_copies: Vec<(Incarnation, RangeInclusive<u64>)>,
+    erased_copies: Vec<(StreamId, RangeInclusive<u64>)>,
     survey: Survey,
     meter: Meter,
     /// Whether compressed runs are allowed. Earlier versions would take them for damage.
@@ -68,7 +68,7 @@ struct Work {
     /// The last message that was moved.
     moved: Pending,
     /// Messages in parts that were moved: each of their parts is met.
-    in_parts: BTreeSet<(Incarnation, u64)>,
+    in_parts: BTreeSet<(StreamId, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,18 +132,18 @@ impl Cleaner {
     }
 
     /// The flush that gives a message its new place, if it is being moved.
-    pub(super) fn moving(&self, of: Incarnation, seq: u64) -> Option<Pending> {
+    pub(super) fn moving(&self, of: StreamId, seq: u64) -> Option<Pending> {
         let copy = self.copies.iter().find(|(_, stream, seqs)| *stream == of && seqs.contains(&seq));
         copy.map(|(pending, ..)| *pending)
     }
 
     /// Messages have been appended again.
-    pub(super) fn note_copy(&mut self, pending: Pending, of: Incarnation, seqs: RangeInclusive<u64>) {
+    pub(super) fn note_copy(&mut self, pending: Pending, of: StreamId, seqs: RangeInclusive<u64>) {
         self.copies.push((pending, of, seqs));
     }
 
     /// Messages are erased, and with them the copies that may be on their way.
-    pub(super) fn erase_copies(&mut self, of: Incarnation, seqs: RangeInclusive<u64>) {
+    pub(super) fn erase_copies(&mut self, of: StreamId, seqs: RangeInclusive<u64>) {
         if self.copies.iter().any(|(_, stream, moved)| *stream == of && overlap(moved, &seqs)) {
             self.erased_copies.push((of, seqs));
         }
@@ -151,7 +151,7 @@ impl Cleaner {
 
     /// Whether a moved run that is flushed now holds such a copy.
     pub(super) fn holds_erased(&self, run: &PlacedRun) -> bool {
-        let is_in = |(of, seqs): &(Incarnation, _)| *of == run.stream && overlap(&(run.first_seq..=run.last_seq), seqs);
+        let is_in = |(of, seqs): &(StreamId, _)| *of == run.stream && overlap(&(run.first_seq..=run.last_seq), seqs);
         run.moved_from.is_some() && self.erased_copies.iter().any(is_in)
     }
 
@@ -180,7 +180,7 @@ impl Store {
     ///
     /// This is not recorded, as earlier versions would take a configuration with it for damaged. The protocol has it in its
     /// own, and says it again after each opening.
-    pub(crate) fn set_compression(&mut self, of: Incarnation, compresses: bool) {
+    pub(crate) fn set_compression(&mut self, of: StreamId, compresses: bool) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let is_new = !std::mem::replace(&mut slot.compresses, compresses) && compresses;
         if is_new && slot.stream.occupied().next().is_some() {

@@ -13,7 +13,7 @@ impl Store {
     pub fn create_consumer(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         config: consumer::Config,
         origin: Origin,
         meta: &[u8],
@@ -28,7 +28,7 @@ impl Store {
     pub(crate) fn resume_consumer(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         config: consumer::Config,
         progress: &Progress,
         meta: &[u8],
@@ -43,21 +43,21 @@ impl Store {
 
     /// How far the consumers of a stream are, by their numbers. Each state that [`Store::state_after`] tells from now on
     /// lacks the messages that have gone for their acknowledgements.
-    pub(crate) fn progress_of_consumers(&mut self, now: &Clock, of: Incarnation) -> BTreeMap<u32, Progress> {
+    pub(crate) fn progress_of_consumers(&mut self, now: &Clock, of: StreamId) -> BTreeMap<u32, Progress> {
         let keys = self.consumers(of).collect::<Vec<_>>();
         keys.iter().for_each(|key| self.apply_acks(now, *key));
         keys.iter().filter_map(|key| Some((key.number, self.consumer(*key)?.how_far()))).collect()
     }
 
     /// All consumers of a replicated stream are recorded, or they would end with each election.
-    fn fitted(&self, of: Incarnation, config: consumer::Config) -> consumer::Config {
+    fn fitted(&self, of: StreamId, config: consumer::Config) -> consumer::Config {
         consumer::Config { memory: config.memory && self.replica(of).is_none(), ..config }
     }
 
     fn add_consumer(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         consumer: Consumer,
         meta: &[u8],
     ) -> Option<(ConsumerKey, Pending)> {
@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// All consumers of a stream, in the order of their numbers.
-    pub(crate) fn consumers(&self, of: Incarnation) -> impl Iterator<Item = ConsumerKey> {
+    pub(crate) fn consumers(&self, of: StreamId) -> impl Iterator<Item = ConsumerKey> {
         let numbers = self.streams.get(&of).into_iter().flat_map(|slot| slot.consumers.keys());
         numbers.map(move |number| ConsumerKey { stream: of, number: *number })
     }
@@ -155,7 +155,7 @@ impl Store {
     }
 
     /// Somebody waits for a stream: it settles in the next turn, and what it has decided is committed without delay.
-    pub(crate) fn wake_stream(&mut self, of: Incarnation) {
+    pub(crate) fn wake_stream(&mut self, of: StreamId) {
         self.expedite(of);
         // Whoever waits asks again in each turn, so waking a stream that the disk is going to wake would keep the core busy.
         if !self.slot(of).is_some_and(|slot| slot.draft.waits_for_disk()) {
@@ -178,12 +178,12 @@ impl Store {
 
     /// Whether some consumer of a stream wants messages of a subject.
     #[must_use]
-    pub(crate) fn has_interest(&self, of: Incarnation, subject: &[u8]) -> bool {
+    pub(crate) fn has_interest(&self, of: StreamId, subject: &[u8]) -> bool {
         self.streams.get(&of).is_some_and(|slot| slot.audience.is_interested(subject))
     }
 
     /// Whether interest retention applies to a stream, and would drop a new message of this subject.
-    pub(crate) fn is_unwanted(&self, of: Incarnation, subject: &[u8]) -> bool {
+    pub(crate) fn is_unwanted(&self, of: StreamId, subject: &[u8]) -> bool {
         !self.has_interest(of, subject)
             && self.draft(of).is_some_and(|draft| draft.config().retention == stream::Retention::Interest)
     }

@@ -2,7 +2,7 @@
 
 use super::{Barrier, ConsumerKey, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick, Time};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// Readers wait no longer for the next removal: the disk may be full, or a block unreadable.
 const PROGRESS_TIMEOUT_NS: i64 = 2_000_000_000;
@@ -26,20 +26,20 @@ impl StreamSlot {
 
 impl Store {
     /// Keeps the messages of a stream from expiring, or lets them again.
-    pub(crate) fn hold_aging(&mut self, of: Incarnation, is_held: bool) {
+    pub(crate) fn hold_aging(&mut self, of: StreamId, is_held: bool) {
         if self.streams.get_mut(&of).is_some_and(|slot| slot.draft.hold_aging(is_held)) && !is_held {
             self.wake(Wake::Stream(of));
         }
     }
 
     /// See [`Stream::learn_deadline`](crate::storage::stream::Stream::learn_deadline).
-    pub(crate) fn learn_deadline(&mut self, of: Incarnation, seq: u64, deadline: Time) {
+    pub(crate) fn learn_deadline(&mut self, of: StreamId, seq: u64, deadline: Time) {
         self.streams.get_mut(&of).expect("its message was read").stream.learn_deadline(seq, deadline);
         self.wake(Wake::Stream(of));
     }
 
     /// Ends a hold, and has consumers and gets wait until the messages that have expired by now are gone.
-    pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: Incarnation) {
+    pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: StreamId) {
         self.hold_aging(of, false);
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let time = now.time_at(now.tick());
@@ -51,7 +51,7 @@ impl Store {
     }
 
     /// Follows each settle.
-    pub(super) fn review_expiry_wait(&mut self, now: &Clock, of: Incarnation) {
+    pub(super) fn review_expiry_wait(&mut self, now: &Clock, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let Some(mut wait) = slot.expiry_wait.take() else { return };
         let (progress, pending, armed) = (slot.draft.aging_progress(), slot.draft.pending(), slot.armed);

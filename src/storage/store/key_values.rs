@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::{NotFound, Store};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Kind, Pending, StreamId, Urgency};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -22,14 +22,14 @@ pub(crate) type Set = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Changes of a set that belong to an entry of a stream: see [`Store::append`].
 #[derive(Debug)]
 pub struct Values {
-    set: Incarnation,
+    set: StreamId,
     record: Vec<u8>,
 }
 
 impl Values {
     /// No changes yet.
     #[must_use]
-    pub fn of(set: Incarnation) -> Self {
+    pub fn of(set: StreamId) -> Self {
         Self { set, record: vec![SEVERAL] }
     }
 
@@ -38,7 +38,7 @@ impl Values {
         varint::put_bytes(&mut self.record, &record_of(key, value));
     }
 
-    pub(super) fn set(&self) -> Incarnation {
+    pub(super) fn set(&self) -> StreamId {
         self.set
     }
 
@@ -57,14 +57,14 @@ fn record_of(key: &[u8], value: Option<&[u8]>) -> Vec<u8> {
 
 impl Store {
     /// A new set of values by key. The protocol finds it again by what it puts in.
-    pub fn create_set(&mut self) -> Incarnation {
-        let of = self.log.new_incarnation();
+    pub fn create_set(&mut self) -> StreamId {
+        let of = self.log.new_stream_id();
         self.key_values.sets.insert(of, BTreeMap::new());
         of
     }
 
     /// All sets.
-    pub(crate) fn sets(&self) -> impl Iterator<Item = Incarnation> {
+    pub(crate) fn sets(&self) -> impl Iterator<Item = StreamId> {
         self.key_values.sets()
     }
 
@@ -75,7 +75,7 @@ impl Store {
     pub fn put(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         key: &[u8],
         value: &[u8],
         urgency: Urgency,
@@ -90,7 +90,7 @@ impl Store {
     pub(crate) fn unset(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         key: &[u8],
         urgency: Urgency,
     ) -> Result<Pending, NotFound> {
@@ -101,17 +101,11 @@ impl Store {
     ///
     /// # Errors
     /// There is no such set.
-    pub(crate) fn unset_under(&mut self, now: &Clock, of: Incarnation, prefix: &[u8]) -> Result<Pending, NotFound> {
+    pub(crate) fn unset_under(&mut self, now: &Clock, of: StreamId, prefix: &[u8]) -> Result<Pending, NotFound> {
         self.change_set(now, of, &[&[DELETE_UNDER], prefix].concat(), Urgency::RideAlong)
     }
 
-    fn change_set(
-        &mut self,
-        now: &Clock,
-        of: Incarnation,
-        record: &[u8],
-        urgency: Urgency,
-    ) -> Result<Pending, NotFound> {
+    fn change_set(&mut self, now: &Clock, of: StreamId, record: &[u8], urgency: Urgency) -> Result<Pending, NotFound> {
         apply(self.set_mut(of).ok_or(NotFound)?, record, &mut |_| ()).expect("the record was made here");
         Ok(self.record_control(now, of, Kind::Protocol, record, urgency))
     }
@@ -122,28 +116,28 @@ impl Store {
         apply(set, &values.record, &mut |_| ()).expect("the record was made here");
     }
 
-    fn set(&self, of: Incarnation) -> Option<&Set> {
+    fn set(&self, of: StreamId) -> Option<&Set> {
         self.key_values.sets.get(&of).or_else(|| Some(&self.slot(of)?.leader()?.values))
     }
 
-    fn set_mut(&mut self, of: Incarnation) -> Option<&mut Set> {
+    fn set_mut(&mut self, of: StreamId) -> Option<&mut Set> {
         self.key_values.sets.get_mut(&of).or_else(|| Some(&mut self.streams.get_mut(&of)?.leader_mut()?.values))
     }
 
     /// The value of one key.
-    pub(crate) fn value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
         self.set(of)?.get(key).map(Vec::as_slice)
     }
 
     /// The values of a set, in order of their keys.
-    pub(crate) fn values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(crate) fn values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.set(of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
     }
 
     /// Those of them whose keys begin with `prefix`, which is left out.
     pub(crate) fn values_under<const N: usize>(
         &self,
-        of: Incarnation,
+        of: StreamId,
         prefix: [u8; N],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
         let values = self.set(of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
@@ -153,7 +147,7 @@ impl Store {
     /// The same for those in which the rest of the key comes after `after`.
     pub(crate) fn values_after<const N: usize>(
         &self,
-        of: Incarnation,
+        of: StreamId,
         prefix: [u8; N],
         after: &[u8],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -165,24 +159,24 @@ impl Store {
 /// The sets of a store.
 #[derive(Debug, Default)]
 pub(super) struct KeyValues {
-    sets: BTreeMap<Incarnation, Set>,
+    sets: BTreeMap<StreamId, Set>,
 }
 
 impl KeyValues {
-    pub(super) fn sets(&self) -> impl Iterator<Item = Incarnation> {
+    pub(super) fn sets(&self) -> impl Iterator<Item = StreamId> {
         self.sets.keys().copied()
     }
 
-    pub(super) fn contains(&self, of: Incarnation) -> bool {
+    pub(super) fn contains(&self, of: StreamId) -> bool {
         self.sets.contains_key(&of)
     }
 
     /// Applies a record again.
-    pub(super) fn replay(&mut self, of: Incarnation, record: &[u8]) -> Option<()> {
+    pub(super) fn replay(&mut self, of: StreamId, record: &[u8]) -> Option<()> {
         apply(self.sets.entry(of).or_default(), record, &mut |_| ())
     }
 
-    pub(super) fn snapshot(&self, of: Incarnation, out: &mut Vec<u8>) {
+    pub(super) fn snapshot(&self, of: StreamId, out: &mut Vec<u8>) {
         for (key, value) in self.sets.get(&of).into_iter().flatten() {
             varint::put(out, key.len() as u64);
             out.extend_from_slice(key);
@@ -191,7 +185,7 @@ impl KeyValues {
         }
     }
 
-    pub(super) fn restore(&mut self, of: Incarnation, mut snapshot: &[u8]) -> Option<()> {
+    pub(super) fn restore(&mut self, of: StreamId, mut snapshot: &[u8]) -> Option<()> {
         let set = self.sets.entry(of).or_default();
         let mut take = || {
             let length = usize::try_from(varint::take(&mut snapshot)?).ok()?;

@@ -87,8 +87,8 @@ use crate::base::work::WorkQueue;
 use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
 use crate::storage::log::format::varint;
 use crate::storage::log::{
-    DiskFault, Durable, FreeSpace, Incarnation, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo,
-    StoreId,
+    DiskFault, Durable, FreeSpace, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, StoreId,
+    StreamId,
 };
 use crate::storage::stream::{self, Draft, MemorySupply, Refused, Stream};
 use checkpoint::{Snapshots, Stopping};
@@ -145,7 +145,7 @@ pub(crate) enum Access {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ConsumerKey {
     /// The stream.
-    pub(crate) stream: Incarnation,
+    pub(crate) stream: StreamId,
     /// Counted from one.
     pub(crate) number: u32,
 }
@@ -208,13 +208,13 @@ pub trait Outlet {
     fn flushed(&mut self, proof: &Durable);
 
     /// A marker has taken the place of a subject's last message, which was too old.
-    fn marked(&mut self, stream: Incarnation, marked: &stream::Marked) {
+    fn marked(&mut self, stream: StreamId, marked: &stream::Marked) {
         let _ = (stream, marked);
     }
 
     /// Messages of a stream have gone although nobody has asked for that just now: they were too old, or are needed no
     /// longer. Of a follower, each change is told so.
-    fn shrunk(&mut self, stream: Incarnation) {
+    fn shrunk(&mut self, stream: StreamId) {
         let _ = stream;
     }
 
@@ -298,7 +298,7 @@ pub struct Store {
     cache: Cache,
     indexes: Indexes,
     /// In boxes, as nodes of the map are half empty.
-    streams: BTreeMap<Incarnation, Box<StreamSlot>>,
+    streams: BTreeMap<StreamId, Box<StreamSlot>>,
     key_values: KeyValues,
     replicas: replica::Replicas,
     repairs: replica::repair::Repairs,
@@ -312,7 +312,7 @@ pub struct Store {
     timers: BTreeSet<(Tick, Wake)>,
     reads: HashMap<RequestId, reads::Reading>,
     /// In these segments messages of these streams are missing, and that has been told.
-    missed: HashSet<(Incarnation, SegmentNo)>,
+    missed: HashSet<(StreamId, SegmentNo)>,
     /// What is read block by block, by where it begins.
     salvages: HashMap<Position, reads::Salvage>,
     /// Who waits for the read that begins at a position; the end of what it reads.
@@ -322,17 +322,17 @@ pub struct Store {
     /// Reads that have failed, oldest first, until they may be tried again.
     failed_reads: VecDeque<reads::FailedRead>,
     /// Streams that wait until the log has room for their removals.
-    paused: BTreeSet<Incarnation>,
+    paused: BTreeSet<StreamId>,
     /// Who waits for a flush, in order.
     unproven: VecDeque<(Pending, Wake)>,
     /// Runs of transactions that are not complete.
     parts: HashMap<crate::storage::log::Transaction, Vec<crate::storage::log::PlacedRun>>,
     requests: Vec<Request>,
     notices: Vec<Notice>,
-    marked: Vec<(Incarnation, stream::Marked)>,
+    marked: Vec<(StreamId, stream::Marked)>,
     removed: Removed,
     /// Streams that have become smaller by themselves.
-    shrunk: Vec<Incarnation>,
+    shrunk: Vec<StreamId>,
     /// The checkpoint that is being written.
     checkpoint: Option<Snapshots>,
     /// See [`Options::snapshot_step_bytes`].
@@ -491,25 +491,25 @@ impl Store {
 
     /// What a stream will be when all that is decided is committed: for decisions, never for readers.
     #[must_use]
-    pub fn draft(&self, of: Incarnation) -> Option<&Draft> {
+    pub fn draft(&self, of: StreamId) -> Option<&Draft> {
         self.streams.get(&of).map(|slot| &slot.draft)
     }
 
     /// What an answer about one message waits for.
     #[must_use]
-    pub(crate) fn pending_of(&self, of: Incarnation, seq: u64) -> Pending {
+    pub(crate) fn pending_of(&self, of: StreamId, seq: u64) -> Pending {
         self.streams.get(&of).map_or(Pending::NONE, |slot| slot.draft.pending_of(&slot.stream, seq))
     }
 
     /// The committed state of a stream.
     #[must_use]
-    pub fn stream(&self, of: Incarnation) -> Option<&Stream> {
+    pub fn stream(&self, of: StreamId) -> Option<&Stream> {
         self.streams.get(&of).map(|slot| &slot.stream)
     }
 
     /// What the protocol has stored with the stream.
     #[must_use]
-    pub fn stream_meta(&self, of: Incarnation) -> Option<&[u8]> {
+    pub fn stream_meta(&self, of: StreamId) -> Option<&[u8]> {
         self.streams.get(&of).map(|slot| &slot.meta[..])
     }
 
@@ -524,28 +524,28 @@ impl Store {
     }
 
     /// As [`Store::streams`], without those that are set aside.
-    pub(crate) fn streams_not_set_aside(&self) -> impl Iterator<Item = Incarnation> {
+    pub(crate) fn streams_not_set_aside(&self) -> impl Iterator<Item = StreamId> {
         self.streams().filter(|of| !self.is_set_aside(*of))
     }
 
     /// All streams, in the order of their numbers.
-    pub fn streams(&self) -> impl Iterator<Item = Incarnation> {
+    pub fn streams(&self) -> impl Iterator<Item = StreamId> {
         self.streams.keys().copied()
     }
 
     /// The same from a bound on.
-    pub(crate) fn streams_from(&self, from: Bound<Incarnation>) -> impl Iterator<Item = Incarnation> {
+    pub(crate) fn streams_from(&self, from: Bound<StreamId>) -> impl Iterator<Item = StreamId> {
         self.streams.range((from, Bound::Unbounded)).map(|(of, _)| *of)
     }
 
     /// The numbers of a stream's consumers from a bound on, in order.
-    pub(crate) fn consumers_from(&self, of: Incarnation, from: Bound<u32>) -> impl Iterator<Item = u32> {
+    pub(crate) fn consumers_from(&self, of: StreamId, from: Bound<u32>) -> impl Iterator<Item = u32> {
         let slots =
             self.streams.get(&of).into_iter().flat_map(move |slot| slot.consumers.range((from, Bound::Unbounded)));
         slots.map(|(number, _)| *number)
     }
 
-    pub(crate) fn consumer_count(&self, of: Incarnation) -> usize {
+    pub(crate) fn consumer_count(&self, of: StreamId) -> usize {
         self.streams.get(&of).map_or(0, |slot| slot.consumers.len())
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::storage::log::recovery::Fileless;
-use crate::storage::log::{DiskFault, Flaw, Incarnation, SegmentNo, Slot};
+use crate::storage::log::{DiskFault, Flaw, SegmentNo, Slot, StreamId};
 
 /// What an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Notice {
     /// replica are repaired instead.
     Damaged {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The file.
         file: FileOf,
         /// Where and how.
@@ -30,21 +30,21 @@ pub enum Notice {
     /// All that was known to be damaged of a replica can be read again.
     Repaired {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// How many were written again.
         messages: u64,
     },
     /// No replica that a leader can reach has supplied a damaged message.
     Unrepaired {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The first such message.
         seq: u64,
     },
     /// A leader removes messages that no replica can read.
     Lost {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// How many.
         messages: u64,
         /// None has a lower number.
@@ -60,19 +60,19 @@ pub enum Notice {
     /// A replica has other messages than its leader, and serves nothing until a transfer has mended that.
     Diverged {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The entry after which they were compared.
         index: u64,
     },
     /// A replica in memory has dropped its messages, since its group has gone on with another history.
     Emptied {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
     },
     /// A replica drops messages whose commit it has not heard of. It cannot tell whether a majority has lost them.
     TailDropped {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The number of the first one.
         first: u64,
         /// That of the last one.
@@ -81,14 +81,14 @@ pub enum Notice {
     /// A replica stays before an entry that it does not understand.
     UnknownEntry {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The entry.
         index: u64,
     },
     /// No replica has an entry that was committed, so none is elected.
     CommitLost {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The entry.
         index: u64,
         /// The last one that any replica has.

@@ -16,7 +16,7 @@ use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint;
 use crate::storage::log::recovery::{Effect, Files, Recovered, Refusal, Repair, Visitor, recover};
-use crate::storage::log::{Flaw, Incarnation, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId};
+use crate::storage::log::{Flaw, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId, StreamId};
 use crate::storage::stream::{Config, Draft, Observer, Sizes, Stream};
 
 /// A store that was opened.
@@ -38,7 +38,7 @@ pub struct Report {
     /// Batches that were read, beside snapshots.
     pub(crate) batches: u64,
     /// Of a store that is only read: the streams that are replicas. It has their committed state as ordinary streams.
-    pub(crate) replicas: BTreeMap<Incarnation, replica::Progress>,
+    pub(crate) replicas: BTreeMap<StreamId, replica::Progress>,
 }
 
 impl Store {
@@ -257,11 +257,11 @@ impl ConsumerSlot {
 #[derive(Default)]
 struct Opening {
     now: Time,
-    streams: BTreeMap<Incarnation, Box<StreamSlot>>,
+    streams: BTreeMap<StreamId, Box<StreamSlot>>,
     /// Streams that began as orphans in this replay: how their records count sizes is not known.
-    orphans: BTreeSet<Incarnation>,
+    orphans: BTreeSet<StreamId>,
     /// Streams that have had no new message since batches were lost.
-    behind_gap: BTreeSet<Incarnation>,
+    behind_gap: BTreeSet<StreamId>,
     key_values: KeyValues,
     replicas: replica::Recovery,
     /// Of the entries in the snapshots of replicas.
@@ -285,21 +285,21 @@ impl Opening {
     }
 
     /// Makes an orphan of a stream that is not known. If it was deleted before its snapshot was due, its end follows.
-    fn ensure_stream(&mut self, of: Incarnation) {
+    fn ensure_stream(&mut self, of: StreamId) {
         self.streams.entry(of).or_insert_with(|| {
             self.orphans.insert(of);
             StreamSlot::new(Stream::new(Config::default().fallback(), of), &[])
         });
     }
 
-    fn config_lost(&mut self, of: Incarnation) {
+    fn config_lost(&mut self, of: StreamId) {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }
     }
 
     /// Ids may fill most of the memory, so the snapshot shrinks while they are taken from it.
-    fn restore(&mut self, of: Incarnation, mut snapshot: Vec<u8>) -> Option<()> {
+    fn restore(&mut self, of: StreamId, mut snapshot: Vec<u8>) -> Option<()> {
         let place = |ids: &&[u8]| ids.as_ptr().addr() - snapshot.as_ptr().addr();
         let pieces = Vec::from_iter(self.restore_but_ids(of, &snapshot)?.iter().map(|ids| (place(ids), ids.len())));
         for (start, bytes) in pieces.into_iter().rev() {
@@ -311,7 +311,7 @@ impl Opening {
     }
 
     /// Returns the pieces of the snapshot that are ids.
-    fn restore_but_ids<'a>(&mut self, of: Incarnation, snapshot: &'a [u8]) -> Option<Vec<&'a [u8]>> {
+    fn restore_but_ids<'a>(&mut self, of: StreamId, snapshot: &'a [u8]) -> Option<Vec<&'a [u8]>> {
         let (&what, mut rest) = snapshot.split_first()?;
         match what {
             OF_SET => return self.key_values.restore(of, rest).map(|()| Vec::new()),
@@ -387,7 +387,7 @@ impl Opening {
 }
 
 impl Visitor for Opening {
-    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str> {
+    fn snapshot(&mut self, of: StreamId, snapshot: Vec<u8>) -> Result<(), &'static str> {
         self.restore(of, snapshot).ok_or("a snapshot makes no sense")
     }
 

@@ -9,17 +9,17 @@ use super::memory::MemoryMessages;
 use super::reads::cache::DecodedRun;
 use super::replica::{Leadership, Replicas};
 use crate::base::clock::Clock;
-use crate::storage::log::{self, Control, Incarnation, Kind, Log, Message, Pending, SegmentNo};
+use crate::storage::log::{self, Control, Kind, Log, Message, Pending, SegmentNo, StreamId};
 use crate::storage::stream::{Entry, Full, Marked, Observer, RecordBytes, Recorder};
 
 /// Takes the entries of one stream.
 pub(super) struct StreamRecorder<'a> {
     pub(super) destination: Destination<'a>,
     pub(super) now: &'a Clock,
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     /// Values of a protocol that belong to the next entry.
     pub(super) values: Option<Control<'a>>,
-    pub(super) marked: &'a mut Vec<(Incarnation, Marked)>,
+    pub(super) marked: &'a mut Vec<(StreamId, Marked)>,
     pub(super) scratch: &'a mut Vec<u8>,
 }
 

@@ -19,7 +19,7 @@ use self::verification::Verifier;
 use super::reads::Fetched;
 use super::{Notice, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::{Incarnation, Outcome, RequestId, SegmentNo};
+use crate::storage::log::{Outcome, RequestId, SegmentNo, StreamId};
 use crate::storage::stream::Stream;
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -53,7 +53,7 @@ pub(super) struct Scrub {
     /// Segments to be examined, and whether each is known to have damage.
     suspects: BTreeMap<SegmentNo, bool>,
     /// How far the examination of one of them has come.
-    examined: Option<(SegmentNo, Incarnation, u64)>,
+    examined: Option<(SegmentNo, StreamId, u64)>,
     /// Those that are examined and damaged.
     damaged: BTreeSet<SegmentNo>,
     verifier: Verifier,
@@ -117,7 +117,7 @@ impl Store {
         if self.scrub.suspects.is_empty() { self.scrub.due } else { Some(now.tick()) }
     }
 
-    fn replicated_streams(&self, from: Option<Incarnation>) -> impl Iterator<Item = &Stream> {
+    fn replicated_streams(&self, from: Option<StreamId>) -> impl Iterator<Item = &Stream> {
         let slots = from.map_or_else(|| self.streams.range(..), |from| self.streams.range(from..));
         slots.filter(|(_, slot)| slot.has_group()).map(|(_, slot)| &slot.stream)
     }
@@ -166,7 +166,7 @@ impl Store {
         for _ in 0..STEP_RUNS {
             let at = self.scrub.examined.map(|(_, of, from)| (of, from));
             let next = self.replicated_streams(at.map(|(of, _)| of)).find_map(|stream| {
-                let of = stream.incarnation();
+                let of = stream.stream_id();
                 let seq = stream.next_in(segment, at.filter(|(at, _)| *at == of).map_or(0, |(_, from)| from))?;
                 Some((of, seq, stream.place_of(seq)?, stream.last_of_entry(seq)))
             });

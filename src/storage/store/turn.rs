@@ -6,7 +6,7 @@ use super::checkpoint::Stopping;
 use super::{Access, CONSUMERS_PER_TURN, ConsumerKey, Notice, Outlet, Store};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{
-    Durable, Event as LogEvent, Incarnation, Kind, Outcome, Pending, PlacedRun, Request, RequestId, TransactionPart,
+    Durable, Event as LogEvent, Kind, Outcome, Pending, PlacedRun, Request, RequestId, StreamId, TransactionPart,
 };
 
 /// What to do after a turn.
@@ -21,7 +21,7 @@ pub struct Next {
 /// What a timer or a read wakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wake {
-    Stream(Incarnation),
+    Stream(StreamId),
     Consumer(ConsumerKey),
     Cleaner,
 }
@@ -136,19 +136,19 @@ impl Store {
         self.withholds || !self.has_room_for_records(key)
     }
 
-    pub(super) fn bytes_of(&self, of: Incarnation) -> u64 {
+    pub(super) fn bytes_of(&self, of: StreamId) -> u64 {
         self.slot(of).map_or(0, |slot| slot.draft.bytes())
     }
 
     /// A stream has had so many bytes before something happened that nobody has asked for.
-    pub(super) fn note_size(&mut self, of: Incarnation, before: u64) {
+    pub(super) fn note_size(&mut self, of: StreamId, before: u64) {
         if self.bytes_of(of) < before {
             self.note_resized(of);
         }
     }
 
     /// Indexes change with a commit, later than the request that the protocol has charged for.
-    fn note_indexes(&mut self, of: Incarnation) {
+    fn note_indexes(&mut self, of: StreamId) {
         const STEP_BYTES: usize = 16 << 10;
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let (before, bytes) = (slot.noted_index_bytes, slot.stream.index_bytes() + slot.draft.index_bytes());
@@ -159,7 +159,7 @@ impl Store {
     }
 
     /// The protocol is to hear that a stream has another size.
-    pub(super) fn note_resized(&mut self, of: Incarnation) {
+    pub(super) fn note_resized(&mut self, of: StreamId) {
         if self.shrunk.last() != Some(&of) {
             self.shrunk.push(of);
         }

@@ -77,12 +77,12 @@ use placing::Piece;
 use crate::base::clock::{Clock, Tick, Time};
 pub use crate::storage::log::RecordBytes;
 use crate::storage::log::format::varint::ReadError;
-use crate::storage::log::{Incarnation, Pending, Position, SegmentNo, Urgency};
+use crate::storage::log::{Pending, Position, SegmentNo, StreamId, Urgency};
 
 /// The committed state of a stream. See the module.
 pub struct Stream {
     config: Arc<Config>,
-    incarnation: Incarnation,
+    stream_id: StreamId,
 
     /// The first living message; `last` + 1 if there is none.
     first: u64,
@@ -176,13 +176,13 @@ impl From<ReadError> for Flaw {
 impl Stream {
     /// An empty stream. `config` is expected to be valid.
     #[must_use]
-    pub fn new(config: Config, incarnation: Incarnation) -> Self {
+    pub fn new(config: Config, stream_id: StreamId) -> Self {
         let first = config.first_seq.max(1);
         let mut head = Head::default();
         head.clear(first - 1);
         Self {
             config: config.shared(),
-            incarnation,
+            stream_id,
             first,
             last: first - 1,
             messages: 0,
@@ -221,8 +221,8 @@ impl Stream {
 
     /// Which life of which stream this is.
     #[must_use]
-    pub fn incarnation(&self) -> Incarnation {
-        self.incarnation
+    pub fn stream_id(&self) -> StreamId {
+        self.stream_id
     }
 
     /// The number of the first message; the next number to be given if there is none.
@@ -359,6 +359,6 @@ impl Stream {
 
 impl fmt::Debug for Stream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Stream {} ({} to {})", self.incarnation.get(), self.first, self.last)
+        write!(f, "Stream {} ({} to {})", self.stream_id.get(), self.first, self.last)
     }
 }

@@ -115,8 +115,8 @@ impl Stream {
 
     /// The stream of a snapshot, with its ids.
     #[cfg(test)]
-    pub(crate) fn restore_whole(bytes: &[u8], incarnation: Incarnation) -> Result<Self, Flaw> {
-        let (mut stream, ids) = Self::restore(bytes, incarnation)?;
+    pub(crate) fn restore_whole(bytes: &[u8], stream_id: StreamId) -> Result<Self, Flaw> {
+        let (mut stream, ids) = Self::restore(bytes, stream_id)?;
         ids.into_iter().try_for_each(|ids| stream.add_ids(ids))?;
         Ok(stream)
     }
@@ -141,14 +141,14 @@ impl Stream {
     ///
     /// # Errors
     /// What is wrong with the bytes.
-    pub(crate) fn restore(bytes: &[u8], incarnation: Incarnation) -> Result<(Self, Vec<&[u8]>), Flaw> {
+    pub(crate) fn restore(bytes: &[u8], stream_id: StreamId) -> Result<(Self, Vec<&[u8]>), Flaw> {
         let reader = &mut Reader::new(bytes);
         if reader.number()? != VERSION {
             return Err(Flaw("version of the snapshot"));
         }
         let config: Config = serde_json::from_slice(reader.bytes()?).map_err(|_| Flaw("configuration"))?;
         config.validate().map_err(|_| Flaw("configuration"))?;
-        let mut stream = Self::new(config, incarnation);
+        let mut stream = Self::new(config, stream_id);
         stream.first = reader.number()?;
         stream.last = reader.number()?;
         stream.messages = reader.number()?;

@@ -169,7 +169,7 @@ fn a_refused_publish_changes_nothing_and_says_what_it_depends_on() {
 fn an_id_is_refused_rather_than_another_forgotten() {
     for is_committed in [false, true] {
         let config = Config { durability: Durability::Memory, duplicate_window: 1000, ..Config::default() };
-        let mut stream = Stream::new(config, Incarnation::new(1).unwrap());
+        let mut stream = Stream::new(config, StreamId::new(1).unwrap());
         let mut draft = Draft::new(&stream);
         let mut publish = |time, id, numbering| {
             if is_committed || time > 0 {
@@ -363,15 +363,15 @@ fn a_snapshot_is_refused_when_it_is_cut_or_changed() {
     }
     world.flush_all();
     let bytes = world.snapshot();
-    assert!(Stream::restore_whole(&bytes, world.stream.incarnation()).is_ok());
+    assert!(Stream::restore_whole(&bytes, world.stream.stream_id()).is_ok());
     for cut in 0..bytes.len() {
-        assert!(Stream::restore_whole(&bytes[..cut], world.stream.incarnation()).is_err(), "cut at {cut}");
+        assert!(Stream::restore_whole(&bytes[..cut], world.stream.stream_id()).is_err(), "cut at {cut}");
     }
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 0x41;
         // It has a checksum of its own on disk: what matters here is that nothing breaks.
-        let _ = Stream::restore_whole(&changed, world.stream.incarnation());
+        let _ = Stream::restore_whole(&changed, world.stream.stream_id());
     }
 }
 
@@ -413,7 +413,7 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
         fn removed(&mut self, _: RangeInclusive<u64>) {}
     }
     let mut log = Segments::default();
-    let mut stream = Stream::new(Config::default(), Incarnation::new(1).expect("not zero"));
+    let mut stream = Stream::new(Config::default(), StreamId::new(1).expect("not zero"));
     let message = Inbound { subject: b"a", ..Inbound::default() };
     let mut draft = Draft::new(&stream);
     for _ in 0..3 {
@@ -426,7 +426,7 @@ fn all_pieces_of_a_message_are_dead_when_it_goes() {
     };
     let run = |first_seq, last_seq, segment, offset, moved_from| crate::storage::log::PlacedRun {
         kind: crate::storage::log::Kind::Messages,
-        stream: Incarnation::new(1).expect("not zero"),
+        stream: StreamId::new(1).expect("not zero"),
         position: Position::new(SegmentNo(segment), offset),
         first_seq,
         last_seq,

@@ -15,7 +15,7 @@ use super::to_json;
 use crate::base::clock::{Clock, Time};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Clustering, Options};
-use crate::storage::log::{Incarnation, Urgency};
+use crate::storage::log::{StreamId, Urgency};
 use crate::storage::replication::GroupId;
 use crate::storage::shared::SharedLog;
 use crate::storage::store::{Replica, Store};
@@ -57,7 +57,7 @@ impl Founding {
         [META, &to_json(self)].concat()
     }
 
-    fn of(store: &Store, of: Incarnation) -> Option<Self> {
+    fn of(store: &Store, of: StreamId) -> Option<Self> {
         serde_json::from_slice(store.stream_meta(of)?.strip_prefix(META)?).ok()
     }
 }
@@ -72,7 +72,7 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(in crate::streaming) struct Found {
     /// The replica of the service group.
-    pub(super) replica: Option<(Incarnation, Founding)>,
+    pub(super) replica: Option<(StreamId, Founding)>,
     /// The channels that have groups, with their numbers.
     pub(super) replicated: BTreeSet<(u64, String)>,
     /// Those from before the cluster.
@@ -133,7 +133,7 @@ impl Identity {
         now: &Clock,
         clustering: &Clustering,
         logs: &mut [SharedLog],
-        sets: &[Incarnation],
+        sets: &[StreamId],
         added: usize,
     ) -> Self {
         let copies = |key| logs.iter().zip(sets).map(move |(log, set)| log.store.value(*set, key));

@@ -10,7 +10,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{NODES_MAX, is_node_id};
 use crate::shard::service::Subscription;
-use crate::storage::log::{Incarnation, Pending, Urgency, Waiting};
+use crate::storage::log::{Pending, StreamId, Urgency, Waiting};
 use crate::streaming::home::{is_inbox, respond};
 use crate::streaming::protocol::errors;
 
@@ -28,7 +28,7 @@ const REMOVED_MAX: usize = 64;
 /// What runs ahead of the committed directory.
 #[derive(Debug)]
 pub(super) struct Leader {
-    of: Incarnation,
+    of: StreamId,
     me: ServerId,
     nodes: Nodes,
     last_number: u64,
@@ -47,12 +47,7 @@ pub(super) struct Leader {
 
 impl Leader {
     /// `own` are the channels that this node had before the cluster.
-    pub(super) fn new(
-        context: &mut Context<'_>,
-        (of, me): (Incarnation, ServerId),
-        nodes: Nodes,
-        own: &[String],
-    ) -> Self {
+    pub(super) fn new(context: &mut Context<'_>, (of, me): (StreamId, ServerId), nodes: Nodes, own: &[String]) -> Self {
         let (store, groups) = (&context.log.store, &context.log.groups);
         let entries = store.values_under(of, [CHANNEL]).filter_map(|(_, value)| directory::decode(Some(value)));
         let entries: Vec<ChannelEntry> = entries.collect();

@@ -12,7 +12,7 @@ use crate::base::clock::{Clock, Steering, Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Clustering, Options, is_node_id};
 use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscription};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, Role};
 use crate::storage::shared::SharedLog;
@@ -63,7 +63,7 @@ pub(in crate::streaming) struct Node {
     /// When this process has set its directory aside.
     superseded: Option<Time>,
     /// Of the service group. No hello is said before its creation is flushed.
-    replica: Option<Incarnation>,
+    replica: Option<StreamId>,
     creation: Pending,
     /// What is committed, and how far that has been read.
     nodes: Nodes,
@@ -132,7 +132,7 @@ impl Node {
     }
 
     /// The replica of the service group.
-    pub(in crate::streaming) fn replica(&self) -> Option<Incarnation> {
+    pub(in crate::streaming) fn replica(&self) -> Option<StreamId> {
         self.replica
     }
 
@@ -292,7 +292,7 @@ impl Node {
 
     /// Sets the directory aside, and joins the cluster again. The channels stay until [the new one](Self::check_channels)
     /// has come: their groups may have one history, and need them.
-    fn replace_directory(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn replace_directory(&mut self, context: &mut Context<'_>, of: StreamId) {
         tracing::error!(
             "STREAM: The directory of this node is set aside: the cluster has gone on with another history"
         );
@@ -315,7 +315,7 @@ impl Node {
     }
 
     /// Ends the unconfirmed channels that the directory lacks. Their absence from another history is no deletion.
-    fn check_channels(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn check_channels(&mut self, context: &mut Context<'_>, of: StreamId) {
         let SharedLog { store, groups, .. } = &*context.log;
         let Some(replica) = store.replica(of).filter(|it| !self.unconfirmed.is_empty() && !it.is_incomplete()) else {
             return;
@@ -473,7 +473,7 @@ impl Node {
         numbers.for_each(|number| self.follow_channel(context, of, number));
     }
 
-    fn follow_nodes(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn follow_nodes(&mut self, context: &mut Context<'_>, of: StreamId) {
         let founders = self.hello.standing.founding().map(|founding| founding.nodes.clone()).unwrap_or_default();
         let nodes = directory::decode(context.log.store.committed_value(of, NODES));
         let nodes = nodes.unwrap_or(Nodes { members: founders, ..Nodes::default() });
@@ -493,7 +493,7 @@ impl Node {
         }
     }
 
-    fn follow_channel(&mut self, context: &mut Context<'_>, of: Incarnation, number: u64) {
+    fn follow_channel(&mut self, context: &mut Context<'_>, of: StreamId, number: u64) {
         let Some(value) = context.log.store.committed_value(of, &directory::channel_key(number)) else {
             if let Some(name) = self.channels.remove(&number) {
                 context.tell_home(&name.clone(), Notice::Withdraw { name, number });

@@ -8,7 +8,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::Options;
 use crate::shard::service::Outbox;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Status};
 use crate::storage::shared::{Places, SharedLog, describe_superseded};
 use crate::streaming::home::{Home, channel_of};
@@ -22,7 +22,7 @@ const LOOKS_BEHIND: u32 = 2;
 const LOOKS_LEADERLESS: u32 = 6;
 
 /// The place of a log among those of the shard, and a stream in it.
-pub(in crate::streaming) type Replica = (usize, Incarnation);
+pub(in crate::streaming) type Replica = (usize, StreamId);
 
 /// See the module.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(in crate::streaming) struct Replicas {
     /// The committed channels, by their names in small letters.
     channels: HashMap<String, ChannelEntry>,
     /// The streams from before the cluster, by their channels; and those of them that are becoming replicas.
-    own: HashMap<String, Incarnation>,
+    own: HashMap<String, StreamId>,
     converting: Vec<(Replica, ChannelEntry)>,
     /// Those that lead, and whether they were asked to hand over.
     led: BTreeMap<Replica, bool>,
@@ -79,7 +79,7 @@ impl Replicas {
     }
 
     /// The channel of a replica, if the directory has it.
-    pub(in crate::streaming) fn entry(&self, log: &SharedLog, of: Incarnation) -> Option<&ChannelEntry> {
+    pub(in crate::streaming) fn entry(&self, log: &SharedLog, of: StreamId) -> Option<&ChannelEntry> {
         let entry = self.channels.get(&channel_of(log.store.stream_meta(of)?)?.to_lowercase())?;
         Some(entry).filter(|entry| log.groups.group_of(of) == Some(entry.group()))
     }
@@ -116,7 +116,7 @@ impl Replicas {
     }
 
     /// The directory no longer has a channel. Returns its replica.
-    pub(in crate::streaming) fn forget(&mut self, log: &SharedLog, name: &str, number: u64) -> Option<Incarnation> {
+    pub(in crate::streaming) fn forget(&mut self, log: &SharedLog, name: &str, number: u64) -> Option<StreamId> {
         let lowercase = name.to_lowercase();
         if self.channels.get(&lowercase).is_some_and(|entry| entry.number == number) {
             self.channels.remove(&lowercase);
@@ -130,7 +130,7 @@ impl Replicas {
         (place, log): (usize, &mut SharedLog),
         name: &str,
         number: u64,
-    ) -> Option<Incarnation> {
+    ) -> Option<StreamId> {
         let of = self.forget(log, name, number)?;
         self.led.remove(&(place, of));
         log.groups.remove(of);
@@ -142,7 +142,7 @@ impl Replicas {
         &mut self,
         (now, options): (&Clock, &Options),
         (place, log): (usize, &mut SharedLog),
-        of: Incarnation,
+        of: StreamId,
     ) {
         let entry = self.entry(log, of).cloned();
         self.led.remove(&(place, of));
@@ -256,11 +256,7 @@ impl Replicas {
     }
 }
 
-fn replica_of<'a>(
-    entry: &ChannelEntry,
-    places: &Places,
-    logs: &'a [SharedLog],
-) -> Option<(&'a SharedLog, Incarnation)> {
+fn replica_of<'a>(entry: &ChannelEntry, places: &Places, logs: &'a [SharedLog]) -> Option<(&'a SharedLog, StreamId)> {
     let log = logs.iter().find(|log| log.id == places.of(entry.name.as_bytes()).1)?;
     Some((log, log.groups.find(entry.group())?))
 }

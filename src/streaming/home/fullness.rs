@@ -2,7 +2,7 @@
 
 use super::{Channel, Home};
 use crate::config::streaming::ChannelLimits;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Store;
 use crate::storage::stream::Draft;
 use crate::streaming::report::friendly_bytes;
@@ -55,7 +55,7 @@ impl Fullness {
 impl Home {
     /// Looks whether a channel is full.
     #[cold]
-    pub(super) fn look_whether_full(&mut self, store: &Store, channel: usize, of: Incarnation) {
+    pub(super) fn look_whether_full(&mut self, store: &Store, channel: usize, of: StreamId) {
         let (Some(stream), Some(channel)) = (store.draft(of), self.channels.get_mut(channel)) else { return };
         let Channel { name, limits, fullness, .. } = &mut **channel;
         if let Some(bytes) = fullness.look(stream, limits) {

@@ -11,7 +11,7 @@ use crate::base::clock::{Clock, Time};
 use crate::config::streaming::{ChannelLimits, Options, StoreType};
 use crate::storage::consumer::progress::{Progress, Unacknowledged};
 use crate::storage::consumer::{Invalid, Pair};
-use crate::storage::log::{Incarnation, LogId, Urgency};
+use crate::storage::log::{LogId, StreamId, Urgency};
 use crate::storage::store::Store;
 use crate::streaming::WrongStore;
 use crate::streaming::protocol::errors;
@@ -72,7 +72,7 @@ impl Importer {
     ///
     /// # Errors
     /// Why there can be no such channel.
-    pub(crate) fn begin(&mut self, now: &Clock, store: &mut Store, name: &str) -> Result<Incarnation, String> {
+    pub(crate) fn begin(&mut self, now: &Clock, store: &mut Store, name: &str) -> Result<StreamId, String> {
         if !crate::base::subject::channel::channel_name_is_valid(name) {
             return Err("that is no name of a channel".to_owned());
         }
@@ -90,7 +90,7 @@ impl Importer {
     }
 
     /// All of a channel has come.
-    pub(crate) fn end(&self, now: &Clock, store: &mut Store, name: &str, of: Incarnation) {
+    pub(crate) fn end(&self, now: &Clock, store: &mut Store, name: &str, of: StreamId) {
         let config = store.draft(of).map(|draft| draft.config().clone());
         if let Some(config) = config {
             let _ = store.update_stream(now, of, config, &recover::channel_meta(name, now.time(), false));
@@ -105,7 +105,7 @@ impl Importer {
         &mut self,
         now: &Clock,
         store: &mut Store,
-        of: Incarnation,
+        of: StreamId,
         group: &ImportedGroup,
     ) -> Result<(), Invalid> {
         let ImportedGroup { client_id, durable, queue, ack_wait_secs, last_sent, pending, members } = group;

@@ -44,7 +44,7 @@ use crate::shard::memory::Budget;
 use crate::shard::service::Backpressure;
 use crate::shard::service::{Joined, Outbox};
 use crate::storage::consumer::MemberId;
-use crate::storage::log::{Durable, Incarnation, LogId, Pending, Urgency};
+use crate::storage::log::{Durable, LogId, Pending, StreamId, Urgency};
 use crate::storage::shared::ChannelChange;
 use crate::storage::shared::Quiet;
 use crate::storage::store::{ConsumerKey, Store, WaitingAnswers};
@@ -103,7 +103,7 @@ pub(super) struct HomeContext<'a> {
 #[derive(Debug)]
 struct Channel {
     name: Arc<str>,
-    stream: Incarnation,
+    stream: StreamId,
     /// What its messages are stored under.
     subject: Box<[u8]>,
     limits: Arc<ChannelLimits>,
@@ -187,7 +187,7 @@ enum PendingAnswer {
     /// To a subscription; then the member joins.
     Subscribed { reply: Box<[u8]>, number: u64 },
     /// To the cluster: this channel may be deleted.
-    Closed(Incarnation),
+    Closed(StreamId),
 }
 
 /// One log's part of the service.
@@ -195,7 +195,7 @@ enum PendingAnswer {
 pub(super) struct Home {
     log: LogId,
     /// The store's set for the service.
-    set: Incarnation,
+    set: StreamId,
     is_memory: bool,
     /// What the subjects for acknowledgements begin with: `_INBOX.<tag>`.
     ack_prefix: String,
@@ -334,13 +334,7 @@ impl Home {
     }
 
     /// Answers when `pending` is committed, behind all other answers that depend on this set.
-    fn answer_after(
-        &mut self,
-        context: &mut HomeContext<'_>,
-        set: Incarnation,
-        pending: Pending,
-        answer: PendingAnswer,
-    ) {
+    fn answer_after(&mut self, context: &mut HomeContext<'_>, set: StreamId, pending: Pending, answer: PendingAnswer) {
         let pending = context.store.confirmation(context.now, set, pending);
         if context.store.is_committed(set, pending) && self.answers.firsts().next().is_none() {
             self.answer(context, answer);
@@ -361,7 +355,7 @@ impl Home {
     pub(super) fn send_after(
         &mut self,
         context: &mut HomeContext<'_>,
-        set: Incarnation,
+        set: StreamId,
         pending: Pending,
         reply: &[u8],
         payload: Vec<u8>,
@@ -378,29 +372,29 @@ impl Home {
     }
 
     /// The set of this log.
-    pub(super) fn set(&self) -> Incarnation {
+    pub(super) fn set(&self) -> StreamId {
         self.set
     }
 
     /// The set with the records of clients.
-    pub(super) fn clients_set(&self) -> Incarnation {
+    pub(super) fn clients_set(&self) -> StreamId {
         self.replicated.as_ref().and_then(|replicated| replicated.clients).unwrap_or(self.set)
     }
 
     /// The set with the records of a channel's subscriptions.
-    fn set_of(&self, stream: Incarnation) -> Incarnation {
+    fn set_of(&self, stream: StreamId) -> StreamId {
         if self.replicated.is_some() { stream } else { self.set }
     }
 
     /// Keeps a value for the next start.
-    pub(super) fn put(&self, context: &mut HomeContext<'_>, set: Incarnation, key: &[u8], value: &[u8]) -> Pending {
+    pub(super) fn put(&self, context: &mut HomeContext<'_>, set: StreamId, key: &[u8], value: &[u8]) -> Pending {
         if self.is_memory {
             return Pending::NONE;
         }
         context.store.put(context.now, set, key, value, Urgency::Now).unwrap_or(Pending::NONE)
     }
 
-    pub(super) fn unset(&self, context: &mut HomeContext<'_>, set: Incarnation, key: &[u8]) -> Pending {
+    pub(super) fn unset(&self, context: &mut HomeContext<'_>, set: StreamId, key: &[u8]) -> Pending {
         if self.is_memory {
             return Pending::NONE;
         }
@@ -458,7 +452,7 @@ impl Home {
         Ok(channel)
     }
 
-    fn add_channel(&mut self, now: Tick, name: &str, stream: Incarnation, limits: ChannelLimits) -> usize {
+    fn add_channel(&mut self, now: Tick, name: &str, stream: StreamId, limits: ChannelLimits) -> usize {
         let lower = name.to_lowercase();
         let name = Arc::<str>::from(name);
         let lower = if lower == *name { Arc::clone(&name) } else { lower.into() };

@@ -12,7 +12,7 @@ use super::{Home, HomeContext, Member, Quiet, Recipient, stream_config};
 use crate::base::clock::{Clock, Time};
 use crate::base::compact::Interner;
 use crate::config::streaming::Options;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::shared::is_jetstream_consumer;
 use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::WrongStore;
@@ -71,7 +71,7 @@ impl Home {
         now: &Clock,
         log: LogId,
         store: &mut Store,
-        passed_over: &HashSet<Incarnation>,
+        passed_over: &HashSet<StreamId>,
         options: &Options,
         is_memory: bool,
     ) -> Result<Self, WrongStore> {
@@ -129,7 +129,7 @@ impl Home {
             changes: Vec::new(),
             replicated: options.clustering.as_ref().map(|_| Replicated::new(options)),
         };
-        for stream in store.streams().collect::<Vec<Incarnation>>() {
+        for stream in store.streams().collect::<Vec<StreamId>>() {
             if store.stream_meta(stream).is_some_and(is_unfinished) {
                 // The record that is lost may be the one that has completed the import.
                 if store.stream(stream).is_some_and(|stream| !stream.config().is_fallback) {
@@ -156,7 +156,7 @@ impl Home {
         store: &mut Store,
         now: &Clock,
         options: &Options,
-        stream: Incarnation,
+        stream: StreamId,
     ) -> Option<usize> {
         let name = store.stream_meta(stream).and_then(channel_of)?;
         let (limits, current) = (options.limits_of(&name), store.draft(stream)?.config());
@@ -181,13 +181,13 @@ impl Home {
     }
 
     /// The subscriptions of a [set](Home::set_of).
-    fn members_in(&self, store: &Store, set: Incarnation) -> Vec<(ConsumerKey, MemberRecord)> {
+    fn members_in(&self, store: &Store, set: StreamId) -> Vec<(ConsumerKey, MemberRecord)> {
         let in_set = |key: ConsumerKey| if set == self.set { key } else { ConsumerKey { stream: set, ..key } };
         member_records(store.values(set)).map(|(key, record)| (in_set(key), record)).collect()
     }
 
     /// Those of one channel in the set of this log.
-    pub(super) fn local_members_of(&self, store: &Store, stream: Incarnation) -> Vec<(ConsumerKey, MemberRecord)> {
+    pub(super) fn local_members_of(&self, store: &Store, stream: StreamId) -> Vec<(ConsumerKey, MemberRecord)> {
         let mut prefix = [MEMBER; 9];
         prefix[1..].copy_from_slice(&stream.get().to_be_bytes());
         let members = store.values_under(self.set, prefix).filter_map(|(rest, value)| {
@@ -196,7 +196,7 @@ impl Home {
         members.collect()
     }
 
-    pub(super) fn recover_members(&mut self, store: &Store, set: Incarnation) {
+    pub(super) fn recover_members(&mut self, store: &Store, set: StreamId) {
         for (key, record) in self.members_in(store, set) {
             self.next_number = self.next_number.max(record.number + 1);
             let Some(group) = self.groups.get_mut(&key) else { continue };
@@ -259,7 +259,7 @@ impl Home {
     }
 
     /// Removes the records of a set that belong to no subscription.
-    pub(super) fn drop_orphans(&mut self, context: &mut HomeContext<'_>, set: Incarnation) {
+    pub(super) fn drop_orphans(&mut self, context: &mut HomeContext<'_>, set: StreamId) {
         for (key, MemberRecord { number, .. }) in self.members_in(context.store, set) {
             // A channel that is passed over keeps its subscriptions: a later start may serve it.
             let is_of_channel = || context.store.stream_meta(key.stream).and_then(channel_of).is_some();

@@ -13,7 +13,7 @@ use crate::base::clock::{Clock, Time};
 use crate::base::server_id::name_hash;
 use crate::config::streaming::Options;
 use crate::storage::consumer::Presence;
-use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::store::{ConsumerKey, Set, Store};
 use crate::storage::stream;
 use crate::streaming::records::{CLOSED, MemberRecord, member_key, replicated_member_key};
@@ -24,11 +24,11 @@ pub(super) struct Replicated {
     /// What the subjects for acknowledgements begin with, on all nodes and shards.
     pub(super) ack_prefix: String,
     /// The replica of the service group, whose values are the clients.
-    pub(super) clients: Option<Incarnation>,
-    pub(super) channels: BTreeMap<Incarnation, usize>,
+    pub(super) clients: Option<StreamId>,
+    pub(super) channels: BTreeMap<StreamId, usize>,
     pub(super) groups: BTreeSet<ConsumerKey>,
     /// Channels with so much uncommitted that their publishers wait.
-    pub(super) crowded: BTreeSet<Incarnation>,
+    pub(super) crowded: BTreeSet<StreamId>,
 }
 
 impl Replicated {
@@ -71,7 +71,7 @@ impl Home {
         &self,
         now: &Clock,
         store: &mut Store,
-        of: Incarnation,
+        of: StreamId,
         convert: impl FnOnce(&mut Store, &Set) -> bool,
     ) -> bool {
         let members = self.local_members_of(store, of);
@@ -88,7 +88,7 @@ impl Home {
     }
 
     /// From now on the records of clients are values of this replica.
-    pub(in crate::streaming) fn keep_clients_in(&mut self, of: Incarnation) {
+    pub(in crate::streaming) fn keep_clients_in(&mut self, of: StreamId) {
         self.replicated().clients = Some(of);
     }
 
@@ -101,7 +101,7 @@ impl Home {
     pub(in crate::streaming) fn take_over(
         &mut self,
         context: &mut HomeContext<'_>,
-        of: Incarnation,
+        of: StreamId,
         presence: impl Fn(&str) -> Presence,
     ) {
         if self.replicated().channels.contains_key(&of) {
@@ -128,13 +128,13 @@ impl Home {
         }
     }
 
-    fn groups_of(&mut self, stream: Incarnation) -> Vec<ConsumerKey> {
+    fn groups_of(&mut self, stream: StreamId) -> Vec<ConsumerKey> {
         let keys = ConsumerKey { stream, number: 0 }..=ConsumerKey { stream, number: u32::MAX };
         self.replicated().groups.range(keys).copied().collect()
     }
 
     /// Forgets a channel and its subscriptions, but for the answers that wait.
-    pub(in crate::streaming) fn give_up(&mut self, store: &mut Store, of: Incarnation) {
+    pub(in crate::streaming) fn give_up(&mut self, store: &mut Store, of: StreamId) {
         let Some(channel) = self.replicated().channels.remove(&of) else { return };
         for key in self.groups_of(of) {
             for number in self.remove_group(key).into_iter().flat_map(|group| group.members) {
@@ -148,13 +148,13 @@ impl Home {
     }
 
     /// Drops the answers that wait for a group which is no longer led here. Their outcome is unknown.
-    pub(in crate::streaming) fn abandon(&mut self, of: Incarnation) {
+    pub(in crate::streaming) fn abandon(&mut self, of: StreamId) {
         self.answers.abandon(of);
         self.acks.abandon(of);
     }
 
     /// Deletes a replica that has left its group.
-    pub(in crate::streaming) fn delete_replica(&mut self, now: &Clock, store: &mut Store, of: Incarnation) {
+    pub(in crate::streaming) fn delete_replica(&mut self, now: &Clock, store: &mut Store, of: StreamId) {
         self.give_up(store, of);
         self.abandon(of);
         _ = store.delete_stream(now, of, &mut Quiet);
@@ -162,7 +162,7 @@ impl Home {
 
     /// Ends an idle channel. Its own group records that first, so that no later leader of it takes a message which the
     /// deletion would take along.
-    pub(super) fn close_channel(&mut self, context: &mut HomeContext<'_>, of: Incarnation) {
+    pub(super) fn close_channel(&mut self, context: &mut HomeContext<'_>, of: StreamId) {
         let pending = self.put(context, of, CLOSED, b"");
         self.give_up(context.store, of);
         self.answer_after(context, of, pending, PendingAnswer::Closed(of));

@@ -5,7 +5,7 @@ use prost::Message as _;
 use super::recover::member_records;
 use super::{Group, Home, channel_of};
 use crate::storage::consumer::Consumer;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{ConsumerKey, Store};
 use crate::storage::stream::Stream;
 use crate::streaming::records::{GroupRecord, MemberRecord};
@@ -30,7 +30,7 @@ impl Home {
 
     /// What a replica has committed, unless its channel is among those of [`Home::snapshot`]. Which member of a group
     /// holds a message is known only where they are served.
-    pub(in crate::streaming) fn snapshot_of_follower(&self, store: &Store, of: Incarnation) -> Option<ChannelSnapshot> {
+    pub(in crate::streaming) fn snapshot_of_follower(&self, store: &Store, of: StreamId) -> Option<ChannelSnapshot> {
         let name = store.stream_meta(of).and_then(channel_of).filter(|name| !self.has_channel(name.as_bytes()))?;
         let subscriptions = member_records(store.committed_values(of)).filter_map(|(key, record)| {
             let (meta, consumer) = store.committed_consumer(ConsumerKey { stream: of, ..key })?;

@@ -12,7 +12,7 @@ use crate::base::clock::{Clock, Time};
 use crate::base::compact::First as _;
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::{StartPosition, SubscriptionRequest, SubscriptionResponse};
@@ -28,7 +28,7 @@ const SECOND_NS: i64 = 1_000_000_000;
 #[derive(Debug)]
 pub(super) struct StartSearch {
     channel: usize,
-    stream: Incarnation,
+    stream: StreamId,
     what: GroupRecord,
     request: SubscriptionRequest,
     reply: Box<[u8]>,
@@ -309,7 +309,7 @@ pub(super) fn terms(record: &MemberRecord) -> Terms {
 }
 
 /// Where a new subscription begins.
-fn start_of(store: &Store, of: Incarnation, request: &SubscriptionRequest, now: &Clock) -> Start {
+fn start_of(store: &Store, of: StreamId, request: &SubscriptionRequest, now: &Clock) -> Start {
     let Some(stream) = store.draft(of) else { return Start::At(1) };
     let next = stream.last_seq() + 1;
     if stream.messages() == 0 {

@@ -7,7 +7,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::shard::service::{Due, Interest, Outbox, Source, Subscription};
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, SharedLog};
 use crate::streaming::clients::{ClientManager, FROM_SERVICE};
@@ -162,7 +162,7 @@ impl Streaming {
         }
     }
 
-    fn supersede(&mut self, now: &Clock, (place, log): (usize, &mut SharedLog), of: Incarnation) {
+    fn supersede(&mut self, now: &Clock, (place, log): (usize, &mut SharedLog), of: StreamId) {
         self.homes[place].give_up(&mut log.store, of);
         self.homes[place].abandon(of);
         let options = self.options.clone();
@@ -196,7 +196,7 @@ impl Streaming {
     }
 
     /// Gives a home a channel that is led here, if this node serves, and the requests that have waited for it.
-    fn take_over(&mut self, now: &Clock, logs: &mut [SharedLog], (place, of): (usize, Incarnation), out: &mut Outbox) {
+    fn take_over(&mut self, now: &Clock, logs: &mut [SharedLog], (place, of): (usize, StreamId), out: &mut Outbox) {
         let Some(Clustered { replicas, is_serving: true, .. }) = self.clustered.as_deref() else { return };
         let Some(entry) = replicas.entry(&logs[place], of) else { return };
         if entry.is_unborn() {
@@ -320,10 +320,9 @@ impl Streaming {
     }
 
     /// The replicas of a log that the directory has.
-    pub(super) fn replicas_in<'a>(&'a self, log: &'a SharedLog) -> impl Iterator<Item = Incarnation> + 'a {
+    pub(super) fn replicas_in<'a>(&'a self, log: &'a SharedLog) -> impl Iterator<Item = StreamId> + 'a {
         self.clustered.iter().flat_map(move |clustered| {
-            let is_served =
-                move |of: &Incarnation| clustered.replicas.entry(log, *of).is_some_and(|it| !it.is_unborn());
+            let is_served = move |of: &StreamId| clustered.replicas.entry(log, *of).is_some_and(|it| !it.is_unborn());
             log.store.streams().filter(is_served)
         })
     }

@@ -19,7 +19,7 @@ use crate::io::disk::engine::Engine;
 use crate::io::disk::store_directory::StoreDirectory;
 use crate::server::persistence::KEY_OF_STREAMING;
 use crate::server::store_options;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::shared::Places;
 use crate::storage::stream::{Inbound, Numbering, RefusalReason, SUBJECT_BYTES_MAX, Stamp};
 use crate::streaming::{ImportedGroup, ImportedMember, Importer, stored_at, stored_subject};
@@ -197,7 +197,7 @@ impl Target {
     }
 
     /// Stores a message when there is room. Returns whether it was: numbers only rise.
-    fn store(&mut self, of: Incarnation, message: &Inbound<'_>) -> Result<bool, String> {
+    fn store(&mut self, of: StreamId, message: &Inbound<'_>) -> Result<bool, String> {
         if message.reply.len() > SUBJECT_BYTES_MAX {
             return Ok(false);
         }

@@ -17,7 +17,7 @@ use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
 use crate::storage::consumer::progress::{Progress, Unacknowledged};
 use crate::storage::consumer::{self, Pair};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::ConsumerKey;
 
 /// Longest configuration, unless `max_payload` is larger. Parsed, it may take many times as much.
@@ -92,7 +92,7 @@ impl Home {
     pub(in crate::jetstream::home) fn archived_consumers(
         &self,
         context: &Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         mut progress: BTreeMap<u32, Progress>,
     ) -> Vec<(String, Vec<u8>)> {
         let archived = |key: ConsumerKey| {
@@ -114,7 +114,7 @@ impl Home {
     pub(in crate::jetstream::home) fn restore_consumers(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Pending, String> {
@@ -126,7 +126,7 @@ impl Home {
     pub(in crate::jetstream::home) fn replace_consumers(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Pending, String> {
@@ -157,7 +157,7 @@ impl Home {
     fn read_consumers(
         &self,
         context: &Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         entries: impl IntoIterator<Item = (String, Vec<u8>)>,
     ) -> Result<Vec<Restored>, String> {
@@ -180,7 +180,7 @@ impl Home {
     fn read_consumer(
         &self,
         context: &Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         name: String,
         json: &[u8],
@@ -220,7 +220,7 @@ fn kept_until(context: &Context<'_>, key: ConsumerKey) -> Option<Time> {
     context.store.consumer_meta(key).and_then(ConsumerRecord::kept_until).filter(|until| *until > context.now.time())
 }
 
-fn resume(context: &mut Context<'_>, of: Incarnation, consumers: Vec<Restored>) -> Result<Pending, String> {
+fn resume(context: &mut Context<'_>, of: StreamId, consumers: Vec<Restored>) -> Result<Pending, String> {
     let mut pending = Pending::NONE;
     for Restored { name, config, progress, record } in consumers {
         let operation = Operation::ResumeConsumer { of, config: config.engine(), progress: &progress, meta: &record };

@@ -25,7 +25,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry};
 use crate::storage::consumer::Origin;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
 
@@ -119,7 +119,7 @@ impl Home {
     }
 
     /// A stream that is served has got another identity. Its copiers hear nothing more, so they ask again and learn of it.
-    pub(in crate::jetstream::home) fn make_copiers_ask_again(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn make_copiers_ask_again(&mut self, context: &mut Context<'_>, of: StreamId) {
         for key in self.consumers_of(of) {
             let entry = self.consumers.get_mut(&key).expect("the stream has named it");
             if entry.config.ack_policy == AckPolicy::FlowControl {
@@ -135,7 +135,7 @@ impl Home {
     /// A stream is about to get the retention `interest`. An ephemeral consumer would then remove each message by sending
     /// it, so the durable one that its copier will ask for takes its place. That holds also if nobody listens at present:
     /// the copy may be full, or its link down.
-    pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: StreamId) {
         let keys = context.store.consumers(of);
         let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| entry.config.is_ephemeral_copier()));
         for key in keys.collect::<Vec<_>>() {

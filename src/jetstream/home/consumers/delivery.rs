@@ -22,7 +22,7 @@ pub(crate) struct Outlet<'a> {
 
 impl Outlet<'_> {
     /// Whether a stream is one of JetStream.
-    pub(crate) fn has(&self, stream: crate::storage::log::Incarnation) -> bool {
+    pub(crate) fn has(&self, stream: crate::storage::log::StreamId) -> bool {
         self.home.streams.contains_key(&stream) || self.home.assigned.contains_key(&stream)
     }
 
@@ -33,7 +33,7 @@ impl Outlet<'_> {
     }
 
     /// A marker has been stored.
-    pub(crate) fn marked(&mut self, stream: crate::storage::log::Incarnation, marked: &Marked) {
+    pub(crate) fn marked(&mut self, stream: crate::storage::log::StreamId, marked: &Marked) {
         self.home.note_growth(stream);
         if self.home.streams.get(&stream).is_some_and(|entry| entry.republisher.is_some()) {
             self.home.leader.marked.push((stream, marked.clone()));
@@ -41,7 +41,7 @@ impl Outlet<'_> {
     }
 
     /// A stream needs less room than before, or a follower has changed.
-    pub(crate) fn shrunk(&mut self, stream: crate::storage::log::Incarnation) {
+    pub(crate) fn shrunk(&mut self, stream: crate::storage::log::StreamId) {
         self.home.note_growth(stream);
     }
 

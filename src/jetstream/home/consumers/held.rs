@@ -20,7 +20,7 @@ use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{RequestId, Target};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{ConsumerKey, Store};
 
 /// A stream may hold the deliveries of one turn, and a home those of so many. What is held cannot be paced any more.
@@ -33,7 +33,7 @@ const STALL_NS: i64 = 100_000_000;
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct HeldDeliveries {
     /// None is empty.
-    queues: BTreeMap<Incarnation, Queue>,
+    queues: BTreeMap<StreamId, Queue>,
     /// Those of the consumer at work.
     recipients: IndexMap<Option<RequestId>, Recipient, RandomState>,
     bytes: usize,
@@ -43,7 +43,7 @@ pub(in crate::jetstream::home) struct HeldDeliveries {
     /// Consumers that wait until a batch has left.
     blocked: IndexSet<ConsumerKey, RandomState>,
     /// Streams that are being handed over, and whether the server stops. They admit nothing more.
-    draining: BTreeSet<Incarnation>,
+    draining: BTreeSet<StreamId>,
     is_closed: bool,
     /// Kept for their buffers.
     spare: Vec<Outbox>,
@@ -98,7 +98,7 @@ impl HeldDeliveries {
         self.bytes
     }
 
-    pub(in crate::jetstream::home) fn has(&self, of: Incarnation) -> bool {
+    pub(in crate::jetstream::home) fn has(&self, of: StreamId) -> bool {
         self.queues.contains_key(&of)
     }
 
@@ -136,7 +136,7 @@ impl HeldDeliveries {
     }
 
     /// Returns the number of the batch that waits for `pending`, which is the last one of its stream.
-    pub(super) fn open_batch(&mut self, now: Tick, of: Incarnation, pending: Pending) -> u64 {
+    pub(super) fn open_batch(&mut self, now: Tick, of: StreamId, pending: Pending) -> u64 {
         let batches = &mut self.queues.entry(of).or_default().batches;
         let recipients = self.recipients.drain(..).map(|(_, recipient)| recipient);
         if let Some(last) = batches.back_mut().filter(|last| last.pending == pending) {
@@ -150,7 +150,7 @@ impl HeldDeliveries {
     }
 
     /// Moves what `out` has from a position on into a batch, unless that has left.
-    pub(super) fn hold(&mut self, (of, number): (Incarnation, u64), out: &mut Outbox, from: OutboxPosition) {
+    pub(super) fn hold(&mut self, (of, number): (StreamId, u64), out: &mut Outbox, from: OutboxPosition) {
         let Some(queue) = self.queues.get_mut(&of) else { return };
         if let Some(batch) = queue.batches.iter_mut().rfind(|batch| batch.number == number) {
             let bytes = out.move_to(from, &mut batch.letters);
@@ -169,16 +169,16 @@ impl HeldDeliveries {
     }
 
     /// Before a handover. Nothing could be taken back once the consumers have stopped, so that waits until all has left.
-    pub(in crate::jetstream::home) fn drain(&mut self, of: Incarnation) {
+    pub(in crate::jetstream::home) fn drain(&mut self, of: StreamId) {
         self.draining.insert(of);
     }
 
-    pub(in crate::jetstream::home) fn is_draining(&self, of: Incarnation) -> bool {
+    pub(in crate::jetstream::home) fn is_draining(&self, of: StreamId) -> bool {
         self.draining.contains(&of)
     }
 
     /// A stream is led here no longer, so its group proves nothing more. Who has pulled what waits for that is told.
-    pub(in crate::jetstream::home) fn abandon(&mut self, context: &mut Context<'_>, stream: Incarnation) {
+    pub(in crate::jetstream::home) fn abandon(&mut self, context: &mut Context<'_>, stream: StreamId) {
         self.draining.remove(&stream);
         let is_of_group =
             self.queues.get(&stream).is_some_and(|it| it.batches.iter().any(|batch| batch.pending.is_of_group()));
@@ -192,7 +192,7 @@ impl HeldDeliveries {
     fn take_batches(
         &mut self,
         context: &mut Context<'_>,
-        is_over: impl Fn(&Store, Incarnation, Pending) -> bool,
+        is_over: impl Fn(&Store, StreamId, Pending) -> bool,
     ) -> Vec<Batch> {
         let mut taken = Vec::new();
         self.queues.retain(|of, Queue { batches, bytes }| {

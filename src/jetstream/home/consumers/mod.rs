@@ -52,7 +52,7 @@ use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
 use crate::shard::service::Letter;
 use crate::storage::consumer::{self, Origin};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{Barrier, ConsumerKey};
 use crate::storage::stream::Durability;
 
@@ -104,7 +104,7 @@ pub(in crate::jetstream) struct ConsumerEntry {
 #[derive(Debug)]
 pub(super) struct Creation {
     pub(super) requester: Requester,
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     name: String,
     config: ConsumerConfig,
     action: Action,
@@ -418,7 +418,7 @@ impl Home {
     fn create_consumer(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         name: &str,
         config: ConsumerConfig,
         origin: Origin,
@@ -445,7 +445,7 @@ impl Home {
     }
 
     /// Moves the consumers of a stream that has another number of replicas now to its tier, and fits their own numbers.
-    pub(super) fn rescale_consumers(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn rescale_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
         let stream = self.streams[&of].config.clone();
         for key in self.consumers_of(of) {
             let entry = self.consumers.get_mut(&key).expect("the stream has named it");
@@ -591,7 +591,7 @@ impl Home {
     }
 
     /// Gives up the answers to creations that wait for a count. The next leader finds those consumers, and answers their requests.
-    pub(super) fn take_unanswered_creations(&mut self, of: Incarnation) -> Vec<WaitingRequest> {
+    pub(super) fn take_unanswered_creations(&mut self, of: StreamId) -> Vec<WaitingRequest> {
         let mut requests = Vec::new();
         self.leader.tasks.retain(|task| match task {
             Task::ConsumerInfo(requester, key, ..) if key.stream == of && requester.answer_type == CONSUMER_CREATED => {
@@ -801,7 +801,7 @@ impl Home {
     }
 
     /// A page of the consumers that clients see, by name. Only that page is sorted.
-    fn consumer_page(&self, of: Incarnation, offset: i64, limit: usize) -> (Page, Vec<(&[u8], ConsumerKey)>) {
+    fn consumer_page(&self, of: StreamId, offset: i64, limit: usize) -> (Page, Vec<(&[u8], ConsumerKey)>) {
         let mut all = Vec::new();
         if let Some(stream) = self.streams.get(&of) {
             all.extend(stream.consumers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })));
@@ -822,13 +822,7 @@ impl Home {
         (page, all)
     }
 
-    pub(super) fn consumer_list(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        of: Incarnation,
-        offset: i64,
-    ) {
+    pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, offset: i64) {
         let (page, listed) = self.consumer_page(of, offset, CONSUMERS_PER_PAGE);
         let keys = Vec::from_iter(listed.into_iter().map(|(_, key)| key));
         if keys.iter().any(|key| !context.store.is_counted(*key)) {
@@ -912,7 +906,7 @@ fn admit_update(
 }
 
 /// What a consumer of a stream takes of the disks, if its record has so many bytes.
-fn recorded_bytes(context: &Context<'_>, of: Incarnation, config: &consumer::Config, record_bytes: usize) -> usize {
+fn recorded_bytes(context: &Context<'_>, of: StreamId, config: &consumer::Config, record_bytes: usize) -> usize {
     // All consumers of a replicated stream are recorded.
     if context.draft(of).config().is_memory() || config.memory && context.store.replica(of).is_none() {
         return 0;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::base::clock::Tick;
 use crate::shard::service::PullRemainder;
 use crate::storage::consumer::PullRequest;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 
 /// For so long, and up to so many bytes for each stream.
@@ -22,8 +22,8 @@ const INBOX_BYTES: usize = 100;
 /// Those of one home.
 #[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct PullTotals {
-    streams: BTreeMap<Incarnation, StreamTotals>,
-    ends: VecDeque<(Tick, Incarnation)>,
+    streams: BTreeMap<StreamId, StreamTotals>,
+    ends: VecDeque<(Tick, StreamId)>,
 }
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ struct Inbox {
 
 impl PullTotals {
     /// A stream is served from now on.
-    pub(in crate::jetstream::home) fn begin(&mut self, now: Tick, of: Incarnation) {
+    pub(in crate::jetstream::home) fn begin(&mut self, now: Tick, of: StreamId) {
         let end = now + COUNTING_NS;
         self.streams.insert(of, StreamTotals { end, inboxes: BTreeMap::new(), bytes: 0 });
         self.ends.push_back((end, of));

@@ -14,7 +14,7 @@ use crate::jetstream::cluster::{self, PullChange, PullChanges, WaitingPull};
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home};
 use crate::storage::consumer::Consumer;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
 
 const DELAY_NS: i64 = 5_000_000;
@@ -46,7 +46,7 @@ impl SharedPulls {
         }
     }
 
-    fn consumers_of(&self, stream: Incarnation) -> Vec<ConsumerKey> {
+    fn consumers_of(&self, stream: StreamId) -> Vec<ConsumerKey> {
         let [first, last] = [0, u32::MAX].map(|number| ConsumerKey { stream, number });
         self.told.range(first..=last).map(|(key, _)| *key).collect()
     }
@@ -78,7 +78,7 @@ impl Home {
     }
 
     /// Leaves the requests of a stream that delivers no more to its next leader.
-    pub(in crate::jetstream::home) fn hand_over_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn hand_over_pulls(&mut self, context: &mut Context<'_>, of: StreamId) {
         let (keys, stays) = (self.leader.pulls.consumers_of(of), !context.groups.is_leaving());
         // All are told again: the successor may have joined since.
         self.revoke_pulls(context, of);
@@ -91,7 +91,7 @@ impl Home {
     }
 
     /// Takes back what was told of a stream.
-    pub(in crate::jetstream::home) fn revoke_pulls(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn revoke_pulls(&mut self, context: &mut Context<'_>, of: StreamId) {
         let keys = self.leader.pulls.consumers_of(of);
         self.share_pulls(context, &keys, |_| false);
     }
@@ -139,7 +139,7 @@ impl Home {
         pulls
     }
 
-    fn tell_pulls(&self, context: &mut Context<'_>, of: Incarnation, pulls: Vec<PullChange>, adopted: Option<u64>) {
+    fn tell_pulls(&self, context: &mut Context<'_>, of: StreamId, pulls: Vec<PullChange>, adopted: Option<u64>) {
         if let Some((assigned, term)) = self.assigned.get(&of).zip(context.groups.term(of)) {
             cluster::share_pulls(
                 context.out,

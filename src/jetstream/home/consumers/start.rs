@@ -6,7 +6,7 @@ use crate::base::work::WorkMeter;
 use crate::jetstream::api::config::consumer::{ConsumerConfig, DeliverPolicy};
 use crate::jetstream::home::StoreView;
 use crate::storage::consumer::Origin;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Backwards, Barrier, ReadError, Search};
 use crate::storage::stream::{Scanned, SubjectScan};
 
@@ -28,7 +28,7 @@ impl StartSearch {
     pub(in crate::jetstream::home) fn attempt(
         &mut self,
         store: &mut StoreView<'_>,
-        of: Incarnation,
+        of: StreamId,
         config: &ConsumerConfig,
     ) -> Option<Origin> {
         if !store.is_current(of, &mut self.barrier) {
@@ -67,7 +67,7 @@ impl StartSearch {
         })
     }
 
-    fn find_last(&mut self, store: &mut StoreView<'_>, of: Incarnation, config: &ConsumerConfig) -> Option<()> {
+    fn find_last(&mut self, store: &mut StoreView<'_>, of: StreamId, config: &ConsumerConfig) -> Option<()> {
         let meter = WorkMeter::start();
         for filter in config.filters().skip(self.filters_done) {
             if meter.is_step_done() {

@@ -39,7 +39,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::cluster::{Fence, Overdue};
 use crate::shard::service::{Source, Surroundings};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::replication::GroupId;
 
 /// The longest wait for routes. It allows for a satellite link. Paused clients wait for up to five of these.
@@ -78,13 +78,13 @@ impl FenceWait {
 /// The handovers of one home. A stream that is handed on at once has both parts: what the one releases, the other keeps.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    forwarders: BTreeMap<Incarnation, Forwarder>,
+    forwarders: BTreeMap<StreamId, Forwarder>,
     /// The same by the numbers and names of their streams, whose replicas may be gone.
-    numbers: BTreeMap<u64, Incarnation>,
-    names: BTreeMap<(AccountNo, String), Incarnation>,
+    numbers: BTreeMap<u64, StreamId>,
+    names: BTreeMap<(AccountNo, String), StreamId>,
     /// The streams of those that are [new](Home::take_yielded).
-    yielded: BTreeSet<Incarnation>,
-    takeovers: BTreeMap<Incarnation, Takeover>,
+    yielded: BTreeSet<StreamId>,
+    takeovers: BTreeMap<StreamId, Takeover>,
     overdue: Overdue,
 }
 
@@ -103,11 +103,11 @@ pub(in crate::jetstream) struct Released {
 }
 
 impl Forwarding {
-    pub(super) fn is_forwarding(&self, of: Incarnation) -> bool {
+    pub(super) fn is_forwarding(&self, of: StreamId) -> bool {
         self.forwarders.contains_key(&of)
     }
 
-    pub(super) fn is_taking_over(&self, of: Incarnation) -> bool {
+    pub(super) fn is_taking_over(&self, of: StreamId) -> bool {
         self.takeovers.contains_key(&of)
     }
 
@@ -116,13 +116,13 @@ impl Forwarding {
     }
 
     /// Keeps a message from before the handover of its stream, if there is one, ahead of all others.
-    pub(super) fn keep_first(&mut self, server: &Server, of: Incarnation, source: Source, kept: Kept) {
+    pub(super) fn keep_first(&mut self, server: &Server, of: StreamId, source: Source, kept: Kept) {
         if let Some(forwarder) = self.forwarders.get_mut(&of) {
             forwarder.queue.push_front(server, source, kept);
         }
     }
 
-    fn remove(&mut self, of: Incarnation) -> Option<Forwarder> {
+    fn remove(&mut self, of: StreamId) -> Option<Forwarder> {
         let forwarder = self.forwarders.remove(&of)?;
         self.yielded.remove(&of);
         self.numbers.remove(&forwarder.id.group.number);
@@ -150,12 +150,12 @@ impl Home {
     }
 
     /// The stream of that name, also if this server has just ceased to lead it.
-    pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
+    pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<StreamId> {
         self.find(account, name.as_bytes()).or_else(|| self.forwarding.names.get(&(account, name.to_owned())).copied())
     }
 
     /// The streams for which it has begun to forward since the last call.
-    pub(in crate::jetstream) fn take_yielded(&mut self) -> BTreeSet<Incarnation> {
+    pub(in crate::jetstream) fn take_yielded(&mut self) -> BTreeSet<StreamId> {
         std::mem::take(&mut self.forwarding.yielded)
     }
 
@@ -164,7 +164,7 @@ impl Home {
     pub(in crate::jetstream) fn keep(
         &mut self,
         server: &Server,
-        of: Incarnation,
+        of: StreamId,
         source: Source,
         kept: impl FnOnce() -> Kept,
     ) -> bool {
@@ -181,7 +181,7 @@ impl Home {
     }
 
     /// From now on, what comes for a stream is for its next leader.
-    pub(super) fn begin_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation, group: GroupId) {
+    pub(super) fn begin_forwarding(&mut self, context: &mut Context<'_>, of: StreamId, group: GroupId) {
         let entry = self.streams.get_mut(&of).filter(|entry| !entry.has_yielded);
         let Some((account, entry)) = entry.and_then(|entry| Some((entry.account?, entry))) else { return };
         entry.has_yielded = true;
@@ -219,14 +219,14 @@ impl Home {
     }
 
     /// Ceases to listen for a stream that is handed over, and drops what is left.
-    pub(super) fn end_forwarding(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn end_forwarding(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(forwarder) = self.forwarding.remove(of) else { return };
         self.resubscribe(context, forwarder.account, of, Some(&forwarder.config), None);
         forwarder.close(context);
     }
 
     /// A stream has just been served for the first time in this leadership.
-    pub(super) fn begin_takeover(&mut self, context: &mut Context<'_>, of: Incarnation, account: AccountNo) {
+    pub(super) fn begin_takeover(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) {
         self.forwarding.takeovers.remove(&of).into_iter().for_each(|earlier| earlier.close(context));
         let (now, entry) = (context.now.tick(), &self.streams[&of]);
         let history = context.groups.history(of);
@@ -304,7 +304,7 @@ impl Home {
     ) -> Vec<Released> {
         let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
         let (mut released, mut bytes) = (Vec::new(), SLICE_BYTES);
-        let mut advance = |of: &Incarnation, takeover: &mut Takeover| {
+        let mut advance = |of: &StreamId, takeover: &mut Takeover| {
             let (account, mut forwarder) = (takeover.account, forwarders.get_mut(of));
             if forwarder.is_none() && self.streams.get(of).is_none_or(|entry| entry.account.is_none()) {
                 return true;
@@ -328,7 +328,7 @@ impl Home {
         released
     }
 
-    fn end_takeover(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    fn end_takeover(&mut self, context: &mut Context<'_>, of: StreamId) {
         let takeover = self.forwarding.takeovers.remove(&of).expect("the caller has found it");
         if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
             forwarder.fence = forwarder.fence.max(takeover.fence());

@@ -15,7 +15,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::jetstream::home::{Context, Home};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
 use crate::wire::headers::header_value;
@@ -57,7 +57,7 @@ impl Home {
     pub(in crate::jetstream::home) fn append(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         messages: Messages<'_>,
         origin: Origin<'_>,
     ) -> Result<Admitted, Rejection> {
@@ -133,7 +133,7 @@ impl Home {
     pub(in crate::jetstream::home) fn skip_to(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         last: Stamp,
     ) -> Option<Pending> {
         (context.draft(of).last_seq() < last.seq).then(|| {
@@ -144,7 +144,7 @@ impl Home {
 }
 
 /// Whether the budget lets a stream in memory take these messages.
-fn has_memory_for(context: &mut Context<'_>, of: Incarnation, messages: &[Inbound<'_>]) -> bool {
+fn has_memory_for(context: &mut Context<'_>, of: StreamId, messages: &[Inbound<'_>]) -> bool {
     let budget = &context.server.budget;
     budget.has_room_for_streams()
         || context.store.ring_bytes(of).is_some_and(|max| budget.has_room_for_ring(max))
@@ -152,14 +152,14 @@ fn has_memory_for(context: &mut Context<'_>, of: Incarnation, messages: &[Inboun
 }
 
 #[cold]
-fn grows_indexes(context: &mut Context<'_>, of: Incarnation, messages: &[Inbound<'_>]) -> bool {
+fn grows_indexes(context: &mut Context<'_>, of: StreamId, messages: &[Inbound<'_>]) -> bool {
     messages.iter().any(|message| context.store.grows_indexes(context.now, of, message))
 }
 
 /// For each message the one before it on its subject; 0 if there is none.
 fn predecessors(
     context: &mut Context<'_>,
-    of: Incarnation,
+    of: StreamId,
     messages: &[Inbound<'_>],
 ) -> Result<SmallVec<[u64; 1]>, Rejection> {
     let first = context.draft(of).last_seq() + 1;

@@ -15,7 +15,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::stream::Admitted;
 use crate::wire::headers::header_value;
 
@@ -113,7 +113,7 @@ impl Home {
     pub(super) fn take_part(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
     ) -> Result<(), Undecided> {
@@ -188,7 +188,7 @@ impl Home {
     }
 
     /// Gives up batches whose next message has not come.
-    pub(in crate::jetstream::home) fn abandon_batches(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn abandon_batches(&mut self, context: &mut Context<'_>, of: StreamId) {
         let Some(entry) = self.streams.get_mut(&of) else { return };
         let Some(account) = entry.account else { return };
         let now = context.now.tick();

@@ -13,7 +13,7 @@ use memchr::memmem;
 
 use super::republish::Stored;
 use crate::base::clock::Tick;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 
 /// A message that has been republished so often may still be split into any number.
 const HOPS_MAX: usize = 2;
@@ -40,7 +40,7 @@ pub(in crate::jetstream::home) struct CircleGuard {
 
 impl CircleGuard {
     /// Whether stream `of` may republish a message. If so, it counts for each of its `ways`.
-    pub(super) fn admits(&mut self, now: Tick, of: Incarnation, message: &Stored<'_>, ways: usize) -> bool {
+    pub(super) fn admits(&mut self, now: Tick, of: StreamId, message: &Stored<'_>, ways: usize) -> bool {
         let Stored { subject, headers, payload, .. } = *message;
         if self.period_end <= now || self.spent[0].len() >= ENTRIES_MAX {
             let ended = std::mem::take(&mut self.spent[0]);
@@ -116,7 +116,7 @@ mod tests {
             let admits = |n: &usize| {
                 guard.admits(
                     now,
-                    Incarnation::new(of).unwrap(),
+                    StreamId::new(of).unwrap(),
                     &Stored { subject: &(n % subjects).to_le_bytes(), ..copy },
                     1,
                 )

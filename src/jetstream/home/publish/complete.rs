@@ -12,7 +12,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{PublishHeaders, RollupHeader};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
 use crate::jetstream::home::{Context, Home, StreamEntry};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup};
 
@@ -50,7 +50,7 @@ impl Home {
     pub(super) fn store_batch(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         messages: &[WaitingPublish],
     ) -> Result<Admitted, Objection> {
         let entry = &self.streams[&of];
@@ -90,7 +90,7 @@ impl Home {
     fn append_batch<'a>(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         mut messages: Vec<Inbound<'a>>,
         mut flaw: Option<Flaw<'a>>,
     ) -> Result<Admitted, Objection> {
@@ -131,7 +131,7 @@ impl StreamEntry {
     fn alter_part(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         counted: &mut Counters,
     ) -> Result<Option<Altered>, Objection> {
@@ -153,7 +153,7 @@ impl StreamEntry {
     fn inbound_part<'a>(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'a>,
         before: &Checked<'_>,
         steps: &mut usize,

@@ -10,7 +10,7 @@ use super::decimal::Decimal;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::Context;
-use crate::storage::log::{Incarnation, Message};
+use crate::storage::log::{Message, StreamId};
 use crate::storage::store::Got;
 use crate::wire::headers::header_value;
 
@@ -103,7 +103,7 @@ impl Counters {
     pub(in crate::jetstream::home) fn current(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         subject: &[u8],
     ) -> Result<Counter, Objection> {
         let last = context.store.last_on(of, subject).ok_or(Objection::Later)?;

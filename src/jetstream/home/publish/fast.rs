@@ -15,7 +15,7 @@ use crate::jetstream::api::headers;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Context, Home, Timer};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::wire::headers::header_value;
 
 const ID_BYTES_MAX: usize = 64;
@@ -102,7 +102,7 @@ impl Home {
     pub(super) fn take_fast(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         reply: &[u8],
     ) -> Result<(), Undecided> {
@@ -198,7 +198,7 @@ impl Home {
         Ok(())
     }
 
-    fn tell(&mut self, context: &mut Context<'_>, of: Incarnation, publish: &Publish<'_>, said: &[(Pending, String)]) {
+    fn tell(&mut self, context: &mut Context<'_>, of: StreamId, publish: &Publish<'_>, said: &[(Pending, String)]) {
         for (pending, text) in said {
             self.leader.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
         }
@@ -209,7 +209,7 @@ impl Home {
     fn end_fast(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         id: &[u8],
         batch: &FastBatch,
@@ -225,7 +225,7 @@ impl Home {
 }
 
 /// What an answer about a batch waits for. It speaks of all earlier messages, also where the last one was a duplicate.
-fn latest(context: &Context<'_>, of: Incarnation) -> Pending {
+fn latest(context: &Context<'_>, of: StreamId) -> Pending {
     context.store.pending_of(of, context.draft(of).last_seq())
 }
 

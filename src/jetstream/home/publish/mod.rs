@@ -25,7 +25,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
 use crate::shard::routing::crossing::fast_batch_reply;
 use crate::shard::service::{ServiceMessage, Source, StreamOutcome};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
 use crate::wire::headers::header_value;
@@ -150,12 +150,7 @@ impl WaitingPublish {
 impl Home {
     /// Takes a message that a stream listens to.
     #[inline]
-    pub(in crate::jetstream) fn publish(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        mail: &ServiceMessage<'_>,
-    ) {
+    pub(in crate::jetstream) fn publish(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let publish = Publish::from(mail);
         let Some(entry) = self.streams.get(&of) else { return };
         let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
@@ -178,7 +173,7 @@ impl Home {
     pub(in crate::jetstream) fn foresee(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         mail: &ServiceMessage<'_>,
     ) -> Option<StreamOutcome> {
         let entry = self.streams.get(&of).filter(|_| context.store.draft(of).is_some())?;
@@ -215,7 +210,7 @@ impl Home {
     pub(super) fn store_metered(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
     ) -> Result<(), Undecided> {
         let meter = WorkMeter::start();
@@ -228,7 +223,7 @@ impl Home {
     fn store_message(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
     ) -> Result<(), Undecided> {
         if let Some(reply) = fast_batch_reply(publish.reply, publish.headers) {
@@ -256,7 +251,7 @@ impl Home {
     fn store_one(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
     ) -> Result<(Admitted, Option<Decimal>), Objection> {
         let entry = &self.streams[&of];
@@ -312,7 +307,7 @@ impl Home {
     fn acknowledge(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         seq: u64,
         after: Pending,
@@ -337,7 +332,7 @@ impl Home {
     pub(super) fn note_counter(
         &mut self,
         context: &Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         subject: &[u8],
         seq: u64,
         counter: Option<Counter>,
@@ -355,7 +350,7 @@ impl Home {
     pub(super) fn refuse_publish(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         after: Pending,
         error: &ApiError,
@@ -370,7 +365,7 @@ impl Home {
     }
 
     /// What a publisher is told.
-    fn refusal(&self, context: &mut Context<'_>, of: Incarnation, why: RefusalReason) -> ApiError {
+    fn refusal(&self, context: &mut Context<'_>, of: StreamId, why: RefusalReason) -> ApiError {
         if why != RefusalReason::LastId {
             return refusal_of(why);
         }
@@ -401,7 +396,7 @@ pub(super) fn refusal_of(why: RefusalReason) -> ApiError {
 }
 
 /// The id of the last message, from its headers.
-fn last_id(context: &mut Context<'_>, of: Incarnation) -> Option<Vec<u8>> {
+fn last_id(context: &mut Context<'_>, of: StreamId) -> Option<Vec<u8>> {
     let last = context.store.draft(of)?.last_seq();
     let mut id = None;
     let take = |message: &crate::storage::log::Message<'_>| {
@@ -463,7 +458,7 @@ impl StreamEntry {
     fn alter(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
         ahead: &Counters,
@@ -497,7 +492,7 @@ impl StreamEntry {
     fn objection(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
     ) -> Option<ApiError> {
@@ -524,7 +519,7 @@ impl StreamEntry {
     fn inbound<'a>(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'a>,
         said: &PublishHeaders<'a>,
     ) -> Result<(Inbound<'a>, Option<ApiError>), ApiError> {

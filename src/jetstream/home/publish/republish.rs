@@ -10,7 +10,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Context, Home};
 use crate::shard::service::Letter;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::stream::{Marked, SUBJECT_BYTES_MAX};
 
 /// How a stream does it.
@@ -45,7 +45,7 @@ impl Home {
     pub(in crate::jetstream::home) fn republish_marker(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         marked: &Marked,
     ) {
         let Some(stream) = context.store.draft(of) else { return };
@@ -60,7 +60,7 @@ impl Home {
     pub(in crate::jetstream::home) fn republish(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         after: Pending,
         stored: &Stored<'_>,
     ) {

@@ -21,7 +21,7 @@ use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Got, Messages, ReadError, Search};
 use crate::storage::stream::{Inbound, RefusalReason, Rollup};
 use crate::wire::headers::header_value;
@@ -122,12 +122,7 @@ impl Schedules {
     }
 
     /// The message that may be the schedule of a subject.
-    fn find(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        subject: &[u8],
-    ) -> Result<Option<Content>, Undecided> {
+    fn find(&mut self, context: &mut Context<'_>, of: StreamId, subject: &[u8]) -> Result<Option<Content>, Undecided> {
         let last = last_message(context, of, subject)?;
         if !last
             .as_ref()
@@ -146,12 +141,12 @@ impl Schedules {
     }
 
     /// Sets the timer for the next one.
-    pub(in crate::jetstream::home) fn await_next(&mut self, now: &Clock, timers: &mut Timers, of: Incarnation) {
+    pub(in crate::jetstream::home) fn await_next(&mut self, now: &Clock, timers: &mut Timers, of: StreamId) {
         let next = self.by_time.first().map(|(due, _)| *due).filter(|due| *due < Time::MAX);
         self.set_timer(timers, of, next.map(|next| now.appointment(next).max(now.tick())));
     }
 
-    pub(in crate::jetstream::home) fn set_timer(&mut self, timers: &mut Timers, of: Incarnation, at: Option<Tick>) {
+    pub(in crate::jetstream::home) fn set_timer(&mut self, timers: &mut Timers, of: StreamId, at: Option<Tick>) {
         if let Some(before) = std::mem::replace(&mut self.timer, at) {
             timers.remove(&(before, Timer::Schedules(of)));
         }
@@ -173,7 +168,7 @@ impl StreamEntry {
     pub(super) fn schedule_error(
         &self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
     ) -> Option<ApiError> {
@@ -214,7 +209,7 @@ impl Home {
     pub(in crate::jetstream::home) fn reschedule(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         subject: &[u8],
         due: Time,
     ) {
@@ -226,7 +221,7 @@ impl Home {
     }
 
     /// Publishes what is due.
-    pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = &self.streams[&of];
         if entry.account.is_none() || entry.config.sealed || context.server.options.is_importing {
             return;
@@ -252,7 +247,7 @@ impl Home {
     }
 
     /// Forgets the schedules whose messages are gone, once they are at least half of all. No quota counts them.
-    pub(in crate::jetstream::home) fn sweep_schedules(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn sweep_schedules(&mut self, context: &mut Context<'_>, of: StreamId) {
         let schedules = &mut self.streams.get_mut(&of).expect("the caller has found the stream").schedules;
         if schedules.bytes <= 2 * (context.draft(of).bytes() + schedules.doubtful_bytes) + STALE_BYTES {
             return;
@@ -274,12 +269,12 @@ impl Home {
     }
 
     /// Moves or ends a schedule that has published nothing.
-    fn pass_over(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8], next: Option<Time>) {
+    fn pass_over(&mut self, context: &mut Context<'_>, of: StreamId, subject: &[u8], next: Option<Time>) {
         self.streams.get_mut(&of).expect("the stream has the schedule").schedules.set(subject, next);
         self.schedule_notes.write(context, of, subject, next.map(Time::to_le_bytes).as_ref().map(|due| &due[..]));
     }
 
-    fn fire(&mut self, context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<(), Delay> {
+    fn fire(&mut self, context: &mut Context<'_>, of: StreamId, subject: &[u8]) -> Result<(), Delay> {
         if !context.has_room_in(of) {
             return Err(Delay::Undecided);
         }
@@ -344,12 +339,12 @@ struct Content {
 }
 
 /// The last message of a subject; `None` if there is none.
-fn last_message(context: &mut Context<'_>, of: Incarnation, subject: &[u8]) -> Result<Option<Content>, Undecided> {
+fn last_message(context: &mut Context<'_>, of: StreamId, subject: &[u8]) -> Result<Option<Content>, Undecided> {
     let seq = context.store.last_on(of, subject).ok_or(Undecided)?;
     message(context, of, seq)
 }
 
-fn message(context: &mut Context<'_>, of: Incarnation, seq: u64) -> Result<Option<Content>, Undecided> {
+fn message(context: &mut Context<'_>, of: StreamId, seq: u64) -> Result<Option<Content>, Undecided> {
     let mut content = None;
     let got = context.store.get(of, seq, |message| {
         content = Some(Content { seq, headers: message.headers.to_vec(), payload: message.payload.to_vec() });

@@ -7,7 +7,7 @@
 use crate::base::clock::Tick;
 use crate::jetstream::home::{Context, Home, Timer};
 use crate::shard::service::{Backpressure, Source};
-use crate::storage::log::{Durable, Incarnation};
+use crate::storage::log::{Durable, StreamId};
 
 /// How long a group may commit nothing while publishers wait for it.
 const STALL_NS: i64 = 500_000_000;
@@ -28,7 +28,7 @@ impl Home {
     pub(in crate::jetstream::home) fn throttle(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         source: Source,
         bytes: usize,
     ) -> bool {
@@ -43,7 +43,7 @@ impl Home {
     }
 
     /// Resumes the publishers of a replica that is served no longer.
-    pub(in crate::jetstream::home) fn end_throttle(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(in crate::jetstream::home) fn end_throttle(&mut self, context: &mut Context<'_>, of: StreamId) {
         if let Some(mut throttle) = self.leader.throttles.remove(&of) {
             throttle.pressure.resume(context.out);
         }

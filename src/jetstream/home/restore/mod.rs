@@ -25,7 +25,7 @@ use crate::jetstream::api::errors;
 use crate::jetstream::catalog::Creation;
 use crate::jetstream::records::StreamRecord;
 use crate::shard::service::ServiceMessage;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream;
 
@@ -55,7 +55,7 @@ impl Home {
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         owner: Owner,
         pending: Pending,
     ) {
@@ -72,7 +72,7 @@ impl Home {
     }
 
     /// Takes a chunk for a stream that is being restored.
-    pub(super) fn chunk_came(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
+    pub(super) fn chunk_came(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         if mail.reply.is_empty() {
             return self.leader.restores.cancel(context, &mut self.leader.answers, of);
         }
@@ -81,7 +81,7 @@ impl Home {
     }
 
     /// Stores what has come, unless the restore has ended meanwhile.
-    pub(super) fn go_on_restoring(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn go_on_restoring(&mut self, context: &mut Context<'_>, of: StreamId) {
         if !self.leader.restores.has(of) {
             return;
         }
@@ -112,7 +112,7 @@ impl Home {
 
     /// Tells whoever restores a stream that it is deleted, or led here no longer. Returns the account of a restore whose
     /// data was still coming.
-    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
+    pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<AccountNo> {
         if let Some(restorer) = self.streams.get_mut(&of).and_then(|entry| entry.intake.restorer.take()) {
             // The next leader may still commit the end of the restore.
             refuse(context, &restorer, &errors::UNAVAILABLE);
@@ -121,12 +121,7 @@ impl Home {
     }
 
     #[inline]
-    fn restore_change(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        change: Change<'_>,
-    ) -> Result<(), Rejection> {
+    fn restore_change(&mut self, context: &mut Context<'_>, of: StreamId, change: Change<'_>) -> Result<(), Rejection> {
         match change {
             Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
             Change::LiftLimits => {
@@ -151,7 +146,7 @@ impl Home {
     }
 
     /// Adds the rest of the archive to a stream that has all its messages, and serves it.
-    fn finish_restore(&mut self, context: &mut Context<'_>, of: Incarnation, contents: Contents) {
+    fn finish_restore(&mut self, context: &mut Context<'_>, of: StreamId, contents: Contents) {
         let Contents { account, created, last, consumers, .. } = contents;
         // Numbers of messages that are gone are not given again.
         self.skip_to(context, of, last);

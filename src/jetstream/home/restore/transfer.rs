@@ -17,7 +17,7 @@ use crate::jetstream::cluster;
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Context, Requester, Timer, Timers, post};
 use crate::shard::service::{ServiceMessage, Subscription};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 
 /// Entries that are looked at in one turn, and their bytes.
 const SLICE: usize = 1024;
@@ -39,13 +39,13 @@ const END_ANSWER_TYPE: &str = "stream_create_response";
 
 /// The streams of one log that come in.
 #[derive(Debug, Default)]
-pub(in crate::jetstream::home) struct Restores(HashMap<Incarnation, Box<Restore>, RandomState>);
+pub(in crate::jetstream::home) struct Restores(HashMap<StreamId, Box<Restore>, RandomState>);
 
 /// A stream that comes in.
 #[derive(Debug)]
 pub(super) struct Restore {
     requester: Requester,
-    of: Incarnation,
+    of: StreamId,
     stream: String,
     owner: Owner,
     /// Where the data comes, and the tag of that subscription.
@@ -92,12 +92,12 @@ struct Begun<'a> {
 }
 
 impl Restores {
-    pub(in crate::jetstream::home) fn has(&self, of: Incarnation) -> bool {
+    pub(in crate::jetstream::home) fn has(&self, of: StreamId) -> bool {
         self.0.contains_key(&of)
     }
 
     /// The stream of that name, if it is being restored.
-    pub(in crate::jetstream::home) fn find(&self, account: AccountNo, name: &str) -> Option<Incarnation> {
+    pub(in crate::jetstream::home) fn find(&self, account: AccountNo, name: &str) -> Option<StreamId> {
         self.0
             .values()
             .find(|restore| restore.requester.account == account && restore.stream == name)
@@ -126,7 +126,7 @@ impl Restores {
     }
 
     /// Takes the next chunk; an empty one says that this was all.
-    pub(super) fn take_chunk(&mut self, now: Tick, of: Incarnation, mail: &ServiceMessage<'_>) {
+    pub(super) fn take_chunk(&mut self, now: Tick, of: StreamId, mail: &ServiceMessage<'_>) {
         let restore = self.under_way(of);
         restore.heard_at = now;
         restore.bytes += mail.payload.len() as u64;
@@ -146,13 +146,13 @@ impl Restores {
     }
 
     /// Ends a restore whose client has sent a chunk without a reply subject.
-    pub(super) fn cancel(&mut self, context: &mut Context<'_>, answers: &mut Answers, of: Incarnation) {
+    pub(super) fn cancel(&mut self, context: &mut Context<'_>, answers: &mut Answers, of: StreamId) {
         self.under_way(of).heard_at = context.now.tick();
         self.give_up(context, answers, of, CANCELLED);
     }
 
     /// Stores what has come, as far as there is room.
-    pub(super) fn store(&mut self, context: &mut Context<'_>, of: Incarnation, apply: &mut Apply<'_>) -> Progress {
+    pub(super) fn store(&mut self, context: &mut Context<'_>, of: StreamId, apply: &mut Apply<'_>) -> Progress {
         let taken = self.under_way(of).take_entries(context, apply);
         let held: usize = self.0.values().flat_map(|restore| &restore.data).map(Unpacker::held_bytes).sum();
         let (restore, now) = (self.under_way(of), context.now.tick());
@@ -174,7 +174,7 @@ impl Restores {
         &mut self,
         context: &mut Context<'_>,
         answers: &mut Answers,
-        of: Incarnation,
+        of: StreamId,
     ) -> Option<Contents> {
         let restore = self.under_way(of);
         for reply in restore.waiting.drain(..) {
@@ -193,7 +193,7 @@ impl Restores {
         &mut self,
         context: &mut Context<'_>,
         answers: &mut Answers,
-        of: Incarnation,
+        of: StreamId,
         pending: Pending,
     ) -> Requester {
         let Restore { requester, stream, end, bytes, begun, .. } = *self.remove(context, of).expect(UNDER_WAY);
@@ -216,7 +216,7 @@ impl Restores {
         context: &mut Context<'_>,
         answers: &mut Answers,
         timers: &mut Timers,
-        of: Incarnation,
+        of: StreamId,
     ) {
         let Some(restore) = self.0.get(&of).filter(|_| !context.server.options.is_importing) else { return };
         let due = restore.heard_at + TIMEOUT_NS;
@@ -230,7 +230,7 @@ impl Restores {
 
     /// Tells whoever waits why nothing comes of a restore, and has the catalog delete the stream. An earlier failure
     /// goes before `why`.
-    pub(super) fn give_up(&mut self, context: &mut Context<'_>, answers: &mut Answers, of: Incarnation, why: &str) {
+    pub(super) fn give_up(&mut self, context: &mut Context<'_>, answers: &mut Answers, of: StreamId, why: &str) {
         let restore = self.under_way(of);
         let account = restore.requester.account;
         let why = restore.data.as_ref().err().map_or(why, String::as_str).to_owned();
@@ -255,20 +255,20 @@ impl Restores {
 
     /// Ends the restore of a stream that is deleted or led no longer, and tells whoever waits. Returns its account, if
     /// there was one.
-    pub(super) fn end(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<AccountNo> {
+    pub(super) fn end(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<AccountNo> {
         let Restore { requester, waiting, end, .. } = *self.remove(context, of)?;
         let error = answers::failure(END_ANSWER_TYPE, &ApiError::restore(CANCELLED));
         waiting.into_iter().chain(end).for_each(|reply| post(context.out, requester.account, &reply, 0, &error));
         Some(requester.account)
     }
 
-    fn remove(&mut self, context: &mut Context<'_>, of: Incarnation) -> Option<Box<Restore>> {
+    fn remove(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<Box<Restore>> {
         let restore = self.0.remove(&of)?;
         context.out.unsubscribe(restore.requester.account, restore.tag, restore.inbox.as_bytes());
         Some(restore)
     }
 
-    fn under_way(&mut self, of: Incarnation) -> &mut Restore {
+    fn under_way(&mut self, of: StreamId) -> &mut Restore {
         self.0.get_mut(&of).expect(UNDER_WAY)
     }
 }
@@ -278,7 +278,7 @@ impl Restore {
     pub(super) fn new(
         context: &mut Context<'_>,
         requester: Requester,
-        of: Incarnation,
+        of: StreamId,
         config: &StreamConfig,
         owner: Owner,
         tag: u64,

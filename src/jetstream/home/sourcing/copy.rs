@@ -15,7 +15,7 @@ use crate::jetstream::home::publish::counters::Counter;
 use crate::jetstream::home::publish::{Objection, hash, rollup_of};
 use crate::jetstream::home::{Context, StreamEntry};
 use crate::shard::service::ServiceMessage;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::stream::{Inbound, Numbering, Rollup, SUBJECT_BYTES_MAX, Stamp};
 use crate::wire::headers::header_value;
 
@@ -68,7 +68,7 @@ impl<'a> MessageCopy<'a> {
     /// The copy of a delivery, if it is the next message of the stream `of`.
     pub(super) fn new(
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         entry: &StreamEntry,
         from: &Sourcer,
         delivery: &Delivery<'a>,

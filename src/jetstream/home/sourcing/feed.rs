@@ -38,7 +38,7 @@ use crate::jetstream::home::publish::{hash, refusal_of, rollup_of};
 use crate::jetstream::home::{Context, Home, Task};
 use crate::jetstream::records::KnownConsumer;
 use crate::shard::service::{ServiceMessage, Subscription};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Inbound, Numbering, Purge, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
 
@@ -130,7 +130,7 @@ fn subject_of(config: &StreamConfig) -> Option<String> {
 
 impl Home {
     /// Lets a stream that is served take archives if it has the marker, and tells whether it does.
-    pub(super) fn open_feed(&mut self, context: &mut Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn open_feed(&mut self, context: &mut Context<'_>, of: StreamId) -> bool {
         let entry = &self.streams[&of];
         let Some((account, subject)) = entry.account.zip(subject_of(&entry.config)) else { return false };
         self.suspend_sourcing(context, of);
@@ -142,7 +142,7 @@ impl Home {
     }
 
     /// Ends the feed of a stream, and tells whether there was one.
-    pub(super) fn close_feed(&mut self, context: &mut Context<'_>, of: Incarnation) -> bool {
+    pub(super) fn close_feed(&mut self, context: &mut Context<'_>, of: StreamId) -> bool {
         let feed = self.streams.get_mut(&of).and_then(|entry| entry.intake.sourcers.feed.take());
         let Some(Feed { account, subject, .. }) = feed.as_deref() else { return false };
         context.out.unsubscribe(*account, self.copies_tag(of), format!("{subject}*").as_bytes());
@@ -150,7 +150,7 @@ impl Home {
     }
 
     /// Takes a chunk and answers it.
-    pub(super) fn take_chunk(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
+    pub(super) fn take_chunk(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         // What a server sends can be directed to any subject.
         if mail.source.purpose_in_cluster().is_some() {
             return;
@@ -178,7 +178,7 @@ impl Home {
     fn go_on_with(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         mut upload: Upload,
         chunk: &[u8],
@@ -218,7 +218,7 @@ impl Home {
     fn take_entries(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         upload: &mut Upload,
         consumers: &mut IndexMap<String, Vec<u8>>,
     ) -> Result<(), Halt> {
@@ -258,7 +258,7 @@ impl Home {
     fn take_message(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         entry: &ArchiveEntry<'_>,
     ) -> Result<Pending, Halt> {
         let ArchiveEntry { name: subject, time, seq, headers, payload } = *entry;
@@ -294,7 +294,7 @@ impl Home {
         }
     }
 
-    fn take_bounds(&mut self, context: &mut Context<'_>, of: Incarnation, bounds: &Bounds) -> Result<Pending, Halt> {
+    fn take_bounds(&mut self, context: &mut Context<'_>, of: StreamId, bounds: &Bounds) -> Result<Pending, Halt> {
         if bounds.last_seq > SEQ_MAX || bounds.last_time < 0 {
             return Err("its last number or time is out of range".into());
         }
@@ -310,12 +310,7 @@ impl Home {
         )
     }
 
-    fn take_positions(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        mut by_name: Positions,
-    ) -> Result<(), Halt> {
+    fn take_positions(&mut self, context: &mut Context<'_>, of: StreamId, mut by_name: Positions) -> Result<(), Halt> {
         let is_valid =
             |at: &Position| at.last.max(at.floor.unwrap_or(0)) <= SEQ_MAX && is_identity(at.identity.as_bytes());
         if !by_name.values().all(is_valid) {
@@ -331,7 +326,7 @@ impl Home {
     fn remove_messages(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         removal: Operation<'_>,
     ) -> Result<Pending, Halt> {
         self.note_growth(of);
@@ -347,7 +342,7 @@ impl Home {
     fn resume_consumers(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         account: AccountNo,
         entries: IndexMap<String, Vec<u8>>,
     ) -> Result<Pending, String> {
@@ -373,12 +368,12 @@ impl Home {
     }
 
     /// What a schedule publishes would take the number of the origin's next message.
-    fn hold_schedules(&mut self, of: Incarnation) {
+    fn hold_schedules(&mut self, of: StreamId) {
         let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
     }
 
-    fn feed(&mut self, of: Incarnation) -> &mut Option<Box<Feed>> {
+    fn feed(&mut self, of: StreamId) -> &mut Option<Box<Feed>> {
         &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.sourcers.feed
     }
 }

@@ -34,7 +34,7 @@ use super::publish::{Objection, Publish, Undecided, WaitingPublish, refusal_of};
 use super::{Context, Home, Leader};
 use crate::auth::AccountNo;
 use crate::shard::service::ServiceMessage;
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{RefusalReason, Stamp};
 
@@ -43,7 +43,7 @@ const SEARCHED: usize = 2000;
 
 impl Home {
     /// Copies what the configuration of a stream names, and nothing else.
-    pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, mut occasion: Occasion) {
+    pub(super) fn configure_sourcing(&mut self, context: &mut Context<'_>, of: StreamId, mut occasion: Occasion) {
         if self.open_feed(context, of) {
             return;
         }
@@ -75,7 +75,7 @@ impl Home {
     }
 
     /// Ceases to copy into a stream that is served no longer.
-    pub(super) fn suspend_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn suspend_sourcing(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.suspend_all(context, &mut home);
@@ -83,7 +83,7 @@ impl Home {
     }
 
     /// Ceases to copy into a stream that is led no longer.
-    pub(super) fn abandon_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation) {
+    pub(super) fn abandon_sourcing(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.abandon_all(context, &mut home);
@@ -91,7 +91,7 @@ impl Home {
     }
 
     /// Ceases to copy into a stream whose deletion `after` commits. Consumers that would keep messages for it go then.
-    pub(super) fn end_sourcing(&mut self, context: &mut Context<'_>, of: Incarnation, after: Pending) {
+    pub(super) fn end_sourcing(&mut self, context: &mut Context<'_>, of: StreamId, after: Pending) {
         self.close_feed(context, of);
         if let Some((sourcers, mut home)) = self.sourcers(of) {
             sourcers.end_all(context, &mut home, after);
@@ -99,7 +99,7 @@ impl Home {
     }
 
     /// The timer of a sourcer is due.
-    pub(super) fn look_after_sourcer(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+    pub(super) fn look_after_sourcer(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
         let (sourcers, mut home) = self.sourcers(of).expect("timers end with their sourcers");
         let count = SEARCHED.div_ceil(sourcers.by_key.len());
         let sourcer = sourcers.by_key.get_mut(&key).expect("timers end with their sourcers");
@@ -108,7 +108,7 @@ impl Home {
     }
 
     /// Takes a message, a status or an answer from an origin of a stream.
-    pub(super) fn hear_origin(&mut self, context: &mut Context<'_>, of: Incarnation, mail: &ServiceMessage<'_>) {
+    pub(super) fn hear_origin(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let Some(entry) = self.streams.get(&of) else { return };
         if entry.intake.sourcers.feed.is_some() && mail.subject.starts_with(feed::PREFIX.as_bytes()) {
             return self.take_chunk(context, of, mail);
@@ -127,7 +127,7 @@ impl Home {
     pub(super) fn copy_again(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         mail: &ServiceMessage<'_>,
     ) -> Result<(), Undecided> {
         let space = memchr::memchr(b' ', mail.subject).expect("it has waited with both subjects");
@@ -138,7 +138,7 @@ impl Home {
     fn take_mail(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         mail: &ServiceMessage<'_>,
         shown: &[u8],
     ) -> Result<(), Undecided> {
@@ -176,7 +176,7 @@ impl Home {
     fn store_copy(
         &mut self,
         context: &mut Context<'_>,
-        of: Incarnation,
+        of: StreamId,
         key: u64,
         delivery: &Delivery<'_>,
     ) -> Result<Pending, Objection> {
@@ -203,7 +203,7 @@ impl Home {
     }
 
     /// Carries out what a copier has asked for.
-    fn carry_out(&mut self, context: &mut Context<'_>, of: Incarnation, key: u64) {
+    fn carry_out(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
         let (sourcers, mut home) = self.sourcers(of).expect("only streams that are served have sourcers");
         let skipped = sourcers.carry_out(context, &mut home, key);
         self.review_numbering(context, of);
@@ -213,7 +213,7 @@ impl Home {
     }
 
     /// The sourcers of a stream and what they need, if it is served.
-    fn sourcers(&mut self, of: Incarnation) -> Option<(&mut Sourcers, Surroundings<'_>)> {
+    fn sourcers(&mut self, of: StreamId) -> Option<(&mut Sourcers, Surroundings<'_>)> {
         let tag = self.copies_tag(of);
         let entry = self.streams.get_mut(&of)?;
         let Leader { answers, timers, .. } = &mut self.leader;
@@ -222,12 +222,7 @@ impl Home {
     }
 
     /// Takes over the positions in an archive, before the stream is served.
-    pub(super) fn adopt_positions(
-        &mut self,
-        context: &mut Context<'_>,
-        of: Incarnation,
-        positions: &ArchivedPositions,
-    ) {
+    pub(super) fn adopt_positions(&mut self, context: &mut Context<'_>, of: StreamId, positions: &ArchivedPositions) {
         let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
         for (key, position) in positions {
             self.positions.set(context, of, *key, position);

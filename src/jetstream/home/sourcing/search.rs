@@ -3,7 +3,7 @@
 use super::copy::SourceHeader;
 use crate::jetstream::home::Context;
 use crate::jetstream::home::positions::Position;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Got, ReadError};
 use crate::storage::stream::Lookup;
 
@@ -19,7 +19,7 @@ pub(super) enum Searched {
 /// Looks at `count` messages at most, backwards from `upto`. What is `noted` stands for those that it accounts for.
 pub(super) fn search(
     context: &mut Context<'_>,
-    of: Incarnation,
+    of: StreamId,
     header: &SourceHeader,
     noted: &Position,
     upto: u64,

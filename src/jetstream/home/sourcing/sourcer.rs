@@ -14,7 +14,7 @@ use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::positions::Positions;
 use crate::jetstream::home::{Context, Timer, Timers};
 use crate::shard::service::{Letter, Subscription};
-use crate::storage::log::{Incarnation, Pending};
+use crate::storage::log::{Pending, StreamId};
 
 /// Time before the search looks again at what is not committed, or could not be read.
 const SEARCH_RETRY_NS: i64 = 50_000_000;
@@ -47,7 +47,7 @@ pub(super) type Routes = HashMap<Box<[u8]>, u64, RandomState>;
 
 /// What the sourcers of a stream need of their home.
 pub(super) struct Surroundings<'a> {
-    pub(super) of: Incarnation,
+    pub(super) of: StreamId,
     pub(super) account: AccountNo,
     /// That of the subscriptions.
     pub(super) tag: u64,

@@ -17,7 +17,7 @@ use super::record::{Before, FragmentNo, RECORD_HEAD_BYTES_MAX, encode};
 use super::run::{ENTRY_BYTES, Kind, PlacedRun, RunEntry, Transaction, TransactionPart};
 use super::varint::{self, VARINT_BYTES_MAX};
 use crate::storage::log::aligned::AlignedBuf;
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo, Time};
+use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, StreamId, Time};
 use crate::storage::log::message::Message;
 
 /// A run takes no more records once its content has so many bytes; the stream's next record opens another. Bounds what
@@ -41,7 +41,7 @@ pub struct BatchBuilder {
     stretches: Vec<Stretch>,
     runs: Vec<OpenRun>,
     /// The latest run of each stream, and apart from that its latest of removals: the only ones that may grow.
-    latest: HashMap<(Option<Incarnation>, bool), usize, foldhash::fast::RandomState>,
+    latest: HashMap<(Option<StreamId>, bool), usize, foldhash::fast::RandomState>,
     /// The run that grew last.
     current: Option<usize>,
     /// Bytes of all contents, each rounded up.
@@ -80,7 +80,7 @@ struct OpenRun {
 /// What all records of a run have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Class {
-    stream: Option<Incarnation>,
+    stream: Option<StreamId>,
     kind: Kind,
     birth: Option<SegmentNo>,
     transaction: Option<Transaction>,
@@ -105,7 +105,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// If it is larger than a record may be: then it must come as fragments.
-    pub(crate) fn message(&mut self, stream: Incarnation, first_live: u64, m: &Message<'_>) -> u32 {
+    pub(crate) fn message(&mut self, stream: StreamId, first_live: u64, m: &Message<'_>) -> u32 {
         self.append(Class::messages(stream), None, first_live, m, None)
     }
 
@@ -113,7 +113,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// As [`BatchBuilder::message`].
-    pub(crate) fn part(&mut self, stream: Incarnation, first_live: u64, part: TransactionPart, m: &Message<'_>) -> u32 {
+    pub(crate) fn part(&mut self, stream: StreamId, first_live: u64, part: TransactionPart, m: &Message<'_>) -> u32 {
         let class = Class { transaction: Some(part.transaction), ..Class::messages(stream) };
         let bytes = self.append(class, None, first_live, m, None);
         self.commit(part.commits);
@@ -126,7 +126,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// As [`BatchBuilder::message`].
-    pub(crate) fn moved(&mut self, stream: Incarnation, birth: Position, first_live: u64, m: &Message<'_>) -> u32 {
+    pub(crate) fn moved(&mut self, stream: StreamId, birth: Position, first_live: u64, m: &Message<'_>) -> u32 {
         let class = Class { birth: Some(birth.segment()), ..Class::messages(stream) };
         self.append(class, Some(birth), first_live, m, None)
     }
@@ -169,7 +169,7 @@ impl BatchBuilder {
     }
 
     /// What comes next of that stream opens another run.
-    pub(crate) fn end_run(&mut self, stream: Incarnation) {
+    pub(crate) fn end_run(&mut self, stream: StreamId) {
         self.latest.remove(&(Some(stream), false));
         self.current = None;
     }
@@ -178,7 +178,7 @@ impl BatchBuilder {
     /// of a message that is moved.
     pub(crate) fn fragment(
         &mut self,
-        stream: Incarnation,
+        stream: StreamId,
         first_live: u64,
         birth: Option<Position>,
         part: TransactionPart,
@@ -201,7 +201,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// If it is larger than a record may be, or `kind` is that of messages.
-    pub(crate) fn control(&mut self, stream: Option<Incarnation>, kind: Kind, content: &[u8]) -> u32 {
+    pub(crate) fn control(&mut self, stream: Option<StreamId>, kind: Kind, content: &[u8]) -> u32 {
         self.append_control(Class::of(stream, kind), content)
     }
 
@@ -210,7 +210,7 @@ impl BatchBuilder {
     ///
     /// # Panics
     /// As [`BatchBuilder::control`].
-    pub(crate) fn control_part(&mut self, stream: Incarnation, kind: Kind, part: TransactionPart, share: &[u8]) {
+    pub(crate) fn control_part(&mut self, stream: StreamId, kind: Kind, part: TransactionPart, share: &[u8]) {
         self.append_control(Class { transaction: Some(part.transaction), ..Class::of(Some(stream), kind) }, share);
         self.commit(part.commits);
     }
@@ -404,11 +404,11 @@ impl BatchBuilder {
 }
 
 impl Class {
-    fn messages(stream: Incarnation) -> Self {
+    fn messages(stream: StreamId) -> Self {
         Self::of(Some(stream), Kind::Messages)
     }
 
-    fn of(stream: Option<Incarnation>, kind: Kind) -> Self {
+    fn of(stream: Option<StreamId>, kind: Kind) -> Self {
         Self { stream, kind, birth: None, transaction: None, fragment: false }
     }
 }
@@ -492,7 +492,7 @@ mod tests {
         let mut memory = Vec::new();
         for round in 0..20_u64 {
             for number in 0..1_000 {
-                let stream = Incarnation::new(1 + number % 100).expect("not zero");
+                let stream = StreamId::new(1 + number % 100).expect("not zero");
                 let seq = round * 1_000 + number + 1;
                 builder.message(stream, 1, &Message { seq, subject: b"a.b", payload: &[0; 100], ..Message::default() });
             }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::codec;
 use super::field::{get, i64_at, put, u32_at, u64_at};
 use super::flaw::{Defect, Flaw};
-use crate::storage::log::ids::{Incarnation, Position, Time};
+use crate::storage::log::ids::{Position, StreamId, Time};
 
 /// When an appended record wants to reach the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,9 +26,9 @@ pub const RIDE_ALONG_NS: i64 = 100_000_000;
 pub enum Kind {
     /// Messages of a stream, in order of their sequence numbers.
     Messages = 1,
-    /// A stream's configuration: the first of an incarnation creates it, later ones replace it.
+    /// A stream's configuration: the first of a stream creates it, later ones replace it.
     StreamMeta = 2,
-    /// The end of an incarnation.
+    /// The end of a stream.
     StreamEnd = 3,
     /// Removed messages, as ranges of sequence numbers.
     Removal = 4,
@@ -36,7 +36,7 @@ pub enum Kind {
     Consumer = 5,
     /// State of a protocol.
     Protocol = 6,
-    /// A part of the snapshot of an incarnation.
+    /// A part of the snapshot of a stream.
     Snapshot = 7,
     /// The end of a checkpoint: where its snapshots are.
     CheckpointEnd = 8,
@@ -76,7 +76,7 @@ pub struct PlacedRun {
     /// What it holds.
     pub kind: Kind,
     /// Whose it is.
-    pub stream: Incarnation,
+    pub stream: StreamId,
     /// The batch it lies in.
     pub position: Position,
     /// Sequence number of its first message; zero for other kinds.
@@ -156,7 +156,7 @@ pub struct RunEntry {
     /// What the run holds.
     pub kind: Kind,
     /// Whose it is; `None` if it is the log's own.
-    pub(crate) stream: Option<Incarnation>,
+    pub(crate) stream: Option<StreamId>,
     /// Records in it.
     pub(crate) count: u32,
     /// Byte of the segment at which its content begins.
@@ -225,7 +225,7 @@ impl RunEntry {
         put(out, 4, self.count.to_le_bytes());
         put(out, 8, (self.offset - batch).to_le_bytes());
         put(out, 12, self.bytes.to_le_bytes());
-        put(out, 16, self.stream.map_or(0, Incarnation::get).to_le_bytes());
+        put(out, 16, self.stream.map_or(0, StreamId::get).to_le_bytes());
         put(out, 24, self.first_seq.to_le_bytes());
         put(out, 32, self.last_seq.to_le_bytes());
         put(out, 40, self.first_live.to_le_bytes());
@@ -271,7 +271,7 @@ impl RunEntry {
         }
         let entry = Self {
             kind,
-            stream: Incarnation::new(u64_at(from, 16)),
+            stream: StreamId::new(u64_at(from, 16)),
             count: u32_at(from, 4),
             offset,
             bytes,

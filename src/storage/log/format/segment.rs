@@ -8,7 +8,7 @@ use super::flaw::{Defect, Flaw};
 use super::run::{Kind, PlacedRun};
 use super::varint::{self, Reader};
 use crate::storage::log::aligned::AlignedBuf;
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, SegmentNo, Time};
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, SegmentNo, StreamId, Time};
 
 const MAGIC: [u8; 8] = *b"LEATSEG1";
 /// Bits of `flags` that a reader must know. This version has none.
@@ -143,7 +143,7 @@ pub enum Seal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamSummary {
     /// The stream.
-    pub(crate) stream: Incarnation,
+    pub(crate) stream: StreamId,
     /// Lowest sequence number.
     pub(crate) first_seq: u64,
     /// Highest sequence number.
@@ -211,7 +211,7 @@ impl Seal {
                 let mut streams = Vec::new();
                 while !reader.rest().is_empty() {
                     streams.push(StreamSummary {
-                        stream: Incarnation::new(reader.number()?).ok_or(Defect::Record)?,
+                        stream: StreamId::new(reader.number()?).ok_or(Defect::Record)?,
                         first_seq: reader.number()?,
                         last_seq: reader.number()?,
                         first_time: reader.signed()?,
@@ -240,7 +240,7 @@ impl Seal {
 /// Collects what the footer of a segment says.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Footer {
-    streams: BTreeMap<Incarnation, StreamSummary>,
+    streams: BTreeMap<StreamId, StreamSummary>,
 }
 
 impl Footer {

@@ -15,11 +15,11 @@ use super::record::{control_records, messages, records};
 use super::run::{Kind, RunEntry, Transaction, TransactionPart};
 use super::segment::{Seal, SegmentHead, StoreId, StreamSummary};
 use crate::storage::log::aligned::AlignedBuf;
-use crate::storage::log::ids::{BatchNo, Incarnation, LogId, Position, SegmentNo};
+use crate::storage::log::ids::{BatchNo, LogId, Position, SegmentNo, StreamId};
 use crate::storage::log::message::Message;
 
-fn stream(number: u64) -> Incarnation {
-    Incarnation::new(number).expect("not zero")
+fn stream(number: u64) -> StreamId {
+    StreamId::new(number).expect("not zero")
 }
 
 fn committing(number: u64) -> TransactionPart {
@@ -68,7 +68,7 @@ fn told(batch: &Batch<'_>) -> Vec<(Kind, u64, Vec<String>)> {
                 let records = run.control_records().expect("sound");
                 records.map(|record| String::from_utf8_lossy(record.expect("sound")).into_owned()).collect()
             };
-            (run.entry.kind, run.entry.stream.map_or(0, Incarnation::get), records)
+            (run.entry.kind, run.entry.stream.map_or(0, StreamId::get), records)
         })
         .collect()
 }
@@ -572,7 +572,7 @@ fn append(builder: &mut BatchBuilder, ops: &[(u64, Op)]) -> BTreeMap<u64, Vec<St
 fn read_all(batch: &Batch<'_>) -> BTreeMap<u64, Vec<String>> {
     let mut read: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for run in batch.runs() {
-        let of = read.entry(run.entry.stream.map_or(0, Incarnation::get)).or_default();
+        let of = read.entry(run.entry.stream.map_or(0, StreamId::get)).or_default();
         if run.entry.kind == Kind::Messages {
             let Ok(content) = run.content() else { continue };
             of.extend(messages(&content, &run.entry).flatten().map(|m| format!("{m:?}")));

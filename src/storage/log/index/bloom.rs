@@ -9,7 +9,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Part, Section};
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation};
+use crate::storage::log::ids::{BLOCK_BYTES, StreamId};
 
 /// With these, one answer in a hundred is "perhaps" for a subject that is not there.
 const BITS_PER_KEY: usize = 10;
@@ -30,7 +30,7 @@ pub(crate) struct Bloom {
 }
 
 impl SubjectHash {
-    pub(crate) fn new(stream: Incarnation, subject: &[u8]) -> Self {
+    pub(crate) fn new(stream: StreamId, subject: &[u8]) -> Self {
         Self(xxh3_64_with_seed(subject, stream.get()))
     }
 

@@ -12,7 +12,7 @@ use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::record::{Record, records};
 use crate::storage::log::format::run::Kind;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, LogId, Position, SegmentNo, Slot};
+use crate::storage::log::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, Slot, StreamId};
 use crate::storage::log::recovery::Files;
 use crate::storage::log::request::DiskFault;
 
@@ -52,7 +52,7 @@ struct Listed {
 
 #[derive(Debug, Default)]
 struct Gathered {
-    streams: BTreeMap<Incarnation, (Vec<Listed>, Vec<Slice>)>,
+    streams: BTreeMap<StreamId, (Vec<Listed>, Vec<Slice>)>,
     texts: Vec<u8>,
     /// Bytes of what is in `streams`.
     listed_bytes: usize,
@@ -199,7 +199,7 @@ impl Writer {
         part
     }
 
-    fn add_subjects(&mut self, stream: Incarnation, mut listed: Vec<Listed>, texts: &[u8]) {
+    fn add_subjects(&mut self, stream: StreamId, mut listed: Vec<Listed>, texts: &[u8]) {
         // A crash may have torn a transaction, whose numbers were given again: of two with one number the later counts.
         listed.sort_by_key(|message| message.seq);
         listed.dedup_by(|later, earlier| {
@@ -226,7 +226,7 @@ impl Writer {
         }
     }
 
-    fn add_section(&mut self, stream: Incarnation, listed: &mut [Listed], texts: &[u8]) {
+    fn add_section(&mut self, stream: StreamId, listed: &mut [Listed], texts: &[u8]) {
         let (first_seq, last_seq) = (listed[0].seq, listed[listed.len() - 1].seq);
         let subject_of = |message: &Listed| text(texts, message.subject);
         listed.sort_by(|one, other| subject_of(one).cmp(subject_of(other)));
@@ -263,7 +263,7 @@ impl Writer {
         self.directory.subject_parts.push(SubjectPart { part, first, last });
     }
 
-    fn add_slices(&mut self, stream: Incarnation, mut slices: Vec<Slice>) {
+    fn add_slices(&mut self, stream: StreamId, mut slices: Vec<Slice>) {
         slices.sort_by_key(|slice| slice.last_seq);
         let mut bytes = Vec::new();
         for (place, slice) in slices.iter().enumerate() {

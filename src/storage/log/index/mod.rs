@@ -38,7 +38,7 @@ use bytes::Bytes;
 pub(crate) use self::bloom::{Bloom, SubjectHash};
 pub use self::build::{Source, build};
 use super::format::varint::{ReadError, Reader, put, put_bytes, put_signed};
-use super::ids::{BLOCK_BYTES, Incarnation, LogId, Position, SegmentNo};
+use super::ids::{BLOCK_BYTES, LogId, Position, SegmentNo, StreamId};
 use crate::base::subject::{has_wildcard, literal_prefix, selects};
 
 const MAGIC: [u8; 8] = *b"LEATIDX1";
@@ -76,13 +76,13 @@ pub(crate) struct Directory {
     sections: Vec<Section>,
     subject_parts: Vec<SubjectPart>,
     /// Stream, last number and part, ascending.
-    slice_parts: Vec<(Incarnation, u64, Part)>,
+    slice_parts: Vec<(StreamId, u64, Part)>,
 }
 
 /// All messages that a stream has in the segment between two numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Section {
-    stream: Incarnation,
+    stream: StreamId,
     pub(crate) first_seq: u64,
     pub(crate) last_seq: u64,
     parts: Range<usize>,
@@ -224,7 +224,7 @@ impl Directory {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, ReadError> {
         let (reader, mut directory) = (&mut Reader::new(bytes), Self::default());
-        let stream = |reader: &mut Reader<'_>| Incarnation::new(reader.number()?).ok_or(ReadError::TooLarge);
+        let stream = |reader: &mut Reader<'_>| StreamId::new(reader.number()?).ok_or(ReadError::TooLarge);
         for _ in 0..reader.count()? {
             let (stream, first_seq, last_seq) = (stream(reader)?, reader.number()?, reader.number()?);
             let start = directory.subject_parts.len();
@@ -248,7 +248,7 @@ impl Directory {
     }
 
     /// The section between whose numbers this one lies.
-    pub(crate) fn section(&self, stream: Incarnation, seq: u64) -> Option<&Section> {
+    pub(crate) fn section(&self, stream: StreamId, seq: u64) -> Option<&Section> {
         let place = self.sections.partition_point(|section| (section.stream, section.last_seq) < (stream, seq));
         self.sections.get(place).filter(|section| section.stream == stream && section.first_seq <= seq)
     }
@@ -269,7 +269,7 @@ impl Directory {
     }
 
     /// The part with the first slice of a stream that does not end before this number.
-    pub(crate) fn slice_part(&self, stream: Incarnation, seq: u64) -> Option<Part> {
+    pub(crate) fn slice_part(&self, stream: StreamId, seq: u64) -> Option<Part> {
         let place = self.slice_parts.partition_point(|(of, last_seq, _)| (*of, *last_seq) < (stream, seq));
         self.slice_parts.get(place).filter(|(of, ..)| *of == stream).map(|(.., part)| *part)
     }

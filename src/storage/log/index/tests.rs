@@ -30,8 +30,8 @@ impl Files for Segment {
     }
 }
 
-fn stream() -> Incarnation {
-    Incarnation::new(5).unwrap()
+fn stream() -> StreamId {
+    StreamId::new(5).unwrap()
 }
 
 impl Segment {

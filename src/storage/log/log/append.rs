@@ -14,7 +14,7 @@ use crate::storage::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
 use crate::storage::log::format::codec::Compressor;
 use crate::storage::log::format::fragment::{fragments, needs_fragments};
 use crate::storage::log::format::run::{Kind, RunEntry, Transaction, TransactionPart, Urgency};
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position};
+use crate::storage::log::ids::{BLOCK_BYTES, Position, StreamId};
 use crate::storage::log::message::Message;
 
 /// A log claims so much more space than it needs, so that not each message has to.
@@ -27,11 +27,11 @@ pub type RecordBytes = SmallVec<[u32; 2]>;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Entry<'a> {
     /// The stream of the messages.
-    pub(crate) stream: Incarnation,
+    pub(crate) stream: StreamId,
     /// Its first sequence number.
     pub(crate) first_live: u64,
     pub(crate) messages: &'a [Message<'a>],
-    /// At most one of each incarnation and kind.
+    /// At most one of each stream and kind.
     pub(crate) controls: &'a [Control<'a>],
     pub(crate) urgency: Urgency,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Entry<'a> {
 /// A record of another kind than messages. It may be of any size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Control<'a> {
-    pub(crate) of: Incarnation,
+    pub(crate) of: StreamId,
     pub(crate) kind: Kind,
     pub(crate) content: &'a [u8],
 }
@@ -47,7 +47,7 @@ pub(crate) struct Control<'a> {
 /// Whose messages cleaning moves, and from where.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moved<'a> {
-    pub(crate) stream: Incarnation,
+    pub(crate) stream: StreamId,
     /// The batch they come from, or for a message in parts that of each.
     pub(crate) births: &'a [Position],
     /// The stream's first sequence number.
@@ -111,7 +111,7 @@ impl Log {
     pub(crate) fn raft_entry(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         content: &[u8],
         messages: &[Message<'_>],
     ) -> (Transaction, Pending) {
@@ -235,7 +235,7 @@ impl Log {
     pub(crate) fn control(
         &mut self,
         now: &Clock,
-        stream: Option<Incarnation>,
+        stream: Option<StreamId>,
         kind: Kind,
         content: &[u8],
         urgency: Urgency,

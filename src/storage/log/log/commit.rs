@@ -366,7 +366,7 @@ impl Log {
             let missing = self.segments.missing.iter().map(|no| (*no, 0));
             (in_use.map(|(no, segment)| (*no, segment.records)).chain(missing).collect(), self.segments.unerased())
         };
-        if let Some(end) = self.checkpoints.end(&self.proven, self.next_incarnation, segments) {
+        if let Some(end) = self.checkpoints.end(&self.proven, self.next_stream_id, segments) {
             let append = |chunk: Vec<u8>| self.control(now, None, Kind::CheckpointEnd, &chunk, Urgency::Now);
             let pending = chunks(end).map(append).collect::<Vec<_>>();
             self.checkpoints.end_appended(&pending);

@@ -60,7 +60,7 @@ use super::format::builder::BatchBuilder;
 use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
 use super::free_space::{FreeSpace, Surplus};
-use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot};
+use super::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
 use super::request::{DiskFault, Outcome, Request, RequestId};
 use super::segments::{Segments, Sizes};
 use crate::base::clock::{Clock, Tick};
@@ -203,7 +203,7 @@ pub struct Log {
     builders: Vec<BatchBuilder>,
     /// Of written batches that no reader has in memory any more.
     buffers: Arc<Pool>,
-    next_incarnation: u64,
+    next_stream_id: u64,
     /// Transactions begun since the log was opened.
     transactions: u64,
     /// Transactions of which only a part is flushed, and the batch in which each begins.
@@ -247,7 +247,7 @@ pub(super) struct RecoveredLog {
     pub(super) next: Next,
     pub(super) footer: Footer,
     pub(super) checkpoints: Checkpoints,
-    pub(super) next_incarnation: u64,
+    pub(super) next_stream_id: u64,
     /// The segment that the note names.
     pub(super) noted: SegmentNo,
 }
@@ -263,7 +263,7 @@ impl RecoveredLog {
             next: Next { batch: BatchNo(1), chain: 0, epoch: 1 },
             footer: Footer::default(),
             checkpoints: Checkpoints::default(),
-            next_incarnation: 1,
+            next_stream_id: 1,
             noted: SegmentNo(0),
         }
     }
@@ -327,7 +327,7 @@ impl Log {
             removing: Vec::new(),
             builders: Vec::new(),
             buffers: Arc::default(),
-            next_incarnation: from.next_incarnation,
+            next_stream_id: from.next_stream_id,
             transactions: 0,
             unfinished: BTreeMap::new(),
         }
@@ -345,10 +345,10 @@ impl Log {
     }
 
     /// A number that no stream of this log has had.
-    pub(crate) fn new_incarnation(&mut self) -> Incarnation {
-        let number = self.next_incarnation;
-        self.next_incarnation += 1;
-        Incarnation::new(number).expect("counted from one")
+    pub(crate) fn new_stream_id(&mut self) -> StreamId {
+        let number = self.next_stream_id;
+        self.next_stream_id += 1;
+        StreamId::new(number).expect("counted from one")
     }
 
     /// What is wrong with the disk; nothing is acknowledged meanwhile.

@@ -9,7 +9,7 @@ use crate::storage::log::segments::{Segment, Spare};
 fn committing() -> (Log, Clock, RequestId) {
     let clock = Clock::at(1);
     let mut log = Log::create(LogId(0), StoreId([7; 16]), Options::default());
-    log.control(&clock, Incarnation::new(1), Kind::Consumer, b"record", Urgency::Now);
+    log.control(&clock, StreamId::new(1), Kind::Consumer, b"record", Urgency::Now);
     loop {
         let mut requests = Vec::new();
         log.end_turn(&clock, &mut requests);
@@ -88,7 +88,7 @@ fn no_file_holds_two_segments() {
 /// Appends messages of 100 kB until one is refused, and counts them.
 fn fill(log: &mut Log) -> usize {
     let payload = [0; 100_000];
-    let (stream, urgency) = (Incarnation::new(1).unwrap(), Urgency::Now);
+    let (stream, urgency) = (StreamId::new(1).unwrap(), Urgency::Now);
     let append = |seq: &u64| {
         let messages = &[Message { seq: *seq, subject: b"a", payload: &payload, ..Message::default() }];
         let entry = Entry { stream, first_live: 1, messages, controls: &[], urgency };

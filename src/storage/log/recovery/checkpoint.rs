@@ -12,7 +12,7 @@ use crate::storage::log::checkpoint::{Checkpoint, CheckpointEnd, parse_chunk};
 use crate::storage::log::format::batch::{Expect, parse, parse_index};
 use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::run::Kind;
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo};
+use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, StreamId};
 use crate::storage::log::segments::Spare;
 
 /// What is read at first of a batch whose end is not known.
@@ -38,8 +38,8 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
                         let content = self.checkpoint_at(previous).ok()?;
                         Some(Checkpoint { end: previous, floor: content.floor? })
                     });
-                    let next_incarnation = content.next_incarnation;
-                    return (Some(content), Some((checkpoint, previous, bytes)), next_incarnation);
+                    let next_stream_id = content.next_stream_id;
+                    return (Some(content), Some((checkpoint, previous, bytes)), next_stream_id);
                 }
                 Err((at, reason)) => {
                     let slot = self.segments.get(&at.segment()).map(|found| found.slot);
@@ -142,7 +142,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
         at: Position,
         positions: &BTreeSet<Position>,
         read: &mut Option<(Position, Bytes)>,
-    ) -> Result<HashMap<Incarnation, Vec<Bytes>>, &'static str> {
+    ) -> Result<HashMap<StreamId, Vec<Bytes>>, &'static str> {
         let expect = Expect { log: self.log, store_tag: self.store.tag(), position: at, next: None };
         let held = read.as_ref().filter(|(from, _)| from.segment() == at.segment());
         let held = held.and_then(|(from, bytes)| {

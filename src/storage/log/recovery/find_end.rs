@@ -6,7 +6,7 @@ use crate::storage::log::format::batch::Next;
 use crate::storage::log::format::note::Note;
 use crate::storage::log::format::run::Kind;
 use crate::storage::log::format::segment::Footer;
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, Position, SegmentNo, Time};
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo, StreamId, Time};
 use crate::storage::log::segments::Spare;
 
 /// The last segment of the log, and its end.
@@ -198,7 +198,7 @@ impl<F: Files, V: Visitor> Opening<'_, F, V> {
 }
 
 /// What identifies a run wherever it is written: its stream, its time, and the checksum of its content.
-type RunDigest = (Option<Incarnation>, Time, u32);
+type RunDigest = (Option<StreamId>, Time, u32);
 
 #[cfg(test)]
 mod tests {

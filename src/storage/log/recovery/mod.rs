@@ -41,7 +41,7 @@ use super::format::flaw::Flaw;
 use super::format::note::Note;
 use super::format::run::PlacedRun;
 use super::format::segment::{SegmentHead, StoreId};
-use super::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, SegmentNo, Slot, Time};
+use super::ids::{BLOCK_BYTES, BatchNo, LogId, SegmentNo, Slot, StreamId, Time};
 use super::log::{Log, Options, RecoveredLog};
 use super::message::Message;
 use super::request::DiskFault;
@@ -49,7 +49,7 @@ use super::segments::{Segment, Segments, Spare};
 use crate::storage::branches::{Branch, reach};
 
 /// So many numbers are left to the streams that were created in missing files, which may be put back.
-const INCARNATIONS_FOR_MISSING: u64 = 10_000_000;
+const STREAM_IDS_FOR_MISSING: u64 = 10_000_000;
 
 /// Reads files while a log is opened. Unlike afterwards, whoever asks waits.
 pub trait Files {
@@ -91,7 +91,7 @@ pub trait Files {
 /// How a run counts that is found behind the beginning of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It was appended after the snapshot of its incarnation, or there is none.
+    /// It was appended after the snapshot of its stream, or there is none.
     Whole,
     /// It was appended before. The snapshot does not know where it is; what it did only if that was applied by then.
     PlaceOnly,
@@ -99,11 +99,11 @@ pub(crate) enum Effect {
 
 /// Is told what is in a log, in order.
 pub(crate) trait Visitor {
-    /// The snapshot of an incarnation, before anything else of it.
+    /// The snapshot of a stream, before anything else of it.
     ///
     /// # Errors
     /// When it makes no sense; the checkpoint before it is tried then, after [`Visitor::reset`].
-    fn snapshot(&mut self, of: Incarnation, snapshot: Vec<u8>) -> Result<(), &'static str>;
+    fn snapshot(&mut self, of: StreamId, snapshot: Vec<u8>) -> Result<(), &'static str>;
 
     /// Everything told so far is void.
     fn reset(&mut self);
@@ -204,16 +204,16 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         let Opening { repairs, suspects, .. } = opening;
         return Ok(Recovered { log, repairs, suspects, empty, batches: 0, written_at: None });
     };
-    let (content, checkpoints, mut next_incarnation) = opening.restore(&end);
+    let (content, checkpoints, mut next_stream_id) = opening.restore(&end);
     opening.drop_recycled(content.as_ref(), checkpoints.as_ref());
     opening.tell_heads(content.as_ref());
     let walked = opening.walk(content.as_ref(), &end);
-    next_incarnation = next_incarnation.max(walked.greatest_incarnation + 1);
+    next_stream_id = next_stream_id.max(walked.greatest_stream_id + 1);
     let lacks_file = |repair: &Repair| {
         matches!(repair, Repair::NoCheckpoint | Repair::MissingSegments { .. } | Repair::NewestMissing { .. })
     };
     if opening.repairs.iter().any(lacks_file) {
-        next_incarnation += INCARNATIONS_FOR_MISSING;
+        next_stream_id += STREAM_IDS_FOR_MISSING;
     }
     opening.flush(&end)?;
     opening.fill(&mut table, Some(&end));
@@ -238,7 +238,7 @@ pub(crate) fn recover<F: Files, V: Visitor>(
         next: Next { epoch: end.next.epoch + 1, ..end.next },
         footer: end.footer,
         checkpoints: Checkpoints::recovered(checkpoints, walked.bytes),
-        next_incarnation,
+        next_stream_id,
         noted: opening.noted(),
     };
     let log = Log::begin(id, store, options, found);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::storage::log::format::flaw::Flaw;
 use crate::storage::log::format::run::PlacedRun;
-use crate::storage::log::ids::{BatchNo, Incarnation, Position, SegmentNo, Slot};
+use crate::storage::log::ids::{BatchNo, Position, SegmentNo, Slot, StreamId};
 use crate::storage::log::request::DiskFault;
 
 /// Something that is not as it should be, and what was made of it.
@@ -104,21 +104,21 @@ pub enum Repair {
     /// The end of the log is missing: there may have been messages of this stream in it.
     EndUnknown {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// The last sequence number that is known.
         last_seq: u64,
     },
     /// The record that created a stream is lost. No protocol serves the stream, and its messages are kept.
     OrphanedStream {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
         /// How many messages it has.
         messages: u64,
     },
     /// The latest configuration of a stream may be lost. The last known one applies, without its limits.
     LimitsSuspended {
         /// The stream.
-        stream: Incarnation,
+        stream: StreamId,
     },
     /// A segment that had been lost is there again, after the log has gone on without it. It is left alone.
     LateSegment {
@@ -155,7 +155,7 @@ pub enum Repair {
     /// A transaction that was never completed; it does not count, as no acknowledgement was given for it.
     OpenTransaction {
         /// Whose it was.
-        stream: Incarnation,
+        stream: StreamId,
         /// Its lowest sequence number.
         first_seq: u64,
     },

@@ -13,12 +13,12 @@ use crate::storage::log::format::flaw::Flaw;
 use crate::storage::log::format::fragment::Assembler;
 use crate::storage::log::format::record::{control_records, records};
 use crate::storage::log::format::run::{Kind, PlacedRun, RunEntry, Transaction};
-use crate::storage::log::ids::{BLOCK_BYTES, Incarnation, Position, SegmentNo, Slot};
+use crate::storage::log::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, StreamId};
 
 /// What a walk has counted.
 #[derive(Default)]
 pub(super) struct Walked {
-    pub(super) greatest_incarnation: u64,
+    pub(super) greatest_stream_id: u64,
     pub(super) bytes: u64,
     /// Bytes of records of messages by segment.
     pub(super) records: BTreeMap<SegmentNo, u64>,
@@ -108,8 +108,8 @@ type OpenRun = (PlacedRun, Effect, RunEntry, Result<Bytes, Flaw>);
 
 /// Tells runs to a visitor, transactions when they are complete.
 struct Teller {
-    /// Where the snapshot of each incarnation begins that has not been met yet.
-    snapshots: HashMap<Incarnation, Position>,
+    /// Where the snapshot of each stream begins that has not been met yet.
+    snapshots: HashMap<StreamId, Position>,
     open: BTreeMap<Transaction, Vec<OpenRun>>,
     walked: Walked,
     repairs: Vec<Repair>,
@@ -132,7 +132,7 @@ impl Teller {
                 continue;
             };
             let stream = placed.stream;
-            self.walked.greatest_incarnation = self.walked.greatest_incarnation.max(stream.get());
+            self.walked.greatest_stream_id = self.walked.greatest_stream_id.max(stream.get());
             if placed.kind == Kind::Snapshot {
                 // From here on everything counts.
                 if self.snapshots.get(&stream) == Some(&position) {

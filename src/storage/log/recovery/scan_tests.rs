@@ -10,7 +10,7 @@ use crate::storage::log::format::batch::{Expect, Head, Next, parse};
 use crate::storage::log::format::builder::BatchBuilder;
 use crate::storage::log::format::flaw::Defect;
 use crate::storage::log::format::run::Kind;
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo};
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, StreamId};
 use crate::storage::log::message::Message;
 
 const TAG: u64 = 77;
@@ -37,7 +37,7 @@ impl Segment {
         let mut builder = BatchBuilder::default();
         let records = blocks.div_ceil(50);
         let payload = vec![self.next.batch.0 as u8; blocks * BLOCK_BYTES - 200 - 200 * records];
-        let stream = Incarnation::new(1).expect("not zero");
+        let stream = StreamId::new(1).expect("not zero");
         for (payload, seq) in payload.chunks(payload.len().div_ceil(records)).zip(self.next.batch.0..) {
             builder.message(stream, 1, &Message { seq, subject: b"s", payload, ..Message::default() });
         }
@@ -166,7 +166,7 @@ fn a_replay_passes_over_snapshots() {
     for _ in 0..48 {
         let mut builder = BatchBuilder::default();
         for _ in 0..4 {
-            builder.control(Incarnation::new(1), Kind::Snapshot, &[7; 128 << 10]);
+            builder.control(StreamId::new(1), Kind::Snapshot, &[7; 128 << 10]);
         }
         segment.append(builder, 0);
     }

@@ -12,7 +12,7 @@ use crate::storage::log::format::field::{u32_at, u64_at};
 use crate::storage::log::format::flaw::Flaw;
 use crate::storage::log::format::run::PlacedRun;
 use crate::storage::log::format::segment::{SegmentHead, StoreId};
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, LogId, Position, SegmentNo, Slot};
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
 use crate::storage::log::message::Message;
 
 /// A segment that a survey has found.
@@ -74,7 +74,7 @@ pub struct Survey<'s, 'f, F> {
 struct Nobody;
 
 impl Visitor for Nobody {
-    fn snapshot(&mut self, _: Incarnation, _: Vec<u8>) -> Result<(), &'static str> {
+    fn snapshot(&mut self, _: StreamId, _: Vec<u8>) -> Result<(), &'static str> {
         Ok(())
     }
 

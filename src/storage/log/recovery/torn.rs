@@ -21,7 +21,7 @@ use crate::storage::log::format::batch::{
 };
 use crate::storage::log::format::flaw::{Defect, Flaw};
 use crate::storage::log::format::run::{Kind, RunEntry};
-use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Incarnation, Position};
+use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, StreamId};
 
 /// The least that a disk writes as a whole.
 const SECTOR_BYTES: usize = 512;
@@ -34,11 +34,11 @@ const POLYNOMIAL: u32 = 0xEDB8_8320;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Suspects {
     is_anybody: bool,
-    known: BTreeSet<Incarnation>,
+    known: BTreeSet<StreamId>,
 }
 
 impl Suspects {
-    pub(crate) fn contains(&self, of: Incarnation) -> bool {
+    pub(crate) fn contains(&self, of: StreamId) -> bool {
         self.is_anybody || self.known.contains(&of)
     }
 }

@@ -37,7 +37,7 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
-use crate::storage::log::{Incarnation, LogId, Pending};
+use crate::storage::log::{LogId, Pending, StreamId};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Fitting, Lack, Notice, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
@@ -57,7 +57,7 @@ pub(super) struct Common {
     pub(super) random: fastrand::Rng,
     pub(super) events: VecDeque<Event>,
     /// Who waits for which flush, and since when, in order.
-    pub(super) flushes: VecDeque<(Pending, Tick, Incarnation)>,
+    pub(super) flushes: VecDeque<(Pending, Tick, StreamId)>,
     /// Counts the turns.
     pub(super) turn: u64,
     /// Of the entries that followers have taken in this turn. The store gets them only with their visits.
@@ -98,7 +98,7 @@ pub(super) struct Wants {
 
 #[derive(Debug)]
 pub(super) struct Group {
-    of: Incarnation,
+    of: StreamId,
     node: Node,
     /// Term, vote and members in it are those of the last record.
     state: State,
@@ -186,7 +186,7 @@ impl Group {
     /// A new replica, whose record waits for `pending`.
     pub(super) fn create(
         cx: &mut Context<'_>,
-        (of, pending): (Incarnation, Pending),
+        (of, pending): (StreamId, Pending),
         state: State,
         (members, birth): (&[ServerId], Birth),
     ) -> Self {
@@ -202,7 +202,7 @@ impl Group {
     }
 
     /// A replica that the store had when it was opened.
-    pub(super) fn open(cx: &mut Context<'_>, of: Incarnation, state: State) -> Option<Self> {
+    pub(super) fn open(cx: &mut Context<'_>, of: StreamId, state: State) -> Option<Self> {
         let replica = cx.store.replica(of)?;
         let mut group = Self::new(cx.now, of, state, Entries::new(replica.applied(), replica.unapplied().cloned()));
         if replica.may_have_lost() {
@@ -231,7 +231,7 @@ impl Group {
         Some(group)
     }
 
-    fn new(now: Tick, of: Incarnation, mut state: State, entries: Entries) -> Self {
+    fn new(now: Tick, of: StreamId, mut state: State, entries: Entries) -> Self {
         state.lineage.leap_to(entries.base());
         Self {
             of,

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 use super::{Context, Group};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
-use crate::storage::log::{Incarnation, LogId};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::GroupId;
 use crate::storage::replication::message::{Address, Body, Message, Repair};
 use crate::storage::replication::timing::RETRY_NS;
@@ -38,7 +38,7 @@ pub(in crate::storage::replication) struct Repairer {
     /// Counts the rounds.
     number: u64,
     /// Where the sweep goes on.
-    next: Option<(Incarnation, u64)>,
+    next: Option<(StreamId, u64)>,
     /// The store's findings when the sweep began. `None` if it has achieved something, so that another follows at once.
     findings: Option<u64>,
     paused_until: Option<Tick>,
@@ -49,7 +49,7 @@ pub(in crate::storage::replication) struct Repairer {
 
 #[derive(Debug)]
 struct Round {
-    of: Incarnation,
+    of: StreamId,
     /// It shrinks to what all answers speak of.
     seqs: RangeInclusive<u64>,
     /// The last one is asked, or is next.
@@ -126,7 +126,7 @@ impl Repairer {
     pub(in crate::storage::replication) fn go_on<'a>(
         &mut self,
         cx: &mut Context<'_>,
-        group_of: impl Fn(Incarnation) -> Option<&'a Group>,
+        group_of: impl Fn(StreamId) -> Option<&'a Group>,
     ) -> Option<Tick> {
         self.requests.retain_mut(|request| {
             let Some(supply) = cx.store.supply(&mut request.supplying) else { return true };
@@ -154,7 +154,7 @@ impl Repairer {
         &mut self,
         cx: &mut Context<'_>,
         findings: u64,
-        group_of: impl Fn(Incarnation) -> Option<&'a Group>,
+        group_of: impl Fn(StreamId) -> Option<&'a Group>,
     ) -> Option<Tick> {
         if self.paused_until.is_some_and(|until| cx.now < until) && self.findings == Some(findings) {
             return self.paused_until;

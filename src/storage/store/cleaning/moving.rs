@@ -9,7 +9,7 @@ use super::{Phase, Work};
 use crate::base::clock::Clock;
 use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{self, Batch, Incarnation, Kind, Message, RUN_BYTES, Run, SegmentNo, records};
+use crate::storage::log::{self, Batch, Kind, Message, RUN_BYTES, Run, SegmentNo, StreamId, records};
 use crate::storage::store::format_state::FormatState;
 use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::store::{Store, Wake};
@@ -68,7 +68,7 @@ impl Store {
     }
 
     /// The stream of a run, if that may hold messages that are needed. A sample takes what is yet to be compressed.
-    fn owner(&self, run: &Run<'_>, is_sample: bool) -> Option<Incarnation> {
+    fn owner(&self, run: &Run<'_>, is_sample: bool) -> Option<StreamId> {
         let of = run.entry.stream.filter(|_| run.entry.kind == Kind::Messages)?;
         let slot = self.slot(of).filter(|slot| !is_sample || slot.compresses && run.entry.codec == codec::PLAIN)?;
         slot.stream.next_needed(run.entry.first_seq).is_some_and(|seq| seq <= run.entry.last_seq).then_some(of)
@@ -147,7 +147,7 @@ impl Store {
     }
 
     /// Makes one run of the first messages in the window. Returns the bytes that it has looked at.
-    fn move_messages(&mut self, now: &Clock, work: &mut Work, of: Incarnation, compresses: bool) -> Poll<usize> {
+    fn move_messages(&mut self, now: &Clock, work: &mut Work, of: StreamId, compresses: bool) -> Poll<usize> {
         let (mut sources, mut bytes) = (Vec::new(), 0);
         let stream = &self.streams[&of].stream;
         let (mut needed, mut next) = (0, None);
@@ -186,7 +186,7 @@ impl Store {
     }
 
     /// Moves the message that the first run of the window is a part of. Returns its bytes.
-    fn move_parts(&mut self, now: &Clock, work: &mut Work, of: Incarnation, seq: u64, compresses: bool) -> Poll<usize> {
+    fn move_parts(&mut self, now: &Clock, work: &mut Work, of: StreamId, seq: u64, compresses: bool) -> Poll<usize> {
         let stream = &self.streams[&of].stream;
         let is_here = !work.in_parts.contains(&(of, seq)) && stream.segments_of(seq).any(|at| at == work.segment);
         let (place, first_live) = (stream.place_of(seq).filter(|_| is_here), stream.first_seq().min(seq));
@@ -224,7 +224,7 @@ impl Store {
 
     /// Whether any of these messages is being erased, and is needed until its removal is committed and accounted for. A
     /// copy of that would not be overwritten. A disk without room for accounts cannot wait: cleaning has to free that.
-    fn may_hold_erased(&mut self, segment: SegmentNo, of: Incarnation, messages: &[Message<'_>]) -> bool {
+    fn may_hold_erased(&mut self, segment: SegmentNo, of: StreamId, messages: &[Message<'_>]) -> bool {
         let is_erased = self.log.is_to_be_erased(segment) && self.log.removal_room() > 0;
         let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
         if slot.is_follower() {

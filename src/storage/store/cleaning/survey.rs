@@ -16,7 +16,7 @@ use super::pace::{Load, PERIOD_NS};
 use super::window::{RUN_MEMORY_BYTES, WINDOW_BYTES};
 use crate::base::clock::Clock;
 use crate::storage::log::clean::Candidate;
-use crate::storage::log::{Incarnation, RUN_BYTES, SegmentNo};
+use crate::storage::log::{RUN_BYTES, SegmentNo, StreamId};
 use crate::storage::store::Store;
 
 /// Streams, their shares of segments, and entries of their indexes that one step looks at.
@@ -61,7 +61,7 @@ struct Pass {
     /// It is for the open segment.
     is_of_open: bool,
     /// The next stream; and the number from which its index is gone through backwards, if that has begun.
-    next: (Incarnation, Option<u64>),
+    next: (StreamId, Option<u64>),
     tallies: BTreeMap<SegmentNo, Tally>,
 }
 
@@ -206,7 +206,7 @@ impl Store {
 
 impl Pass {
     fn new(first: SegmentNo, last: SegmentNo, is_of_open: bool) -> Self {
-        let next = (Incarnation::new(1).expect("is not zero"), None);
+        let next = (StreamId::new(1).expect("is not zero"), None);
         Self { first, last, is_of_open, next, tallies: BTreeMap::new() }
     }
 }

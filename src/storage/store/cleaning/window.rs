@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::storage::log::format::codec::Compressor;
-use crate::storage::log::{Incarnation, Position, RUN_BYTES, RunEntry};
+use crate::storage::log::{Position, RUN_BYTES, RunEntry, StreamId};
 
 /// Memory of a full window. The larger it is, the more of each stream comes to lie side by side.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;
@@ -13,7 +13,7 @@ pub(super) const RUN_MEMORY_BYTES: usize = 256;
 const SAMPLE_PARTS: usize = 8;
 
 /// A run's stream, its first number, and its place in the segment.
-pub(super) type Key = (Incarnation, u64, u32);
+pub(super) type Key = (StreamId, u64, u32);
 
 /// A run as it was on disk. Which of its messages are needed is asked when it leaves.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Window {
         self.bytes
     }
 
-    pub(super) fn insert(&mut self, of: Incarnation, entry: RunEntry, position: Position, stored: &[u8]) {
+    pub(super) fn insert(&mut self, of: StreamId, entry: RunEntry, position: Position, stored: &[u8]) {
         self.bytes += RUN_MEMORY_BYTES + stored.len();
         let run = Gathered { entry, position, stored: stored.into(), from: entry.first_seq };
         self.runs.insert((of, entry.first_seq, entry.offset), run);

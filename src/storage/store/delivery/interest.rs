@@ -18,7 +18,7 @@ use std::ops::Range;
 use super::audience::Audience;
 use super::candidates::Candidates;
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Kind, Pending, StreamId, Urgency};
 use crate::storage::store::consumer_replay::ConsumerReplay;
 use crate::storage::store::reads::Fetched;
 use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
@@ -112,7 +112,7 @@ impl ConsumerReplay<'_> {
 }
 
 impl Store {
-    fn retention(&self, of: Incarnation) -> Retention {
+    fn retention(&self, of: StreamId) -> Retention {
         self.slot(of).map_or(Retention::Limits, |slot| slot.draft.config().retention)
     }
 
@@ -158,7 +158,7 @@ impl Store {
         self.wake(Wake::Stream(of));
     }
 
-    fn remove_consumed(&mut self, now: &Clock, of: Incarnation, seqs: Vec<u64>) {
+    fn remove_consumed(&mut self, now: &Clock, of: StreamId, seqs: Vec<u64>) {
         let Some((stream, draft, mut recorder)) = self.decide(now, of).filter(|_| !seqs.is_empty()) else { return };
         draft.on(stream).consumed(seqs, &mut recorder);
         self.decided(of, &[]);
@@ -180,7 +180,7 @@ impl Store {
 
     /// A consumer may need fewer messages than before. Called before that change is appended, so that no crash leaves
     /// the change without its sweep.
-    pub(in crate::storage::store) fn interest_reduced(&mut self, now: &Clock, of: Incarnation) {
+    pub(in crate::storage::store) fn interest_reduced(&mut self, now: &Clock, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         match slot.draft.config().retention {
             Retention::Limits => {}
@@ -191,14 +191,14 @@ impl Store {
     }
 
     /// A stream is about to get this retention.
-    pub(in crate::storage::store) fn prepare_retention(&mut self, now: &Clock, of: Incarnation, retention: Retention) {
+    pub(in crate::storage::store) fn prepare_retention(&mut self, now: &Clock, of: StreamId, retention: Retention) {
         if retention == Retention::Interest && self.retention(of) != retention {
             self.sweep(now, of, 0..u64::MAX);
         }
     }
 
     /// Records that the messages which the stream now has in `range` are to be reviewed.
-    pub(in crate::storage::store) fn sweep(&mut self, now: &Clock, of: Incarnation, range: Range<u64>) {
+    pub(in crate::storage::store) fn sweep(&mut self, now: &Clock, of: StreamId, range: Range<u64>) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let seqs = slot.draft.first_seq()..slot.draft.last_seq() + 1;
         if slot.doubtful.extend_sweep(range.start.max(seqs.start)..range.end.min(seqs.end)) {
@@ -206,14 +206,14 @@ impl Store {
         }
     }
 
-    fn record_sweep(&mut self, now: &Clock, of: Incarnation) {
+    fn record_sweep(&mut self, now: &Clock, of: StreamId) {
         if let Some(slot) = self.streams.get(&of).filter(|slot| !slot.is_unrecorded()) {
             self.record_control(now, of, Kind::Consumer, &slot.doubtful.sweep_record(), Urgency::RideAlong);
         }
     }
 
     /// Appends a stream's candidates behind its snapshot, which replaces the records that they came from.
-    pub(in crate::storage::store) fn checkpoint_candidates(&mut self, now: &Clock, of: Incarnation) {
+    pub(in crate::storage::store) fn checkpoint_candidates(&mut self, now: &Clock, of: StreamId) {
         // The snapshot of a replica has its own.
         if self.retention(of) == Retention::Limits || self.replica(of).is_some() {
             return;
@@ -228,7 +228,7 @@ impl Store {
     }
 
     /// Looks at what may be needed no longer.
-    pub(in crate::storage::store) fn review(&mut self, now: &Clock, of: Incarnation) {
+    pub(in crate::storage::store) fn review(&mut self, now: &Clock, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         if slot.draft.config().retention == Retention::Limits {
             slot.doubtful = Candidates::default();
@@ -245,7 +245,7 @@ impl Store {
         }
     }
 
-    fn review_slice(&mut self, now: &Clock, of: Incarnation) {
+    fn review_slice(&mut self, now: &Clock, of: StreamId) {
         let mut consumed = Vec::new();
         if self.find_consumed(of, &mut consumed).is_some() {
             self.wake(Wake::Stream(of));
@@ -254,7 +254,7 @@ impl Store {
     }
 
     /// Reviews a slice of the candidates. `None` unless there are more that can be reviewed at once.
-    fn find_consumed(&mut self, of: Incarnation, consumed: &mut Vec<u64>) -> Option<()> {
+    fn find_consumed(&mut self, of: StreamId, consumed: &mut Vec<u64>) -> Option<()> {
         let mut near = None;
         for _ in 0..SLICE {
             let slot = self.streams.get_mut(&of)?;

@@ -14,7 +14,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
 use crate::storage::consumer::{Consumer, Event, FoundMessage, Step, Target, Want};
-use crate::storage::log::{Incarnation, Pending, Urgency};
+use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::stream::{Block, Inbound, Lookup, MemorySupply, Retention};
 
 /// Deliveries of one consumer in one turn, so that others get theirs, and its receivers can say that it is too much.
@@ -81,7 +81,7 @@ impl Store {
     }
 
     /// The consumers of a stream share the [budget of work](work) with all others of this account.
-    pub(crate) fn set_account(&mut self, of: Incarnation, account: u32) {
+    pub(crate) fn set_account(&mut self, of: StreamId, account: u32) {
         self.streams.get_mut(&of).into_iter().for_each(|slot| slot.account = account);
     }
 
@@ -320,13 +320,13 @@ impl Store {
     /// Consumers hear which messages of a stream have gone, if it concerns them. They have heard of those up to
     /// `counted_upto`.
     #[inline]
-    pub(super) fn heed_removals(&mut self, of: Incarnation, counted_upto: u64) {
+    pub(super) fn heed_removals(&mut self, of: StreamId, counted_upto: u64) {
         if !self.removed.is_empty() {
             self.tell_removals(of, counted_upto);
         }
     }
 
-    fn tell_removals(&mut self, of: Incarnation, counted_upto: u64) {
+    fn tell_removals(&mut self, of: StreamId, counted_upto: u64) {
         let mut removed = std::mem::take(&mut self.removed);
         let mut concerned = Numbers::new();
         if let Some(slot) = self.streams.get_mut(&of) {
@@ -367,7 +367,7 @@ impl Store {
     }
 
     /// After a purge consumers stand at the stream's first message at least, and show that. Other removals do not move them.
-    pub(super) fn pass_purged(&mut self, of: Incarnation) {
+    pub(super) fn pass_purged(&mut self, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let first = slot.purged_below.min(slot.stream.first_seq());
         if first <= slot.passed_below {
@@ -383,12 +383,12 @@ impl Store {
         self.wake_these(of, &to_record);
     }
 
-    fn wake_these(&mut self, of: Incarnation, numbers: &[u32]) {
+    fn wake_these(&mut self, of: StreamId, numbers: &[u32]) {
         numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
     }
 
     /// Of a stream's configuration, only this concerns its consumers.
-    pub(super) fn retention_changed(&mut self, of: Incarnation) {
+    pub(super) fn retention_changed(&mut self, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let mut asleep = Numbers::new();
         for (number, entry) in &mut slot.consumers {
@@ -401,7 +401,7 @@ impl Store {
 
     /// Messages of a stream in memory can be read now.
     #[inline]
-    pub(super) fn appeared(&mut self, of: Incarnation, messages: &[Inbound<'_>]) {
+    pub(super) fn appeared(&mut self, of: StreamId, messages: &[Inbound<'_>]) {
         let Some(slot) = self.streams.get_mut(&of).filter(|_| !messages.is_empty()) else { return };
         if slot.consumers.is_empty() {
             return;
@@ -416,7 +416,7 @@ impl Store {
         self.wake_waiting(of);
     }
 
-    fn wake_waiting(&mut self, of: Incarnation) {
+    fn wake_waiting(&mut self, of: StreamId) {
         let Some(slot) = self.streams.get_mut(&of) else { return };
         let waiting = slot.audience.take_waiting();
         for number in &waiting {

@@ -17,7 +17,7 @@ use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
 use crate::base::work::WorkMeter;
 use crate::storage::branches::{Branch, reach};
-use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Incarnation, Position, RequestId, SegmentNo};
+use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Position, RequestId, SegmentNo, StreamId};
 use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
 
 /// After a read that failed it is tried again so much later.
@@ -115,7 +115,7 @@ impl Store {
     /// it has read before, from which it is usually a step.
     pub(super) fn fetch(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         position: Option<Position>,
         near: Option<&Arc<DecodedRun>>,
@@ -127,7 +127,7 @@ impl Store {
     /// The run with the first of some living messages that a reader is going to want, which are ascending.
     pub(super) fn fetch_first(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         seqs: &[u64],
         near: Option<&Arc<DecodedRun>>,
         waiter: Wake,
@@ -148,7 +148,7 @@ impl Store {
     pub(super) fn fetch_as(
         &mut self,
         pattern: Pattern,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         position: Option<Position>,
         near: Option<&Arc<DecodedRun>>,
@@ -167,7 +167,7 @@ impl Store {
     }
 
     /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
-    fn is_repairable(&self, of: Incarnation, seq: u64) -> bool {
+    fn is_repairable(&self, of: StreamId, seq: u64) -> bool {
         self.slot(of).is_some_and(|slot| slot.has_group() && slot.stream.place_of(seq).is_some())
     }
 
@@ -175,7 +175,7 @@ impl Store {
     pub(super) fn fetch_here(
         &mut self,
         pattern: Pattern,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         position: Position,
         near: Option<&Arc<DecodedRun>>,
@@ -204,7 +204,7 @@ impl Store {
     /// Goes through the batches from `position` on, as cleaning does: no index leads around a damaged one.
     pub(super) fn look_for(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         position: Position,
         near: Option<&Arc<DecodedRun>>,
@@ -249,12 +249,12 @@ impl Store {
     }
 
     /// Whether most of a segment is of no concern to a reader of this stream.
-    fn is_sparse(&self, of: Incarnation, segment: SegmentNo) -> bool {
+    fn is_sparse(&self, of: StreamId, segment: SegmentNo) -> bool {
         let (own, all) = (self.stream(of).map(|stream| stream.bytes_in(segment)), self.log.segment_end(segment));
         own.zip(all).is_some_and(|(own, all)| own < u64::from(all / 2))
     }
 
-    fn damaged(&mut self, stream: Incarnation, position: Position, flaw: Flaw) {
+    fn damaged(&mut self, stream: StreamId, position: Position, flaw: Flaw) {
         // What is not there at all is told once for a segment: it may be very much.
         if matches!(flaw.defect, Defect::Absent | Defect::Blank) {
             if self.missed.len() >= MISSED_MAX {
@@ -479,7 +479,7 @@ impl Store {
     }
 
     /// Lets a stream do what its limits demand.
-    pub(super) fn settle(&mut self, now: &Clock, of: Incarnation) {
+    pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
         if let Some(slot) = self.streams.get_mut(&of) {
             slot.dirty = false;
             slot.draft.set_memory_supply(self.memory_supply);
@@ -539,7 +539,7 @@ impl Store {
     }
 
     /// Whether a stream has to wait before it settles, because the log has no room for what it might remove.
-    fn pause_for_room(&mut self, of: Incarnation) -> bool {
+    fn pause_for_room(&mut self, of: StreamId) -> bool {
         let pauses = self.access == Access::ReadWrite
             && !self.log.admit_removals()
             && self.slot(of).is_some_and(|slot| !slot.stream.config().is_memory());
@@ -550,7 +550,7 @@ impl Store {
     }
 
     /// Whether a stream may not settle before space comes back, which may be never.
-    pub(super) fn is_stalled(&self, of: Incarnation) -> bool {
+    pub(super) fn is_stalled(&self, of: StreamId) -> bool {
         self.paused.contains(&of) && self.log.removal_room() == 0
     }
 
@@ -558,7 +558,7 @@ impl Store {
     fn decide_unasked<T>(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         decide: impl FnOnce(&mut Stream, &mut Draft, &mut StreamRecorder<'_>) -> T,
     ) -> Option<T> {
         let before = self.marked.len();
@@ -571,7 +571,7 @@ impl Store {
     }
 
     /// The runs with the needed messages of a block; `None` if they are being read. What was read before that is kept.
-    fn gather(&mut self, of: Incarnation, block: &Block) -> Option<Box<Gathering>> {
+    fn gather(&mut self, of: StreamId, block: &Block) -> Option<Box<Gathering>> {
         let kept = self.streams.get_mut(&of)?.gathering.take();
         let kept = kept.filter(|kept| kept.block == *block);
         let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new() });
@@ -602,7 +602,7 @@ impl Store {
         }
     }
 
-    pub(super) fn slot(&self, of: Incarnation) -> Option<&StreamSlot> {
+    pub(super) fn slot(&self, of: StreamId) -> Option<&StreamSlot> {
         self.streams.get(&of).map(Box::as_ref)
     }
 }

@@ -8,7 +8,7 @@ use super::indexed::{Indexed, known};
 use crate::base::clock::Time;
 use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::{Got, ReadError, Store, StreamSlot, Wake};
 use crate::storage::stream::{Block, Lookup};
 
@@ -40,7 +40,7 @@ pub(crate) struct Backwards {
 impl Store {
     /// The last message whose subject `filter` matches. If that is replaced while older blocks are read, its successor
     /// is found.
-    pub(crate) fn newest_match(&mut self, of: Incarnation, filter: &[u8], search: &mut Backwards) -> Search {
+    pub(crate) fn newest_match(&mut self, of: StreamId, filter: &[u8], search: &mut Backwards) -> Search {
         let last = self.stream(of).map_or(0, |stream| stream.last_seq());
         if let Some(upto) = &mut search.upto {
             let found = self.last_match(of, filter, upto);
@@ -59,13 +59,13 @@ impl Store {
     }
 
     /// As [`Store::search_since`], for those who wait until the device works again.
-    pub(crate) fn first_since(&mut self, of: Incarnation, time: Time) -> Option<u64> {
+    pub(crate) fn first_since(&mut self, of: StreamId, time: Time) -> Option<u64> {
         self.search_since(of, time)?.ok()
     }
 
     /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
     /// will get. `None` if something has to be read first: ask again after the next turn.
-    pub(crate) fn search_since(&mut self, of: Incarnation, time: Time) -> Option<Result<u64, ReadError>> {
+    pub(crate) fn search_since(&mut self, of: StreamId, time: Time) -> Option<Result<u64, ReadError>> {
         let Some(StreamSlot { stream, draft, .. }) = self.slot(of) else { return Some(Ok(1)) };
         let (mut low, mut high) = match stream.locate_time(time) {
             Lookup::Found { seq, .. } => return Some(Ok(seq)),
@@ -107,16 +107,16 @@ impl Store {
 
     /// The first message from `from` on whose subject `filter` matches. `from` moves on with what has been excluded: a
     /// later call is to have it.
-    pub(crate) fn first_match(&mut self, of: Incarnation, filter: &[u8], from: &mut u64) -> Search {
+    pub(crate) fn first_match(&mut self, of: StreamId, filter: &[u8], from: &mut u64) -> Search {
         self.find_match(of, filter, from, Direction::Forward)
     }
 
     /// The last message up to `upto` whose subject `filter` matches. `upto` moves back with what has been excluded.
-    pub(crate) fn last_match(&mut self, of: Incarnation, filter: &[u8], upto: &mut u64) -> Search {
+    pub(crate) fn last_match(&mut self, of: StreamId, filter: &[u8], upto: &mut u64) -> Search {
         self.find_match(of, filter, upto, Direction::Backward)
     }
 
-    fn find_match(&mut self, of: Incarnation, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
+    fn find_match(&mut self, of: StreamId, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
         let meter = WorkMeter::start();
         for _ in (0..BLOCKS).take_while(|_| !meter.is_step_done()) {
             let Some(stream) = self.stream(of) else { return Search::Nothing };
@@ -144,7 +144,7 @@ impl Store {
     /// Looks from a block on, as far as one answer of an index goes. If nothing matches there, `cursor` moves past it.
     fn match_by_index(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         block: &Block,
         filter: &[u8],
         cursor: &mut u64,
@@ -174,7 +174,7 @@ impl Store {
     /// until the next call.
     fn match_in(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         block: &Block,
         filter: &[u8],
         cursor: &mut u64,

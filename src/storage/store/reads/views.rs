@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 
 use super::cache::DecodedRun;
 use super::{Fetched, Pattern};
-use crate::storage::log::{Incarnation, Message, Pending, Request, RequestId, SegmentNo};
+use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::storage::stream::{Durability, Extent, Lookup, State};
 
@@ -47,7 +47,7 @@ pub struct Barrier(Option<Pending>);
 /// them, unless the disk is full.
 #[derive(Debug)]
 pub(crate) struct Hold {
-    of: Incarnation,
+    of: StreamId,
     extent: Extent,
     /// Of a stream in memory: the messages that are left.
     memory: VecDeque<Arc<DecodedRun>>,
@@ -99,7 +99,7 @@ impl Leases {
 impl Store {
     /// Whether everything is committed that a client may have known of when it asked: publishes that were acknowledged
     /// early, and removals that no answer waits for. If not, ask again after the next turn.
-    pub(crate) fn is_current(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
+    pub(crate) fn is_current(&mut self, of: StreamId, barrier: &mut Barrier) -> bool {
         let slot = self.slot(of);
         if slot.is_some_and(|slot| slot.awaits_expiry()) {
             return false;
@@ -110,14 +110,14 @@ impl Store {
     }
 
     /// The same for a consumer's requests, which depend on publishes alone.
-    pub(crate) fn has_acknowledged(&mut self, of: Incarnation, barrier: &mut Barrier) -> bool {
+    pub(crate) fn has_acknowledged(&mut self, of: StreamId, barrier: &mut Barrier) -> bool {
         let is_early = self.slot(of).is_some_and(|slot| slot.draft.config().durability == Durability::Interval);
         !is_early || self.is_current(of, barrier)
     }
 
     pub(in crate::storage::store) fn has_passed(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         barrier: &mut Barrier,
         pending: Pending,
     ) -> bool {
@@ -134,7 +134,7 @@ impl Store {
     ///
     /// # Errors
     /// There is no such stream.
-    pub fn state_after(&mut self, of: Incarnation, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
+    pub fn state_after(&mut self, of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
         let slot = self.slot(of).ok_or(NotFound)?;
         let is_settled = slot.draft.is_settled() && !slot.doubtful.delays_state();
         let is_decided = barrier.0.is_some() || is_settled || self.is_stalled(of);
@@ -149,7 +149,7 @@ impl Store {
         Ok(state)
     }
 
-    fn committed_state(&mut self, of: Incarnation) -> Option<State> {
+    fn committed_state(&mut self, of: StreamId) -> Option<State> {
         let slot = self.slot(of)?;
         let mut state = slot
             .draft
@@ -167,7 +167,7 @@ impl Store {
     ///
     /// # Errors
     /// There is no such stream.
-    pub fn state(&mut self, of: Incarnation) -> Result<Option<State>, NotFound> {
+    pub fn state(&mut self, of: StreamId) -> Result<Option<State>, NotFound> {
         self.state_after(of, &mut Barrier::default())
     }
 
@@ -179,7 +179,7 @@ impl Store {
     ///
     /// # Errors
     /// There is no such stream.
-    pub fn get(&mut self, of: Incarnation, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
+    pub fn get(&mut self, of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
         let stream = self.stream(of).ok_or(NotFound)?;
         let Lookup::Found { block, .. } = stream.locate(seq) else {
             return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
@@ -213,7 +213,7 @@ impl Store {
     }
 
     /// Holds these messages of a stream, which are ascending, as far as they are there; all for `None`.
-    pub(crate) fn hold(&mut self, of: Incarnation, seqs: Option<&[u64]>) -> Option<Hold> {
+    pub(crate) fn hold(&mut self, of: StreamId, seqs: Option<&[u64]>) -> Option<Hold> {
         let slot = self.slot(of)?;
         let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
         let segments = match seqs {
@@ -224,14 +224,14 @@ impl Store {
     }
 
     /// Holds the messages of a stream that come after `seq`.
-    pub(in crate::storage::store) fn hold_after(&mut self, of: Incarnation, seq: u64) -> Option<Hold> {
+    pub(in crate::storage::store) fn hold_after(&mut self, of: StreamId, seq: u64) -> Option<Hold> {
         let stream = self.stream(of)?;
         let mut extent = stream.extent();
         extent.skip_upto(seq);
         self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect())
     }
 
-    fn hold_extent(&mut self, of: Incarnation, extent: Extent, segments: BTreeSet<SegmentNo>) -> Option<Hold> {
+    fn hold_extent(&mut self, of: StreamId, extent: Extent, segments: BTreeSet<SegmentNo>) -> Option<Hold> {
         let slot = self.slot(of)?;
         let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
         let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();

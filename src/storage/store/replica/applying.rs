@@ -14,7 +14,7 @@ use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Incarnation, Kind, PlacedRun, Transaction, Urgency};
+use crate::storage::log::{Kind, PlacedRun, StreamId, Transaction, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
@@ -100,7 +100,7 @@ pub(super) fn configure(stream: &mut Stream, config: Config, observer: &mut impl
 
 impl Store {
     /// The entries of a replica up to this index, which it has, are committed.
-    pub fn commit_entries(&mut self, now: &Clock, of: Incarnation, index: u64) {
+    pub fn commit_entries(&mut self, now: &Clock, of: StreamId, index: u64) {
         let replica = self.replica_mut(of);
         if index > replica.commit && !replica.is_incomplete() {
             assert!(replica.id_at(index).is_some(), "entry {index} is committed before it is appended");
@@ -131,7 +131,7 @@ impl Store {
         Vec::new()
     }
 
-    fn apply_entries(&mut self, now: &Clock, of: Incarnation) {
+    fn apply_entries(&mut self, now: &Clock, of: StreamId) {
         let before = self.replica_mut(of).applied;
         while let Some(unapplied) = self.replica_mut(of).pop_applicable() {
             self.apply_entry(now, of, unapplied);
@@ -148,7 +148,7 @@ impl Store {
     }
 
     /// No entry tells a follower that ids have left the window, so it goes by its own clock, as it would if it led.
-    pub(in crate::storage::store) fn forget_ids_of_follower(&mut self, now: &Clock, of: Incarnation) {
+    pub(in crate::storage::store) fn forget_ids_of_follower(&mut self, now: &Clock, of: StreamId) {
         let Some(StreamSlot { stream, armed, .. }) = self.streams.get_mut(&of).map(|slot| &mut **slot) else { return };
         stream.forget_ids(now);
         // A timer that comes too early is set anew, which is cheaper than moving it with each entry.
@@ -157,7 +157,7 @@ impl Store {
         }
     }
 
-    fn apply_entry(&mut self, now: &Clock, of: Incarnation, Unapplied { entry, runs, replaces, .. }: Unapplied) {
+    fn apply_entry(&mut self, now: &Clock, of: StreamId, Unapplied { entry, runs, replaces, .. }: Unapplied) {
         let body = Body::of(&entry.data);
         for control in body.controls().filter(|control| control.kind == Kind::Mark) {
             if let Some(seq) = varint::take(&mut { control.content }) {
@@ -209,7 +209,7 @@ impl Store {
 
     /// A new leader may never send the accounts that a follower owes. One in memory needs no transfer for them, during
     /// which it could not lead: it may have the only copy left by then.
-    fn settle_accounts_in_memory(&mut self, of: Incarnation) {
+    fn settle_accounts_in_memory(&mut self, of: StreamId) {
         let slot = &self.streams[&of];
         if !slot.is_follower() || !slot.stream.config().is_memory() {
             return;
@@ -225,7 +225,7 @@ impl Store {
     /// Has a follower get a transfer if it owes accounts that its leader may never send. It cannot lead meanwhile, so this
     /// is only for one that has applied an entry of its present leader: with later entries than all that could send the
     /// transfer, it would keep those from being elected.
-    pub(crate) fn settle_by_transfer(&mut self, of: Incarnation, leader_term: u64) {
+    pub(crate) fn settle_by_transfer(&mut self, of: StreamId, leader_term: u64) {
         let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
         if replica.committed.owes_more && replica.applied.term == leader_term && !replica.is_incomplete() {
             reach(Branch::AccountsSettledByTransfer);
@@ -234,14 +234,14 @@ impl Store {
     }
 
     /// Tells the operator, once until a transfer succeeds.
-    pub(super) fn report_divergence(&mut self, of: Incarnation, index: u64) {
+    pub(super) fn report_divergence(&mut self, of: StreamId, index: u64) {
         if !std::mem::replace(&mut self.replica_mut(of).is_divergence_reported, true) {
             self.notices.push(Notice::Diverged { stream: of, index });
         }
     }
 
     /// Has a message overwritten that is about to be removed, with the copy that cleaning may be making of it.
-    fn overwrite(&mut self, now: &Clock, of: Incarnation, seq: u64) {
+    fn overwrite(&mut self, now: &Clock, of: StreamId, seq: u64) {
         let segments = self.streams[&of].stream.segments_of(seq).collect::<Vec<_>>();
         if !segments.is_empty() {
             self.log.erase(now, &segments);
@@ -251,7 +251,7 @@ impl Store {
 
     /// The same for a follower that has missed an erasure, and cannot know which message that was of: it overwrites all
     /// that a transfer takes from it, with its entries.
-    pub(super) fn overwrite_gone(&mut self, now: &Clock, of: Incarnation, gone: &Gone) {
+    pub(super) fn overwrite_gone(&mut self, now: &Clock, of: StreamId, gone: &Gone) {
         let slot = &self.streams[&of];
         let unapplied = slot.replica.iter().flat_map(|replica| replica.unapplied_runs());
         let mut segments = BTreeSet::from_iter(unapplied.map(|run| run.position.segment()));

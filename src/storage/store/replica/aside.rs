@@ -1,7 +1,7 @@
 //! Streams that are *set aside*: they keep their messages for `leat store dump`, and nothing serves them again.
 
 use crate::base::clock::Clock;
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Store;
 use crate::storage::stream::Config;
 
@@ -10,7 +10,7 @@ const PREFIX: &[u8] = b"jetstream twin\0";
 
 impl Store {
     /// See the module.
-    pub(crate) fn set_aside(&mut self, now: &Clock, of: Incarnation) {
+    pub(crate) fn set_aside(&mut self, now: &Clock, of: StreamId) {
         let slot = &self.streams[&of];
         if slot.replica.is_some() {
             return self.set_replica_aside(now, of);
@@ -19,7 +19,7 @@ impl Store {
         self.update_stream(now, of, config, &meta).expect("a stream without a group can be updated");
     }
 
-    pub(crate) fn is_set_aside(&self, of: Incarnation) -> bool {
+    pub(crate) fn is_set_aside(&self, of: StreamId) -> bool {
         self.streams.get(&of).is_some_and(|slot| match &slot.replica {
             Some(replica) => replica.is_set_aside(),
             None => slot.meta.starts_with(PREFIX),
@@ -27,11 +27,11 @@ impl Store {
     }
 
     /// The meta that a stream had when it was set aside.
-    pub(crate) fn meta_before_aside(&self, of: Incarnation) -> Option<&[u8]> {
+    pub(crate) fn meta_before_aside(&self, of: StreamId) -> Option<&[u8]> {
         self.stream_meta(of).map(|meta| meta.strip_prefix(PREFIX).unwrap_or(meta))
     }
 
-    fn set_replica_aside(&mut self, now: &Clock, of: Incarnation) {
+    fn set_replica_aside(&mut self, now: &Clock, of: StreamId) {
         self.follow(of);
         // Its last entries may be acknowledged, and would pin their segments for ever.
         let replica = self.replica_mut(of);

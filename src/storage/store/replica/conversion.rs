@@ -5,7 +5,7 @@
 
 use super::{EntryId, Replica, records};
 use crate::base::clock::Clock;
-use crate::storage::log::{Format, Incarnation, Kind, Pending, Urgency};
+use crate::storage::log::{Format, Kind, Pending, StreamId, Urgency};
 use crate::storage::store::opening::Unobserved;
 use crate::storage::store::{Set, Store, StreamSlot};
 use crate::storage::stream::{Config, Draft, Durability, EndingIds};
@@ -24,7 +24,7 @@ impl Store {
     pub(crate) fn convert_to_replica(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         state: &[u8],
         values: &Set,
     ) -> Option<Pending> {

@@ -17,7 +17,7 @@ use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Replicas, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Durable, Incarnation, Kind, Message, Pending, RIDE_ALONG_NS, Urgency};
+use crate::storage::log::{Durable, Kind, Message, Pending, RIDE_ALONG_NS, StreamId, Urgency};
 use crate::storage::store::key_values::Set;
 use crate::storage::store::{ConsumerKey, Store, StreamSlot, Wake};
 use crate::storage::stream::Draft;
@@ -34,15 +34,15 @@ const DELIVERY_LEASE_NS: i64 = 500_000_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposal {
     /// An entry with this data. If it cannot be proposed, the replica has to [follow](Store::follow).
-    Entry(Incarnation, Bytes),
+    Entry(StreamId, Bytes),
     /// Proof that it still leads: [`Store::confirm_read`].
-    Read(Incarnation),
+    Read(StreamId),
 }
 
 /// See the module.
 #[derive(Debug)]
 pub(in crate::storage::store) struct Leadership {
-    of: Incarnation,
+    of: StreamId,
     open: BodyBuilder,
     open_pending: Pending,
     /// `None` while the open entry has no records and nobody waits for it.
@@ -243,7 +243,7 @@ impl Store {
     ///
     /// # Panics
     /// If it has records that are not applied, or is no follower with a complete state.
-    pub fn lead(&mut self, now: &Clock, of: Incarnation) -> bool {
+    pub fn lead(&mut self, now: &Clock, of: StreamId) -> bool {
         let Some(open) = self.open_consumers(now, of) else { return false };
         self.replicas.serial += 1;
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
@@ -293,7 +293,7 @@ impl Store {
 
     /// A replica ceases to decide, if it does. What it has decided and is not applied yet may be committed all the same;
     /// nothing that waits for it is released any more.
-    pub fn follow(&mut self, of: Incarnation) {
+    pub fn follow(&mut self, of: StreamId) {
         self.retire_consumers(of);
         let Some(slot) = self.streams.get_mut(&of).filter(|slot| slot.leader().is_some()) else { return };
         let replica = slot.replica.as_mut().expect("a leader is a replica");
@@ -306,7 +306,7 @@ impl Store {
 
     /// While its followers are full, a leader behaves as on a full disk; while they are exhausted, as on one that has no
     /// room to grow.
-    pub fn set_followers_full(&mut self, of: Incarnation, are_full: bool, are_exhausted: bool) {
+    pub fn set_followers_full(&mut self, of: StreamId, are_full: bool, are_exhausted: bool) {
         if let Some(leader) = self.replica_mut(of).leader_mut() {
             (leader.has_full_followers, leader.has_exhausted_followers) = (are_full, are_exhausted);
         }
@@ -315,7 +315,7 @@ impl Store {
     /// As [`Store::has_room_to_grow`], for the record of a consumer that has so many bytes, and replaces one with `former`.
     /// A majority of the stream's replicas needs that room too.
     #[must_use]
-    pub(crate) fn has_room_for_consumer(&self, of: Incarnation, bytes: usize, former: usize) -> bool {
+    pub(crate) fn has_room_for_consumer(&self, of: StreamId, bytes: usize, former: usize) -> bool {
         let leader = self.streams.get(&of).and_then(|slot| slot.leader());
         // The log does not know of entries before the group appends them.
         let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
@@ -367,7 +367,7 @@ impl Store {
     }
 
     /// A quorum has confirmed the leader since its oldest [`Proposal::Read`] that was not confirmed yet.
-    pub fn confirm_read(&mut self, now: &Clock, of: Incarnation) {
+    pub fn confirm_read(&mut self, now: &Clock, of: StreamId) {
         let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) else { return };
         leader.confirm_read();
         self.resume_deliveries(now, of);
@@ -380,7 +380,7 @@ impl Store {
     }
 
     /// Wakes the consumers that wait for the lease, if it has been renewed.
-    pub(super) fn resume_deliveries(&mut self, now: &Clock, of: Incarnation) {
+    pub(super) fn resume_deliveries(&mut self, now: &Clock, of: StreamId) {
         let Some(leader) = self.replica_mut(of).leader_mut() else { return };
         for number in leader.renew(now.tick()) {
             self.wake(Wake::Consumer(ConsumerKey { stream: of, number }));
@@ -391,7 +391,7 @@ impl Store {
     /// What an answer waits for that depends on `pending`. A leader may have been replaced without knowing, so its answer
     /// waits for an entry or a read that is proposed after the request.
     #[inline]
-    pub fn confirmation(&mut self, now: &Clock, of: Incarnation, pending: Pending) -> Pending {
+    pub fn confirmation(&mut self, now: &Clock, of: StreamId, pending: Pending) -> Pending {
         match self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
             Some(leader) => leader.recorded(now.tick(), Urgency::Now, &mut self.replicas),
             None => pending,
@@ -401,14 +401,14 @@ impl Store {
     /// How far the changes of a stream are committed: by its group if it leads one, else by the log.
     #[inline]
     #[must_use]
-    pub fn proof_of(&self, of: Incarnation) -> Option<Durable> {
+    pub fn proof_of(&self, of: StreamId) -> Option<Durable> {
         self.slot(of).and_then(|slot| slot.leader()).map_or(self.proof, |leader| leader.proof)
     }
 
     /// Whether a change of a stream is committed.
     #[inline]
     #[must_use]
-    pub fn is_committed(&self, of: Incarnation, pending: Pending) -> bool {
+    pub fn is_committed(&self, of: StreamId, pending: Pending) -> bool {
         if pending.is_of_group() {
             self.proof_of(of).is_some_and(|proof| proof.covers(pending))
         } else {
@@ -419,7 +419,7 @@ impl Store {
     /// Whether more may be published to a stream as far as its group is concerned. See also [`Store::has_room`].
     #[inline]
     #[must_use]
-    pub fn has_room_in(&self, of: Incarnation) -> bool {
+    pub fn has_room_in(&self, of: StreamId) -> bool {
         let leader = self.slot(of).and_then(|slot| slot.leader());
         leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
     }
@@ -428,7 +428,7 @@ impl Store {
     pub(in crate::storage::store) fn record_control(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         kind: Kind,
         content: &[u8],
         urgency: Urgency,
@@ -443,20 +443,20 @@ impl Store {
     }
 
     /// Has all replicas overwrite a message whose removal was just recorded.
-    pub(in crate::storage::store) fn record_erasure(&mut self, of: Incarnation, seq: u64) {
+    pub(in crate::storage::store) fn record_erasure(&mut self, of: StreamId, seq: u64) {
         let mut content = Vec::new();
         varint::put(&mut content, seq);
         self.replica_mut(of).leader_mut().expect("it has just decided").control(Kind::Mark, &content);
     }
 
     /// What is committed when all that was recorded of a stream so far is.
-    pub(in crate::storage::store) fn recorded_so_far(&self, of: Incarnation) -> Pending {
+    pub(in crate::storage::store) fn recorded_so_far(&self, of: StreamId) -> Pending {
         self.slot(of).and_then(|slot| slot.leader()).map_or_else(|| self.log.pending(), Leadership::pending)
     }
 
     /// Somebody waits for a change of a stream: it does not ride along with a later commit.
     #[inline]
-    pub(in crate::storage::store) fn expedite_commit(&mut self, of: Incarnation, pending: Pending) {
+    pub(in crate::storage::store) fn expedite_commit(&mut self, of: StreamId, pending: Pending) {
         if !pending.is_of_group() {
             self.log.expedite(pending);
         } else if let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {

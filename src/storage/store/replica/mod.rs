@@ -50,7 +50,7 @@ use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
-    Format, Incarnation, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, Transaction, Urgency,
+    Format, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId, Transaction, Urgency,
 };
 use crate::storage::rules::{Rule, broken};
 use crate::storage::stream::{self, Durability, Stream};
@@ -146,9 +146,9 @@ pub(super) struct Replicas {
     /// The sum of all [`StreamSlot::unapplied_bytes`].
     pub(super) unapplied_bytes: u64,
     /// Leaders with something to propose at once, or as soon as the log is free.
-    urgent: BTreeSet<Incarnation>,
+    urgent: BTreeSet<StreamId>,
     /// Leaders whose records ride along, by when those are due. They may have gone with an earlier entry.
-    riding: VecDeque<(Tick, Incarnation)>,
+    riding: VecDeque<(Tick, StreamId)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
     /// See [`Store::allow_replicated_waits`].
@@ -260,7 +260,7 @@ impl Replica {
     }
 
     /// The notice for the entries from the first one that the group has gone on without, if they have messages.
-    pub(crate) fn dropped_tail(&self, stream: Incarnation, is_replaced: impl Fn(EntryId) -> bool) -> Option<Notice> {
+    pub(crate) fn dropped_tail(&self, stream: StreamId, is_replaced: impl Fn(EntryId) -> bool) -> Option<Notice> {
         let tail = self.unapplied().skip_while(|entry| !is_replaced(entry.id));
         let spans = tail.filter_map(|entry| Body::of(&entry.data).span());
         let (first, last) = spans.reduce(|(first, _), (_, last)| (first, last))?;
@@ -291,7 +291,7 @@ impl Replica {
 
 impl StreamSlot {
     /// A new replica's. Its publishes are never acknowledged early.
-    fn of_replica(of: Incarnation, config: stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
+    fn of_replica(of: StreamId, config: stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
         let durability = if config.is_memory() { Durability::Memory } else { Durability::Flushed };
         let config = stream::Config { durability, ..config };
         let replica = Replica::new(&config, meta, state);
@@ -401,10 +401,10 @@ impl Store {
         config: stream::Config,
         meta: &[u8],
         state: &[u8],
-    ) -> (Incarnation, Pending) {
+    ) -> (StreamId, Pending) {
         self.replicas.need_format(now, Format::Replicated);
         self.scrub.start(now.tick());
-        let of = self.log.new_incarnation();
+        let of = self.log.new_stream_id();
         let record = records::creation(state, &encode_meta(&config, meta));
         self.streams.insert(of, StreamSlot::of_replica(of, config, meta, state));
         (of, self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
@@ -416,7 +416,7 @@ impl Store {
     }
 
     /// Makes a follower in memory what it is after a start.
-    pub fn empty_replica(&mut self, of: Incarnation) {
+    pub fn empty_replica(&mut self, of: StreamId) {
         let replica = self.replica_mut(of);
         let (config, meta) = decode_meta(&replica.base).expect("a replica in memory has its first configuration");
         let empty = StreamSlot::of_replica(of, config, meta, &replica.state);
@@ -426,30 +426,30 @@ impl Store {
 
     /// `None` if there is no such stream, or it has no group.
     #[must_use]
-    pub fn replica(&self, of: Incarnation) -> Option<&Replica> {
+    pub fn replica(&self, of: StreamId) -> Option<&Replica> {
         self.streams.get(&of)?.replica.as_deref()
     }
 
-    fn replica_mut(&mut self, of: Incarnation) -> &mut Replica {
+    fn replica_mut(&mut self, of: StreamId) -> &mut Replica {
         let slot = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_deref_mut());
         slot.expect("a group has its replica")
     }
 
     /// Records what a replica must not forget beside its entries: term, vote, members.
-    pub fn save_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) -> Pending {
+    pub fn save_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) -> Pending {
         self.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
     }
 
     /// The same where nothing waits for it.
-    pub(crate) fn note_replica_state(&mut self, now: &Clock, of: Incarnation, state: &[u8]) {
+    pub(crate) fn note_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) {
         self.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::RideAlong);
     }
 
     /// Whether a stream has ever had a message, if only in an entry that is not applied.
     #[must_use]
-    pub fn has_stored(&self, of: Incarnation) -> bool {
+    pub fn has_stored(&self, of: StreamId) -> bool {
         self.stream(of).is_some_and(|stream| stream.last_time().is_some())
             || self.replica(of).is_some_and(|replica| replica.unapplied_runs().next().is_some())
     }
@@ -457,7 +457,7 @@ impl Store {
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
     /// without messages may take what is kept for removals, and new or larger consumers what they may on one server.
     /// `taken` are the bytes of entries that were taken and are yet to be appended; these are added.
-    pub fn count_fitting_entries(&mut self, of: Incarnation, entries: &[RaftEntry], taken: &mut usize) -> Fitting {
+    pub fn count_fitting_entries(&mut self, of: StreamId, entries: &[RaftEntry], taken: &mut usize) -> Fitting {
         for (count, entry) in entries.iter().enumerate() {
             let bytes = *taken + entry.data.len();
             if let Err(lack) = self.admit_entry(of, entry, bytes) {
@@ -469,7 +469,7 @@ impl Store {
     }
 
     /// `bytes` are those of the entry and of the ones that are appended before it.
-    fn admit_entry(&mut self, of: Incarnation, entry: &RaftEntry, bytes: usize) -> Result<(), Lack> {
+    fn admit_entry(&mut self, of: StreamId, entry: &RaftEntry, bytes: usize) -> Result<(), Lack> {
         if entry.data.is_empty() {
             return Ok(());
         }
@@ -502,7 +502,7 @@ impl Store {
     ///
     /// # Panics
     /// If they leave a gap, replace one that is committed, or the replica [is incomplete](Replica::is_incomplete).
-    pub fn append_entries(&mut self, now: &Clock, of: Incarnation, entries: &[RaftEntry]) -> Pending {
+    pub fn append_entries(&mut self, now: &Clock, of: StreamId, entries: &[RaftEntry]) -> Pending {
         let mut pending = Pending::NONE;
         for entry in entries {
             pending = self.append_entry(now, of, entry);
@@ -510,7 +510,7 @@ impl Store {
         pending
     }
 
-    fn append_entry(&mut self, now: &Clock, of: Incarnation, entry: &RaftEntry) -> Pending {
+    fn append_entry(&mut self, now: &Clock, of: StreamId, entry: &RaftEntry) -> Pending {
         let (id, body) = (entry.id, Body::of(&entry.data));
         let replica = self.replica_mut(of);
         assert!(!replica.is_incomplete(), "{id:?} is appended during a transfer");
@@ -576,13 +576,13 @@ impl Store {
 
     /// The consumers of a replica as far as they are committed, each with what the protocol has stored with it. They count
     /// no pending messages.
-    pub fn committed_consumers(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &Consumer)> {
+    pub fn committed_consumers(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &Consumer)> {
         let slots = self.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
         slots.map(|slot| (&slot.meta[..], &slot.consumer))
     }
 
     /// The numbers of those from one on, each with what the protocol has stored.
-    pub(crate) fn committed_consumers_from(&self, of: Incarnation, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
+    pub(crate) fn committed_consumers_from(&self, of: StreamId, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
         let slots = self.replica(of).into_iter().flat_map(move |replica| replica.committed.consumers.range(from..));
         slots.map(|(number, slot)| (*number, &slot.meta[..]))
     }
@@ -594,19 +594,19 @@ impl Store {
     }
 
     /// What all of them take in memory, about.
-    pub(crate) fn committed_consumer_bytes(&self, of: Incarnation) -> usize {
+    pub(crate) fn committed_consumer_bytes(&self, of: StreamId) -> usize {
         self.replica(of).map_or(0, |replica| replica.committed.consumer_bytes)
     }
 
     /// The values of a replica as far as they are committed, in order of their keys.
-    pub fn committed_values(&self, of: Incarnation) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn committed_values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
         let values = self.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
         values.map(|(key, value)| (&key[..], &value[..]))
     }
 
     /// One of them.
     #[must_use]
-    pub fn committed_value(&self, of: Incarnation, key: &[u8]) -> Option<&[u8]> {
+    pub fn committed_value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
         self.replica(of)?.committed.values.get(key).map(Vec::as_slice)
     }
 

@@ -27,7 +27,7 @@ use super::{Committed, Replica, Unapplied};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint::{Reader, put, put_bytes, put_signed};
 use crate::storage::log::recovery::Effect;
-use crate::storage::log::{Incarnation, Kind, Message, PlacedRun, Position};
+use crate::storage::log::{Kind, Message, PlacedRun, Position, StreamId};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::checkpoint::{OF_REPLICA, OF_REPLICA_IN_MEMORY};
 use crate::storage::store::opening::Unobserved;
@@ -123,11 +123,7 @@ impl Replica {
 }
 
 /// The replica of a snapshot, whose first byte is `what`, and its ids as [`Stream::restore`] leaves them.
-pub(in crate::storage::store) fn restore(
-    of: Incarnation,
-    what: u8,
-    rest: &[u8],
-) -> Option<(Box<StreamSlot>, Vec<&[u8]>)> {
+pub(in crate::storage::store) fn restore(of: StreamId, what: u8, rest: &[u8]) -> Option<(Box<StreamSlot>, Vec<&[u8]>)> {
     if what == OF_REPLICA_IN_MEMORY {
         return Some((create(of, rest.strip_prefix(&[CREATION])?)?, Vec::new()));
     }
@@ -156,7 +152,7 @@ pub(in crate::storage::store) fn restore(
     Some((slot, ids))
 }
 
-fn create(of: Incarnation, record: &[u8]) -> Option<Box<StreamSlot>> {
+fn create(of: StreamId, record: &[u8]) -> Option<Box<StreamSlot>> {
     let mut reader = Reader::new(record);
     let (state, (config, meta)) = (reader.bytes().ok()?, decode_meta(reader.rest())?);
     Some(StreamSlot::of_replica(of, config, meta, state))
@@ -171,7 +167,7 @@ fn encode_run(run: &PlacedRun, out: &mut Vec<u8>) {
     put_signed(out, run.last_time);
 }
 
-fn decode_run(stream: Incarnation, reader: &mut Reader<'_>) -> Option<PlacedRun> {
+fn decode_run(stream: StreamId, reader: &mut Reader<'_>) -> Option<PlacedRun> {
     Some(PlacedRun {
         kind: Kind::Messages,
         stream,
@@ -198,15 +194,15 @@ pub(in crate::storage::store) struct Recovery {
     messages: BodyBuilder,
     /// Replicas that lack records since their last transfer began. The rest of it would leave a hole that no later
     /// transfer fills, and messages that seem to be of a transfer may be of an entry that was never committed.
-    distrusted: BTreeSet<Incarnation>,
+    distrusted: BTreeSet<StreamId>,
     /// Replicas that were incomplete when their last transfer began. If that counts on their ids, damage has taken an end.
-    resumed: BTreeSet<Incarnation>,
+    resumed: BTreeSet<StreamId>,
     pub(in crate::storage::store) stranded: Stranded,
 }
 
 #[derive(Debug)]
 struct Gathered {
-    of: Incarnation,
+    of: StreamId,
     id: EntryId,
     term_before: u64,
     head: Vec<u8>,
@@ -215,14 +211,14 @@ struct Gathered {
     effect: Effect,
 }
 
-type Slots = BTreeMap<Incarnation, Box<StreamSlot>>;
+type Slots = BTreeMap<StreamId, Box<StreamSlot>>;
 
 impl Recovery {
     /// A record of kind `RaftMark`. `None` if it makes no sense.
     pub(in crate::storage::store) fn record(
         &mut self,
         slots: &mut Slots,
-        of: Incarnation,
+        of: StreamId,
         effect: Effect,
         record: &[u8],
     ) -> Option<()> {
@@ -344,7 +340,7 @@ impl Recovery {
 
     /// Whether a record of removals counts. A replica has such only in a transfer.
     pub(in crate::storage::store) fn takes_removal(&self, slot: &StreamSlot) -> bool {
-        let is_trusted = !self.distrusted.contains(&slot.stream.incarnation());
+        let is_trusted = !self.distrusted.contains(&slot.stream.stream_id());
         slot.replica.as_ref().is_none_or(|replica| replica.is_incomplete() && is_trusted)
     }
 

@@ -18,7 +18,7 @@ use super::applying::UNREACHABLE_INDEX;
 use super::entry::{Body, BodyBuilder};
 use crate::base::clock::Clock;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{Incarnation, Message, PlacedRun, Position, fragments, needs_fragments};
+use crate::storage::log::{Message, PlacedRun, Position, StreamId, fragments, needs_fragments};
 use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::store::{Notice, Store, Wake};
@@ -52,7 +52,7 @@ pub enum Supply {
 /// A [`Supply`] while it is read.
 #[derive(Debug)]
 pub struct Supplying {
-    of: Incarnation,
+    of: StreamId,
     /// The numbers that are left.
     seqs: RangeInclusive<u64>,
     messages: BodyBuilder,
@@ -62,13 +62,13 @@ pub struct Supplying {
 /// The damage of a store's replicas.
 #[derive(Debug, Default)]
 pub(in crate::storage::store) struct Repairs {
-    streams: BTreeMap<Incarnation, Damage>,
+    streams: BTreeMap<StreamId, Damage>,
     /// How often more has become wanted.
     findings: u64,
     /// That has happened since the groups have had their part of the turn.
     pub(in crate::storage::store) needs_turn: bool,
     /// The message that a reader has last waited for.
-    awaited: Option<(Incarnation, u64)>,
+    awaited: Option<(StreamId, u64)>,
     repaired: u64,
     lost: u64,
 }
@@ -88,33 +88,33 @@ struct Damage {
 impl Supplying {
     /// Begins to answer a replica that wants these messages.
     #[must_use]
-    pub fn new(of: Incarnation, seqs: RangeInclusive<u64>) -> Self {
+    pub fn new(of: StreamId, seqs: RangeInclusive<u64>) -> Self {
         Self { of, seqs, messages: BodyBuilder::default(), near: None }
     }
 }
 
 impl Repairs {
     /// The last of the wanted numbers that follow each other from `seq` on, if that is wanted.
-    pub(in crate::storage::store) fn wanted_from(&self, of: Incarnation, seq: u64) -> Option<u64> {
+    pub(in crate::storage::store) fn wanted_from(&self, of: StreamId, seq: u64) -> Option<u64> {
         let wanted = &self.streams.get(&of)?.wanted;
         wanted.contains(seq).then(|| wanted.next_absent(seq) - 1)
     }
 
     /// Notes messages that cannot be read.
-    pub(in crate::storage::store) fn want(&mut self, of: Incarnation, seqs: RangeInclusive<u64>) {
+    pub(in crate::storage::store) fn want(&mut self, of: StreamId, seqs: RangeInclusive<u64>) {
         self.streams.entry(of).or_default().wanted.insert_range(seqs);
         (self.findings, self.needs_turn) = (self.findings + 1, true);
     }
 
     /// Returns whether a message is wanted. If so, `waiter` is woken when that may have ended.
-    pub(in crate::storage::store) fn wait_for(&mut self, of: Incarnation, seq: u64, waiter: Wake) -> bool {
+    pub(in crate::storage::store) fn wait_for(&mut self, of: StreamId, seq: u64, waiter: Wake) -> bool {
         let Some(damage) = self.streams.get_mut(&of).filter(|damage| damage.wanted.contains(seq)) else { return false };
         damage.waiters.insert(waiter);
         self.awaited = Some((of, seq));
         true
     }
 
-    fn is_arriving(&self, of: Incarnation, seq: u64) -> bool {
+    fn is_arriving(&self, of: StreamId, seq: u64) -> bool {
         self.streams.get(&of).is_some_and(|damage| damage.arriving.contains(seq))
     }
 }
@@ -136,17 +136,17 @@ impl Store {
 
     /// Whether any message of a replica is wanted.
     #[must_use]
-    pub fn awaits_repair(&self, of: Incarnation) -> bool {
+    pub fn awaits_repair(&self, of: StreamId) -> bool {
         self.repairs.streams.contains_key(&of)
     }
 
     /// The wanted message that a reader has last asked for since the last call.
-    pub fn take_awaited(&mut self) -> Option<(Incarnation, u64)> {
+    pub fn take_awaited(&mut self) -> Option<(StreamId, u64)> {
         self.repairs.awaited.take()
     }
 
     /// The first messages to ask for, in the order of streams and numbers, from this stream and number on.
-    pub fn next_wanted(&mut self, from: Option<(Incarnation, u64)>) -> Option<(Incarnation, RangeInclusive<u64>)> {
+    pub fn next_wanted(&mut self, from: Option<(StreamId, u64)>) -> Option<(StreamId, RangeInclusive<u64>)> {
         let (mut of, mut from) = from.or_else(|| Some((*self.repairs.streams.first_key_value()?.0, 0)))?;
         loop {
             let range = self.repairs.streams.get(&of).and_then(|Damage { wanted, arriving, .. }| {
@@ -167,7 +167,7 @@ impl Store {
         }
     }
 
-    fn cease_to_want(&mut self, of: Incarnation, seqs: RangeInclusive<u64>) {
+    fn cease_to_want(&mut self, of: StreamId, seqs: RangeInclusive<u64>) {
         let Some(damage) = self.repairs.streams.get_mut(&of) else { return };
         damage.wanted.remove_range(seqs.clone());
         damage.arriving.remove_range(seqs);
@@ -243,7 +243,7 @@ impl Store {
 
     /// Appends those of the [supplied](Supply::Messages) messages that are wanted, if the disk has room for them. Returns
     /// whether there were any.
-    pub fn take_supplied(&mut self, now: &Clock, of: Incarnation, data: &[u8]) -> bool {
+    pub fn take_supplied(&mut self, now: &Clock, of: StreamId, data: &[u8]) -> bool {
         let Some((damage, stream)) = self.repairs.streams.get(&of).zip(self.stream(of)) else { return false };
         let Some(body) = Body::parse(data).filter(Body::is_sound) else { return false };
         let is_wanted = |seq| damage.wanted.contains(seq) && !damage.arriving.contains(seq) && stream.is_needed(seq);
@@ -264,7 +264,7 @@ impl Store {
     }
 
     /// Makes one run of the first of these messages. Returns how many it has taken.
-    fn append_copies(&mut self, now: &Clock, of: Incarnation, messages: &[Message<'_>]) -> usize {
+    fn append_copies(&mut self, now: &Clock, of: StreamId, messages: &[Message<'_>]) -> usize {
         let (stream, first) = (&self.streams[&of].stream, &messages[0]);
         let places = messages.iter().filter_map(|message| stream.place_of(message.seq));
         let birth: Position = places.max().expect("a message that is wanted and needed has a place");
@@ -284,7 +284,7 @@ impl Store {
     }
 
     /// A round that began at `seq` has ended in vain. A leader tells the operator of its first wanted message, once.
-    pub fn report_unrepaired(&mut self, of: Incarnation, seq: u64) {
+    pub fn report_unrepaired(&mut self, of: StreamId, seq: u64) {
         if self.slot(of).is_some_and(|slot| slot.leader().is_some())
             && let Some(damage) = self.repairs.streams.get_mut(&of)
             && damage.wanted.next_present(0) == Some(seq)
@@ -296,7 +296,7 @@ impl Store {
 
     /// Nobody has supplied these wanted messages. A replica that decides does without the accounts of those that have gone.
     /// The others are removed, by a leader, if `all_lack` them. Returns whether it has decided anything.
-    pub fn give_up(&mut self, now: &Clock, of: Incarnation, seqs: RangeInclusive<u64>, all_lack: bool) -> bool {
+    pub fn give_up(&mut self, now: &Clock, of: StreamId, seqs: RangeInclusive<u64>, all_lack: bool) -> bool {
         let Some((damage, slot)) = self.repairs.streams.get(&of).zip(self.slot(of)) else { return false };
         let (first, last) = (*seqs.start(), damage.wanted.next_absent(*seqs.start()).min(*seqs.end() + 1) - 1);
         if last < first || damage.arriving.count(first..=last) > 0 {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::entry::{Body, EntryId, RaftEntry};
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Store;
 
 /// Most bytes that a store keeps.
@@ -19,10 +19,10 @@ const BYTES_MAX: usize = 64 << 20;
 #[derive(Debug, Default)]
 pub(in crate::storage::store) struct Stranded {
     /// By replica and index, each with the term of the entry before it.
-    entries: BTreeMap<(Incarnation, u64), (u64, RaftEntry)>,
+    entries: BTreeMap<(StreamId, u64), (u64, RaftEntry)>,
     bytes: usize,
     /// By replica and term: the index up to which the entries of that term are known to be committed.
-    commits: BTreeMap<(Incarnation, u64), u64>,
+    commits: BTreeMap<(StreamId, u64), u64>,
 }
 
 impl Stranded {
@@ -31,7 +31,7 @@ impl Stranded {
     }
 
     /// It replaces an earlier one with its index, as it has in the log.
-    pub(super) fn insert(&mut self, of: Incarnation, term_before: u64, entry: RaftEntry) {
+    pub(super) fn insert(&mut self, of: StreamId, term_before: u64, entry: RaftEntry) {
         if self.bytes + weight(&entry) <= BYTES_MAX {
             self.bytes += weight(&entry);
             let replaced = self.entries.insert((of, entry.id.index), (term_before, entry));
@@ -40,21 +40,21 @@ impl Stranded {
     }
 
     /// Opening has found a record of this commit, and not its entry.
-    pub(super) fn note_commit(&mut self, of: Incarnation, id: EntryId) {
+    pub(super) fn note_commit(&mut self, of: StreamId, id: EntryId) {
         if self.entries.range((of, 0)..=(of, id.index)).next().is_some() {
             self.commits.insert((of, id.term), id.index);
         }
     }
 
     /// The data of the committed entry that has a message.
-    pub(super) fn committed_with(&self, of: Incarnation, seq: u64) -> Option<&Bytes> {
+    pub(super) fn committed_with(&self, of: StreamId, seq: u64) -> Option<&Bytes> {
         let is_committed = |id: EntryId| self.commits.get(&(of, id.term)).is_some_and(|index| id.index <= *index);
         let mut entries = self.entries.range((of, 0)..=(of, u64::MAX)).map(|(_, (_, entry))| entry);
         entries.find(|entry| Body::of(&entry.data).spans(seq) && is_committed(entry.id)).map(|entry| &entry.data)
     }
 
     /// Forgets those of a replica up to an index.
-    pub(in crate::storage::store) fn forget(&mut self, of: Incarnation, upto: u64) {
+    pub(in crate::storage::store) fn forget(&mut self, of: StreamId, upto: u64) {
         while let Some((&key, (_, entry))) = self.entries.range((of, 0)..=(of, upto)).next() {
             self.bytes -= weight(entry);
             self.entries.remove(&key);
@@ -71,7 +71,7 @@ fn weight(entry: &RaftEntry) -> usize {
 
 impl Store {
     /// The stranded entries of a replica that follow `last` without a gap.
-    pub fn stranded_after(&self, of: Incarnation, mut last: EntryId) -> impl Iterator<Item = &RaftEntry> {
+    pub fn stranded_after(&self, of: StreamId, mut last: EntryId) -> impl Iterator<Item = &RaftEntry> {
         std::iter::from_fn(move || {
             let (term_before, entry) = self.stranded.entries.get(&(of, last.index + 1))?;
             (*term_before == last.term).then(|| last = entry.id)?;
@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// No replica of its group needs them any more.
-    pub fn forget_stranded(&mut self, of: Incarnation) {
+    pub fn forget_stranded(&mut self, of: StreamId) {
         self.stranded.forget(of, u64::MAX);
     }
 }

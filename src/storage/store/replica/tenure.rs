@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::entry::EntryId;
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, Kind, Urgency};
+use crate::storage::log::{Kind, StreamId, Urgency};
 use crate::storage::store::delivery::Count;
 use crate::storage::store::delivery::audience::Audience;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerSlot, DELTA, Store, StreamSlot, head};
@@ -20,7 +20,7 @@ pub(super) struct OpenConsumers {
 
 impl Store {
     /// Opens more consumers of a replica that is elected. Returns them when they are complete, each marked as woken.
-    pub(super) fn open_consumers(&mut self, now: &Clock, of: Incarnation) -> Option<OpenConsumers> {
+    pub(super) fn open_consumers(&mut self, now: &Clock, of: StreamId) -> Option<OpenConsumers> {
         let StreamSlot { stream, replica, .. } = &mut **self.streams.get_mut(&of).expect("a group has its replica");
         let replica = replica.as_mut().expect("only replicas are elected");
         let mut open = replica.opening.take().filter(|open| open.applied == replica.applied).unwrap_or_default();
@@ -46,7 +46,7 @@ impl Store {
 
     /// Before a planned change of the leader: its consumers give back the numbers of deliveries that they have reserved,
     /// and deliver nothing more. Returns whether all have; then the next proposals hold all that was recorded.
-    pub fn prepare_handover(&mut self, now: &Clock, of: Incarnation) -> bool {
+    pub fn prepare_handover(&mut self, now: &Clock, of: StreamId) -> bool {
         let Some(slot) = self.streams.get_mut(&of) else { return true };
         let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return true };
         let mut running = slot.consumers.range_mut(leader.stopped_below..);
@@ -66,7 +66,7 @@ impl Store {
     }
 
     /// Takes its open consumers from a replica that is not to lead.
-    pub(super) fn retire_consumers(&mut self, of: Incarnation) {
+    pub(super) fn retire_consumers(&mut self, of: StreamId) {
         let Some(StreamSlot { replica: Some(replica), consumers, audience, .. }) =
             self.streams.get_mut(&of).map(Box::as_mut)
         else {

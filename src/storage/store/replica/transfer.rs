@@ -27,7 +27,7 @@ use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
-use crate::storage::log::{Incarnation, Kind, Message, Pending, Urgency};
+use crate::storage::log::{Kind, Message, Pending, StreamId, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
 use crate::storage::stream::{
@@ -52,7 +52,7 @@ const ALL_IDS: u64 = 1 << 63;
 /// A transfer on the leader's side. Cleaning spares the messages that it is going to send.
 #[derive(Debug)]
 pub struct Outgoing {
-    of: Incarnation,
+    of: StreamId,
     at: EntryId,
     /// Bytes that were sent, and those that are next.
     sent: u64,
@@ -196,14 +196,14 @@ impl Store {
     /// The number after which a follower needs the messages of a transfer, perhaps with [`ALL_IDS`]. It has that only after a
     /// leader has sent a window, and all later leaders know it then.
     #[must_use]
-    pub fn transfer_start(&self, of: Incarnation) -> u64 {
+    pub fn transfer_start(&self, of: StreamId) -> u64 {
         let lacks_ids = self.replica(of).is_some_and(|replica| replica.committed.lacks_ids);
         self.stream(of).map_or(0, |stream| stream.last_seq()) | if lacks_ids { ALL_IDS } else { 0 }
     }
 
     /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
     /// `may_split_ids` says that all servers know the items for ids, and the records that are made of them.
-    pub fn begin_transfer(&mut self, of: Incarnation, start: u64, may_split_ids: bool) -> Outgoing {
+    pub fn begin_transfer(&mut self, of: StreamId, start: u64, may_split_ids: bool) -> Outgoing {
         let (start, ids_after) = (start & !ALL_IDS, if start & ALL_IDS == 0 { start } else { 0 });
         let hold = self.hold_after(of, start).expect("a group has its replica");
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
@@ -293,7 +293,7 @@ impl Store {
     }
 
     /// Takes the next chunk of a transfer.
-    pub fn receive_chunk(&mut self, now: &Clock, of: Incarnation, incoming: &mut Incoming, chunk: &[u8]) -> Received {
+    pub fn receive_chunk(&mut self, now: &Clock, of: StreamId, incoming: &mut Incoming, chunk: &[u8]) -> Received {
         let reader = &mut Reader::new(chunk);
         let Ok(offset) = reader.number() else { return Received::Invalid };
         if offset > incoming.received || self.replica_mut(of).is_leading() {
@@ -315,7 +315,7 @@ impl Store {
     fn take_items(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         incoming: &mut Incoming,
     ) -> Result<Option<(EntryId, Pending)>, Unfinished> {
         while let Some((&[kind, length @ ..], rest)) = incoming.items.split_first_chunk::<ITEM_HEAD_BYTES>() {
@@ -352,7 +352,7 @@ impl Store {
     fn take_beginning(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         item: &[u8],
         begun: &mut Option<(EntryId, Pending)>,
     ) -> Result<(), Unfinished> {
@@ -405,7 +405,7 @@ impl Store {
         Ok(())
     }
 
-    fn take_messages(&mut self, now: &Clock, of: Incarnation, item: &[u8]) -> Result<(), Unfinished> {
+    fn take_messages(&mut self, now: &Clock, of: StreamId, item: &[u8]) -> Result<(), Unfinished> {
         require(self.log.has_room(), Unfinished::Later)?;
         let body = Body::parse(item).filter(Body::is_sound).ok_or(Unfinished::Invalid)?;
         let last = self.streams[&of].draft.last_seq();
@@ -426,7 +426,7 @@ impl Store {
     fn take_window(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         item: &[u8],
         has_ids_upto: Option<u64>,
     ) -> Result<usize, Unfinished> {
@@ -440,7 +440,7 @@ impl Store {
         Ok(self.streams.get_mut(&of).expect("a group has its replica").stream.expect_ids(window))
     }
 
-    fn take_ids(&mut self, now: &Clock, of: Incarnation, item: &[u8], replaced: &mut usize) -> Result<(), Unfinished> {
+    fn take_ids(&mut self, now: &Clock, of: StreamId, item: &[u8], replaced: &mut usize) -> Result<(), Unfinished> {
         require(Stream::are_ids(item), Unfinished::Invalid)?;
         let (record, former) = (records::ids(item), item.len().min(*replaced));
         self.record_item(now, of, &record, former)?;
@@ -450,7 +450,7 @@ impl Store {
     }
 
     /// Appends the record of an item that takes the place of `former` bytes in checkpoints.
-    fn record_item(&mut self, now: &Clock, of: Incarnation, record: &[u8], former: usize) -> Result<(), Unfinished> {
+    fn record_item(&mut self, now: &Clock, of: StreamId, record: &[u8], former: usize) -> Result<(), Unfinished> {
         if !self.streams[&of].stream.config().is_memory() {
             require(self.log.has_room() && self.log.has_room_for_state(record.len(), former), Unfinished::Later)?;
             self.log.expect_growth(record.len() - former);
@@ -462,7 +462,7 @@ impl Store {
     fn take_end(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         at: EntryId,
         (item, ids): (&[u8], EndingIds),
         former_bytes: &mut Option<usize>,

@@ -1,6 +1,6 @@
 //! Following the committed values of a replica, as the directories of clusters do.
 
-use crate::storage::log::Incarnation;
+use crate::storage::log::StreamId;
 use crate::storage::store::Store;
 
 /// How far a reader has followed the committed values of a replica. A replica has at most one such reader.
@@ -16,12 +16,12 @@ impl ValueWatch {
     }
 
     /// Whether the replica has applied more since. Its values cannot be read while a transfer replaces them.
-    pub(crate) fn is_behind(&self, store: &Store, of: Incarnation) -> bool {
+    pub(crate) fn is_behind(&self, store: &Store, of: StreamId) -> bool {
         store.replica(of).is_some_and(|it| !it.is_incomplete() && Some(it.applied().index) != self.applied)
     }
 
     /// The keys that were set or removed since the last time, and all keys the first time; `None` unless it is behind.
-    pub(crate) fn take_changes(&mut self, store: &mut Store, of: Incarnation) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn take_changes(&mut self, store: &mut Store, of: StreamId) -> Option<Vec<Vec<u8>>> {
         if !self.is_behind(store, of) {
             return None;
         }

@@ -13,23 +13,23 @@ use std::task::Poll;
 
 use super::check::{SegmentCheck, Verdict};
 use crate::base::clock::Clock;
-use crate::storage::log::{Incarnation, SegmentNo};
+use crate::storage::log::{SegmentNo, StreamId};
 use crate::storage::store::Store;
 
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
     /// For the next round.
-    requested: BTreeSet<Incarnation>,
+    requested: BTreeSet<StreamId>,
     round: Option<Round>,
     /// The next round begins when the checkpoint is complete that the last one has asked for.
     awaits_checkpoint: bool,
     /// Replicas that take part in no round until they have left these segments, so that they hold up no others.
-    awaiting_cleaning: BTreeMap<Incarnation, Vec<SegmentNo>>,
+    awaiting_cleaning: BTreeMap<StreamId, Vec<SegmentNo>>,
 }
 
 #[derive(Debug, Default)]
 struct Round {
-    replicas: BTreeSet<Incarnation>,
+    replicas: BTreeSet<StreamId>,
     /// Those that are yet to be read.
     segments: BTreeSet<SegmentNo>,
     check: Option<SegmentCheck>,
@@ -45,13 +45,13 @@ impl Verifier {
 
 impl Store {
     /// Begins to read all that a replica needs of the disk.
-    pub fn verify(&mut self, of: Incarnation) {
+    pub fn verify(&mut self, of: StreamId) {
         self.scrub.verifier.awaiting_cleaning.remove(&of);
         self.scrub.verifier.requested.insert(of);
     }
 
     /// Whether that is done. What it has found may still [await its repair](Store::awaits_repair).
-    pub fn poll_verification(&mut self, of: Incarnation) -> Poll<()> {
+    pub fn poll_verification(&mut self, of: StreamId) -> Poll<()> {
         let Verifier { requested, round, awaiting_cleaning, .. } = &self.scrub.verifier;
         match awaiting_cleaning.get(&of) {
             Some(segments) if segments.iter().any(|segment| self.streams[&of].stream.occupies(*segment)) => {}

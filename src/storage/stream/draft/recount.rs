@@ -129,7 +129,7 @@ mod tests {
         fn restart(&mut self) {
             let mut bytes = Vec::new();
             self.stream.snapshot(&mut bytes);
-            self.stream = Stream::restore_whole(&bytes, self.stream.incarnation).unwrap();
+            self.stream = Stream::restore_whole(&bytes, self.stream.stream_id).unwrap();
             self.draft = Draft::new(&self.stream);
         }
     }
@@ -145,7 +145,7 @@ mod tests {
         ) {
             let (durability, max_bytes) = (Durability::Memory, Some(BYTES_MAX));
             let config = Config { durability, max_bytes, max_per_subject, ..Config::default() };
-            let stream = Stream::new(config, Incarnation::new(1).unwrap());
+            let stream = Stream::new(config, StreamId::new(1).unwrap());
             let lost = Vec::from_iter(lost.into_iter().map(|(first, more)| first..=first + more));
             let mut world = Damaged { draft: Draft::new(&stream), stream, messages: BTreeMap::new(), lost };
             for seq in 1..=MESSAGES {

@@ -258,7 +258,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(config: Config) -> Self {
-        let empty = || Stream { grain: &GRAIN, ..Stream::new(config.clone(), Incarnation::new(1).unwrap()) };
+        let empty = || Stream { grain: &GRAIN, ..Stream::new(config.clone(), StreamId::new(1).unwrap()) };
         let is_memory = config.is_memory();
         Self {
             stream: empty(),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{BatchIndex, DecodedRun, IndexItem};
-use crate::storage::log::{Incarnation, Position, SegmentNo};
+use crate::storage::log::{Position, SegmentNo, StreamId};
 use crate::storage::store::reads::indexed::Selection;
 
 const PROBATION_BYTES: usize = 64 << 20;
@@ -83,7 +83,7 @@ pub(in crate::storage::store) enum Queue {
 struct Entry {
     content: Content,
     /// The runs that go with it: those of a chunk share its memory.
-    runs: Vec<(Incarnation, u64)>,
+    runs: Vec<(StreamId, u64)>,
     bytes: usize,
     queue: Queue,
     /// Tells it from an earlier entry with its key, which a queue may still name.
@@ -104,7 +104,7 @@ struct CachedRun {
 pub(super) struct Entries {
     entries: BTreeMap<Key, Entry>,
     /// By stream and last number.
-    runs: BTreeMap<(Incarnation, u64), CachedRun>,
+    runs: BTreeMap<(StreamId, u64), CachedRun>,
     /// By [`Queue`], with serial numbers.
     queues: [VecDeque<(Key, u64)>; 2],
     bytes: [usize; 2],
@@ -146,14 +146,14 @@ impl Entries {
     }
 
     /// Adds a run whose bytes belong to no other entry.
-    pub(super) fn insert_run(&mut self, stream: Incarnation, run: DecodedRun, queue: Queue) -> Arc<DecodedRun> {
+    pub(super) fn insert_run(&mut self, stream: StreamId, run: DecodedRun, queue: Queue) -> Arc<DecodedRun> {
         let key = Key { segment: run.position.segment(), kind: Kind::Run, at: self.serial };
         self.insert(key, Content::Runs, 0, queue);
         self.attach_run(key, stream, Arc::new(run))
     }
 
     /// Adds a run to the entry that it was decoded from.
-    pub(super) fn attach_run(&mut self, to: Key, stream: Incarnation, run: Arc<DecodedRun>) -> Arc<DecodedRun> {
+    pub(super) fn attach_run(&mut self, to: Key, stream: StreamId, run: Arc<DecodedRun>) -> Arc<DecodedRun> {
         let name = (stream, run.last_seq);
         let entry = self.entries.get_mut(&to).expect("the run has just been decoded from it");
         let (owner, cached) = (entry.serial, Arc::clone(&run));
@@ -173,7 +173,7 @@ impl Entries {
     }
 
     /// The decoded run that holds a number of a stream.
-    pub(super) fn run(&mut self, stream: Incarnation, seq: u64) -> Option<&Arc<DecodedRun>> {
+    pub(super) fn run(&mut self, stream: StreamId, seq: u64) -> Option<&Arc<DecodedRun>> {
         // Ranges of runs that were moved overlap others; one that holds the number is usually the first.
         let mut behind = self.runs.range_mut((stream, seq)..=(stream, u64::MAX)).take(RUNS_LOOKED_AT);
         let (_, cached) = behind.find(|(_, cached)| cached.run.first_seq <= seq && cached.run.find(seq).is_some())?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::entries::{Content, Key, Kind, Queue};
 use super::{Cache, DecodedRun};
 use crate::storage::log::index::{Directory, Part, Slice};
-use crate::storage::log::{Flaw, Incarnation, Position, SegmentNo};
+use crate::storage::log::{Flaw, Position, SegmentNo, StreamId};
 use crate::storage::store::reads::indexed::Selection;
 
 /// A part of an index that was verified.
@@ -26,7 +26,7 @@ fn key_of(segment: SegmentNo, part: Part) -> Key {
 
 impl Cache {
     /// Whether the subjects of a stream are stored as filters name them.
-    pub(in crate::storage::store) fn has_plain_subjects(&self, stream: Incarnation) -> bool {
+    pub(in crate::storage::store) fn has_plain_subjects(&self, stream: StreamId) -> bool {
         !self.accounting.contains_key(&stream)
     }
 
@@ -83,7 +83,7 @@ impl Cache {
     /// Takes a copy of the verified content of a slice.
     pub(in crate::storage::store) fn insert_slice(
         &mut self,
-        stream: Incarnation,
+        stream: StreamId,
         segment: SegmentNo,
         slice: &Slice,
         content: &[u8],

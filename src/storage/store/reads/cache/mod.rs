@@ -26,8 +26,8 @@ pub(in crate::storage::store) use self::entries::Queue;
 use self::entries::{Chunk, Content, Entries, Key};
 pub(in crate::storage::store) use self::indexed::IndexItem;
 use crate::storage::log::{
-    Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Incarnation, Kind, Log, LogId, Message, Position,
-    RECORD_BYTES_MAX, Run, RunEntry, SegmentNo, Summary, Transaction, parse, parse_index, records,
+    Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Kind, Log, LogId, Message, Position, RECORD_BYTES_MAX, Run,
+    RunEntry, SegmentNo, StreamId, Summary, Transaction, parse, parse_index, records,
 };
 use crate::storage::stream::{Accounting, Counted, entry_covers};
 pub(in crate::storage::store) use run::DecodedRun;
@@ -52,7 +52,7 @@ pub struct CacheFigures {
 struct BatchIndex {
     summary: Summary,
     /// Streams and the places of their runs, ascending.
-    places: Box<[(Incarnation, u32)]>,
+    places: Box<[(StreamId, u32)]>,
 }
 
 impl BatchIndex {
@@ -65,7 +65,7 @@ impl BatchIndex {
     }
 
     /// The places of a stream's runs.
-    fn places_of(&self, stream: Incarnation) -> impl Iterator<Item = u32> {
+    fn places_of(&self, stream: StreamId) -> impl Iterator<Item = u32> {
         let begin = self.places.partition_point(|(of, _)| *of < stream);
         self.places[begin..].iter().take_while(move |(of, _)| *of == stream).map(|(_, place)| *place)
     }
@@ -94,7 +94,7 @@ pub(in crate::storage::store) enum Looked {
 /// bytes come that were missing, it goes on from there.
 #[derive(Debug)]
 pub(in crate::storage::store) struct MessageSearch {
-    pub(in crate::storage::store) stream: Incarnation,
+    pub(in crate::storage::store) stream: StreamId,
     pub(in crate::storage::store) seq: u64,
     /// The batch where the index says to begin.
     pub(in crate::storage::store) from: Position,
@@ -112,12 +112,7 @@ pub(in crate::storage::store) struct MessageSearch {
 impl MessageSearch {
     /// `near` is the batch of the run that the caller has read before. The next run usually lies behind it; but one that
     /// cleaning has moved may lie before.
-    pub(in crate::storage::store) fn new(
-        stream: Incarnation,
-        seq: u64,
-        from: Position,
-        near: Option<Position>,
-    ) -> Self {
+    pub(in crate::storage::store) fn new(stream: StreamId, seq: u64, from: Position, near: Option<Position>) -> Self {
         let at = near.filter(|near| entry_covers(from, *near)).unwrap_or(from);
         Self { stream, seq, from, at, parts: None, short_cut: at > from, damage: None, next_seen: None }
     }
@@ -145,7 +140,7 @@ pub(in crate::storage::store) struct Cache {
     /// Ends of extents that readers have come to and that lead on.
     leads: Vec<Position>,
     /// Streams whose subjects may not be stored as they would be now.
-    accounting: HashMap<Incarnation, Accounting>,
+    accounting: HashMap<StreamId, Accounting>,
     pub(super) hits: u64,
     pub(super) misses: u64,
     bytes_read_again: u64,
@@ -186,7 +181,7 @@ impl Cache {
     }
 
     /// A stream was there when the store was opened.
-    pub(in crate::storage::store) fn found(&mut self, stream: Incarnation, accounting: Accounting) {
+    pub(in crate::storage::store) fn found(&mut self, stream: StreamId, accounting: Accounting) {
         if accounting.counted != Counted::Parts {
             self.accounting.insert(stream, accounting);
         }
@@ -252,7 +247,7 @@ impl Cache {
     }
 
     /// The decoded run that holds a number of a stream, if it is in memory.
-    pub(in crate::storage::store) fn run(&mut self, stream: Incarnation, seq: u64) -> Option<Arc<DecodedRun>> {
+    pub(in crate::storage::store) fn run(&mut self, stream: StreamId, seq: u64) -> Option<Arc<DecodedRun>> {
         self.entries.run(stream, seq).cloned()
     }
 
@@ -329,7 +324,7 @@ impl Cache {
     }
 
     /// Follows the parts of a message to the last one.
-    fn assemble(&mut self, log: &Log, stream: Incarnation, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Looked> {
+    fn assemble(&mut self, log: &Log, stream: StreamId, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Looked> {
         loop {
             let at = parts.at;
             let damaged = |flaw| Looked::Damaged { position: at, upto: Some(seq), flaw };

@@ -14,7 +14,7 @@ use crate::base::clock::Clock;
 use crate::base::subject::has_wildcard;
 use crate::base::work;
 use crate::storage::log::index::{Directory, Posting, Section, Sizes, SubjectHash};
-use crate::storage::log::{Detail, Incarnation, Position};
+use crate::storage::log::{Detail, Position, StreamId};
 use crate::storage::store::reads::cache::IndexItem;
 use crate::storage::store::{Store, Wake};
 use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream, SubjectSearch};
@@ -38,7 +38,7 @@ pub(in crate::storage::store) struct Selection {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct SelectionKey {
     index: Index,
-    of: Incarnation,
+    of: StreamId,
     first_seq: u64,
     filters: Box<[Box<[u8]>]>,
 }
@@ -78,7 +78,7 @@ impl Matches {
 }
 
 impl Span {
-    fn key(&self, of: Incarnation, filters: Box<[Box<[u8]>]>) -> SelectionKey {
+    fn key(&self, of: StreamId, filters: Box<[Box<[u8]>]>) -> SelectionKey {
         let first_seq = self.section.as_ref().map_or(0, |(_, section)| section.first_seq);
         SelectionKey { index: self.index, of, first_seq, filters }
     }
@@ -135,7 +135,7 @@ impl Store {
     /// What the filters select of the span of a living message.
     pub(in crate::storage::store) fn select(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         filters: Box<[Box<[u8]>]>,
         seq: u64,
         waiter: Wake,
@@ -173,7 +173,7 @@ impl Store {
     pub(in crate::storage::store) fn supply_matches(
         &mut self,
         now: &Clock,
-        of: Incarnation,
+        of: StreamId,
         block: &Block,
     ) -> Indexed<()> {
         let Some(slot) = self.slot(of) else { return Indexed::Unknown };
@@ -228,14 +228,14 @@ impl Store {
         Indexed::Known(())
     }
 
-    fn kept_matches(&mut self, of: Incarnation) -> &mut Option<Box<Matches>> {
+    fn kept_matches(&mut self, of: StreamId) -> &mut Option<Box<Matches>> {
         &mut self.streams.get_mut(&of).expect("no read ends a stream").matches
     }
 
     /// At least what the filters select of some numbers of a span.
     fn matches_in(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         span: &Span,
         filters: Box<[Box<[u8]>]>,
         seqs: RangeInclusive<u64>,
@@ -279,7 +279,7 @@ impl Store {
         Indexed::Known(matches)
     }
 
-    fn span(&mut self, of: Incarnation, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
+    fn span(&mut self, of: StreamId, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
         let position = self.stream(of).and_then(|stream| stream.place_of(seq));
         let Some(position) = position.filter(|_| self.cache.has_plain_subjects(of)) else { return Indexed::Unknown };
         let index = known!(self.index_of(position.segment(), Some(waiter)));
@@ -306,7 +306,7 @@ impl Store {
     fn bloom_blocks(
         &mut self,
         index: Index,
-        of: Incarnation,
+        of: StreamId,
         filters: &[Box<[u8]>],
         waiter: Wake,
     ) -> Indexed<Vec<(SubjectHash, Bytes)>> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Awaited, Index, Indexed, Job, PartKind, is_near, known};
 use crate::storage::log::index::Slice;
-use crate::storage::log::{Incarnation, Position};
+use crate::storage::log::{Position, StreamId};
 use crate::storage::store::reads::Pattern;
 use crate::storage::store::reads::cache::{DecodedRun, IndexItem, Queue, READ_BYTES};
 use crate::storage::store::{Store, Wake};
@@ -20,7 +20,7 @@ const UNDER_WAY_BYTES_MAX: u32 = 8 * READ_BYTES;
 /// One read of neighbouring slices.
 #[derive(Debug)]
 pub(super) struct SliceRead {
-    of: Incarnation,
+    of: StreamId,
     index: Index,
     offset: u32,
     bytes: u32,
@@ -40,7 +40,7 @@ impl Store {
     /// The slice with a message that the stream has at `position` or behind it.
     pub(in crate::storage::store) fn fetch_slice(
         &mut self,
-        of: Incarnation,
+        of: StreamId,
         seq: u64,
         position: Position,
         pattern: Pattern,
@@ -76,7 +76,7 @@ impl Store {
     }
 
     /// Begins to read these messages, which a reader is going to want, as far as their addresses are at hand.
-    pub(in crate::storage::store) fn prefetch(&mut self, of: Incarnation, seqs: &[u64]) {
+    pub(in crate::storage::store) fn prefetch(&mut self, of: StreamId, seqs: &[u64]) {
         let mut wanted: Vec<(Index, Vec<Slice>)> = Vec::new();
         for seq in seqs.iter().copied() {
             let Some(position) = self.stream(of).and_then(|stream| stream.place_of(seq)) else { continue };
@@ -94,7 +94,7 @@ impl Store {
     }
 
     /// Whether a slice that nobody waits for is to be read; it counts as under way then.
-    fn claim_ahead(&mut self, of: Incarnation, index: Index, slice: &Slice) -> bool {
+    fn claim_ahead(&mut self, of: StreamId, index: Index, slice: &Slice) -> bool {
         // Only a run in which some message is valid may enter the cache: others may hold what a crash has taken back.
         let is_valid = self.stream(of).is_some_and(|stream| {
             let needed = stream.next_needed(slice.first_seq).filter(|seq| *seq <= slice.last_seq);
@@ -107,7 +107,7 @@ impl Store {
             && self.indexes.wait_for(index.segment, Awaited::Slice(slice.content), None)
     }
 
-    fn locate(&mut self, of: Incarnation, seq: u64, position: Position, waiter: Option<Wake>) -> Indexed<Located> {
+    fn locate(&mut self, of: StreamId, seq: u64, position: Position, waiter: Option<Wake>) -> Indexed<Located> {
         let index = known!(self.index_of(position.segment(), waiter));
         if position.offset() >= index.covered {
             return Indexed::Unknown;
@@ -126,7 +126,7 @@ impl Store {
         }
     }
 
-    fn read_slices(&mut self, of: Incarnation, index: Index, mut slices: Vec<Slice>, queue: Queue) {
+    fn read_slices(&mut self, of: StreamId, index: Index, mut slices: Vec<Slice>, queue: Queue) {
         slices.sort_unstable_by_key(|slice| slice.content.offset);
         for slices in slices.chunk_by(|one, next| is_near(&one.content.blocks(), &next.content.blocks())) {
             let (offset, end) = (slices[0].content.blocks().start, slices[slices.len() - 1].content.blocks().end);

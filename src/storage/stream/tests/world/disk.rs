@@ -174,8 +174,8 @@ impl World {
         let checkpoint = self.checkpoints.last().copied();
         let snapshot = checkpoint.and_then(|(no, _)| self.disk.iter().find(|written| written.no == no));
         let (mut stream, from) = match snapshot.and_then(|written| written.batch.snapshot.clone()) {
-            Some((bytes, floor)) => (Stream::restore_whole(&bytes, self.stream.incarnation()).unwrap(), floor),
-            None => (Stream::new(self.first.clone(), self.stream.incarnation()), 0),
+            Some((bytes, floor)) => (Stream::restore_whole(&bytes, self.stream.stream_id()).unwrap(), floor),
+            None => (Stream::new(self.first.clone(), self.stream.stream_id()), 0),
         };
         stream.grain = &GRAIN;
         self.disk.iter().filter(|written| written.no >= from).for_each(|written| replay(&mut stream, written));
@@ -261,7 +261,7 @@ fn runs(written: &Written) -> Vec<PlacedRun> {
         .chain(&written.batch.moved)
         .map(|run| PlacedRun {
             kind: Kind::Messages,
-            stream: Incarnation::new(1).unwrap(),
+            stream: StreamId::new(1).unwrap(),
             position: written.position,
             first_seq: run.records[0].seq,
             last_seq: run.records[run.records.len() - 1].seq,
