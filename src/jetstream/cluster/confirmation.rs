@@ -57,7 +57,7 @@ impl Cluster {
         self.suspicion_end = (self.membership.has_replaced_directory && is_settled).then_some(end);
         if self.suspicion_end.take_if(|end| *end <= now).is_some() {
             context.log.set_directory_replaced(context.now, false);
-            self.is_stirred = true;
+            self.needs_review = true;
         }
         self.suspicion_end
     }
@@ -73,7 +73,7 @@ impl Cluster {
         {
             tracing::warn!("JetStream store is a copy of that of a server which runs, and is set aside");
             self.replace_directory(context, of, cluster);
-            self.is_stirred = true;
+            self.needs_review = true;
         }
         let Confirmation::Awaited { until, members } = &mut self.confirmation else { return None };
         if self.replicas.has_been_current() {
@@ -85,13 +85,13 @@ impl Cluster {
             let is_majority = 2 * self.peers.voters().count() > self.directory.voters().len()
                 && !self.directory.is_observer(self.peers.me);
             let timeout_ns = if is_majority { MAJORITY_TIMEOUT_NS } else { TIMEOUT_NS };
-            (*until, *members, self.is_stirred) = (now + timeout_ns, online, true);
+            (*until, *members, self.needs_review) = (now + timeout_ns, online, true);
         }
         if now < *until && !broken(Rule::StoreBelievedAtOnce) {
             return Some(*until);
         }
         if owner.is_some() || self.peers.meta_leaders().next().is_none() {
-            (self.confirmation, self.is_stirred) = (Confirmation::TimedOut, true);
+            (self.confirmation, self.needs_review) = (Confirmation::TimedOut, true);
             self.founding.cease_to_await_routes();
             self.replicas.cease_to_wait(context, (self.peers.me, self.boot), &self.directory);
         }

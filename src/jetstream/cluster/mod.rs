@@ -316,7 +316,7 @@ pub(super) struct Cluster {
     /// The last one that was sent.
     hello: Option<Hello>,
     /// Something has happened that [`Cluster::review`] depends on.
-    is_stirred: bool,
+    needs_review: bool,
     /// Servers that are to be told all about this one.
     owed: Vec<ServerId>,
     /// Meta leaders that know what this server wants of them.
@@ -396,7 +396,7 @@ impl Cluster {
             founding,
             peers: Peers::new(ServerId::of(""), cluster),
             hello: None,
-            is_stirred: true,
+            needs_review: true,
             owed: Vec::new(),
             briefed: Vec::new(),
             replica,
@@ -455,11 +455,11 @@ impl Cluster {
         self.remotes = config.accounts_with_remotes.clone();
         switch_accounts(&mut self.accounts, &switched);
         self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
-        self.is_stirred = true;
+        self.needs_review = true;
     }
 
     pub(super) fn roster_changed(&mut self, context: &mut MetaContext<'_>, roster: &Roster) {
-        (self.is_active, self.is_stirred) = (true, true);
+        (self.is_active, self.needs_review) = (true, true);
         self.is_observer |= roster.extends_hub;
         self.founding.roster_changed(context.now, roster);
         let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
@@ -467,7 +467,7 @@ impl Cluster {
     }
 
     pub(super) fn link_changed(&mut self, context: &mut MetaContext<'_>, id: ServerId, is_up: bool) {
-        self.is_stirred = true;
+        self.needs_review = true;
         self.briefed.retain(|leader| *leader != id);
         if is_up {
             self.peers.entry(id).is_linked = true;
@@ -490,7 +490,7 @@ impl Cluster {
             return false;
         };
         // Each review sets the goal again.
-        self.is_stirred |= !matches!(event, Event::GoalReached { .. });
+        self.needs_review |= !matches!(event, Event::GoalReached { .. });
         match event {
             Event::Leads(_) => {
                 tracing::info!("Self is new JetStream cluster metadata leader");
@@ -573,11 +573,11 @@ impl Cluster {
                 self.owed.retain(|owed| *owed != from);
                 self.owed.push(from);
                 self.ask_time(context, from);
-                self.is_stirred = true;
+                self.needs_review = true;
             }
             Message::Time(message) => {
                 self.take_time(context, from, message);
-                self.is_stirred = true;
+                self.needs_review = true;
             }
             Message::Hello(hello) => self.greeted(context, from, *hello),
             Message::Accounts(switched) => {
@@ -587,7 +587,7 @@ impl Cluster {
                     switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name),
                 );
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
-                (self.is_stirred, self.delayed.may_go_on) = (true, true);
+                (self.needs_review, self.delayed.may_go_on) = (true, true);
             }
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
@@ -687,7 +687,7 @@ impl Cluster {
             Message::Inherited(number) => {
                 self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.inherited(number));
                 // The stream may lack servers, and can get them now.
-                self.is_stirred = true;
+                self.needs_review = true;
             }
             Message::Definitions(request) => {
                 if let Some(leader) = &mut self.leader {
@@ -721,7 +721,7 @@ impl Cluster {
     }
 
     fn greeted(&mut self, context: &mut MetaContext<'_>, from: ServerId, hello: Hello) {
-        self.is_stirred = true;
+        self.needs_review = true;
         if !hello.is_meta_leader {
             self.briefed.retain(|leader| *leader != from);
         } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
@@ -846,9 +846,9 @@ impl Cluster {
         let is_outdated = told.is_some_and(|told| told != condition)
             || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
         let seat = self.replica.and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
-        self.is_stirred |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(context.now);
+        self.needs_review |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(context.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= context.now.tick());
-        if self.is_stirred || is_outdated || has_settled {
+        if self.needs_review || is_outdated || has_settled {
             self.review(context);
         }
         if let Some(leader) = &mut self.leader {
@@ -915,10 +915,10 @@ impl Cluster {
 
     /// Whether there is something to do at once, after what log 0 has done in this turn.
     pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
-        let is_stirred = self.is_stirred && self.founding.standing(&log.store).is_some();
+        let needs_review = self.needs_review && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
         let is_behind = self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of));
-        self.is_active && (is_stirred || is_released || is_behind || self.handovers.goes_on())
+        self.is_active && (needs_review || is_released || is_behind || self.handovers.goes_on())
     }
 
     /// Reads what the meta group has committed, and tells the homes.
@@ -949,12 +949,12 @@ impl Cluster {
             Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
             Key::DefinitionsSize(number) => {
                 self.directory.definitions.set(number, serde_json::from_slice(value)?);
-                self.is_stirred |= self.directory.definitions.shares(&self.peers) != self.membership.shares;
+                self.needs_review |= self.directory.definitions.shares(&self.peers) != self.membership.shares;
             }
             Key::Version => {
                 self.directory.version = serde_json::from_slice(value)?;
                 tracing::info!("JetStream cluster version is now {}", self.directory.version);
-                self.is_stirred = true;
+                self.needs_review = true;
             }
             Key::Server(id) => {
                 let (was_removed, record) =
@@ -966,7 +966,7 @@ impl Cluster {
                     system::announce_removal(context, account, id, &record.name);
                 }
                 self.directory.servers.insert(id, record);
-                self.is_stirred = true;
+                self.needs_review = true;
             }
             Key::Stream(number) => {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
@@ -976,7 +976,7 @@ impl Cluster {
                 }
                 let is_unserved =
                     |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
-                self.is_stirred |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
+                self.needs_review |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
                 self.succession.follow(self.peers.me, number, assignment);
                 let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
@@ -986,7 +986,7 @@ impl Cluster {
                 if assignment.is_none() {
                     self.failovers.stream_deleted(number);
                 }
-                self.is_stirred |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
+                self.needs_review |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 let is_moving = |record: &Option<Arc<StreamRecord>>| {
                     record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
                 };
@@ -1082,7 +1082,7 @@ impl Cluster {
         }
         self.unserved.review(context.now, &self.accounts, &self.directory);
         let standing = self.founding.standing(&context.log.store).cloned();
-        self.is_stirred = standing.is_none();
+        self.needs_review = standing.is_none();
         // Without a greeting the others do not take it for a member.
         standing
             .filter(|_| self.other_owner(context).is_none())

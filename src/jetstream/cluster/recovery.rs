@@ -170,7 +170,7 @@ impl Cluster {
                 self.cease_to_lead(context);
             }
         }
-        (self.lost, self.is_stirred) = (lost, true);
+        (self.lost, self.needs_review) = (lost, true);
     }
 }
 

@@ -53,7 +53,7 @@ pub(in crate::streaming) struct Node {
     /// As the shards were last told.
     steering: Option<Steering>,
     /// A hello has come that founding or the leader has to look at.
-    is_stirred: bool,
+    needs_review: bool,
     has_listened: bool,
     halt: Option<Halt>,
     /// The last other cluster that the operator was told of.
@@ -107,7 +107,7 @@ impl Node {
             started: now.tick(),
             said: Tick::MIN,
             say_at: now.tick(),
-            is_stirred: true,
+            needs_review: true,
             has_listened: false,
             halt: None,
             rival: None,
@@ -177,7 +177,7 @@ impl Node {
                 let running = Vec::from_iter(self.members().map(|(id, _)| id).chain([self.me]));
                 if let Some(leader) = self.leader.as_mut().filter(|_| mail.source.may_request()) {
                     leader.request(context, tag, (mail.reply, mail.payload), &running);
-                    self.is_stirred = true;
+                    self.needs_review = true;
                 }
             }
         }
@@ -230,7 +230,7 @@ impl Node {
                 self.calendar.hear(context.now, ServerId::of(name), self.started + *uptime_ns, reading);
             }
             if self.links.hear(context, hello) {
-                self.is_stirred = true;
+                self.needs_review = true;
                 self.say_soon();
             }
             self.review_calendar(context);
@@ -384,16 +384,16 @@ impl Node {
         }
         self.links.review(now, interest, context.out);
         if !self.has_listened && now >= self.started + LISTEN_NS {
-            (self.has_listened, self.is_stirred) = (true, true);
+            (self.has_listened, self.needs_review) = (true, true);
             self.report_waiting(context.options);
         }
         let may_serve = self.is_elected && (self.has_listened || self.nodes.members.len() > 1);
         if let Some(of) = self.replica.filter(|_| may_serve && self.leader.is_none()) {
             tracing::info!("STREAM: server became leader, performing leader promotion actions");
             let nodes = directory::decode(context.log.store.value(of, NODES)).unwrap_or_else(|| self.nodes.clone());
-            (self.leader, self.is_stirred) = (Some(Leader::new(context, (of, self.me), nodes, &self.own)), true);
+            (self.leader, self.needs_review) = (Some(Leader::new(context, (of, self.me), nodes, &self.own)), true);
         }
-        if std::mem::take(&mut self.is_stirred) {
+        if std::mem::take(&mut self.needs_review) {
             self.review(context);
         }
         let is_flushed = context.log.store.is_flushed(self.creation);

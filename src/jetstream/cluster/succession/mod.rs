@@ -254,7 +254,7 @@ impl Cluster {
         self.succession.heard.clear();
         if self.succession.legacy.take().is_some() {
             Legacy::remove(context.now, &mut context.log.store);
-            self.is_stirred = true;
+            self.needs_review = true;
         }
         self.succession.candidates.retain(|(account, name), &mut salt| {
             let listed = self.directory.find(account, name);
