@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::connection::conn::{Conn, Traffic};
-use super::neighbours::card::Side;
+use super::neighbours::descriptor::Side;
 use super::snapshot::{AccountSnapshot, Closed, ConnKind, Flow};
 use crate::auth::{AccessTable, AccountMap, AccountNo};
 use crate::wire::errors::CloseReason;

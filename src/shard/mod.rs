@@ -249,7 +249,9 @@ impl Config {
 
     /// Time for them to be written.
     fn write_deadline(&self, conn: &Conn) -> u64 {
-        conn.neighbour.as_ref().map_or(self.write_deadline, |neighbour| nanos(neighbour.card.settings.write_deadline))
+        conn.neighbour
+            .as_ref()
+            .map_or(self.write_deadline, |neighbour| nanos(neighbour.descriptor.settings.write_deadline))
     }
 
     /// Time between pings of a connection of this kind.

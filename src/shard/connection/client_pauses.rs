@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::Index;
 use crate::shard::Shard;
-use crate::shard::neighbours::card::Side;
+use crate::shard::neighbours::descriptor::Side;
 use crate::shard::slots::ConnSlot;
 
 /// A request is followed through so many service imports.
@@ -115,7 +115,7 @@ impl Shard {
     fn pause_publisher(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
         let subject = subject_of(publish);
         let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
-        if conn.neighbour.as_ref().is_some_and(|neighbour| neighbour.card.side != Side::Spoke) {
+        if conn.neighbour.as_ref().is_some_and(|neighbour| neighbour.descriptor.side != Side::Spoke) {
             return false;
         }
         let mapped = access.account(conn.account).mappings().and_then(|mappings| mappings.map(subject, &mut |_| 0));

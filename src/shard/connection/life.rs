@@ -190,7 +190,8 @@ impl Shard {
     /// A write has passed its deadline. `true` if it gets another one, because the other end takes something.
     fn retry_write(&mut self, slot: ConnSlot) -> bool {
         let conn = &mut self.local.conns[slot];
-        let retries = conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.card.settings.retries_writes);
+        let retries =
+            conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.descriptor.settings.retries_writes);
         let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
         let goes_on = has_moved && retries;
         if goes_on {

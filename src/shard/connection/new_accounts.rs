@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::client_pauses::PausedSubjects;
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::Shard;
-use crate::shard::neighbours::card::{Card, Side};
+use crate::shard::neighbours::descriptor::{NeighbourDescriptor, Side};
 use crate::shard::neighbours::handover::Role;
 use crate::shard::service::interest::imports_service;
 
@@ -106,13 +106,13 @@ impl Shard {
         (self.new_accounts.paused_since, self.new_accounts.checked_at) = (paused, self.now);
     }
 
-    fn servers_with_jetstream(&mut self) -> Vec<Arc<Card>> {
+    fn servers_with_jetstream(&mut self) -> Vec<Arc<NeighbourDescriptor>> {
         let system = self.config.access.system_account();
         system.map(|system| self.listeners(system, OF_SYSTEM_ACCOUNT)).unwrap_or_default()
     }
 
     /// Whether one of these does not take the requests of an account yet.
-    fn is_missing_on_any(&mut self, account: AccountNo, servers: &[Arc<Card>]) -> bool {
+    fn is_missing_on_any(&mut self, account: AccountNo, servers: &[Arc<NeighbourDescriptor>]) -> bool {
         let access = &self.config.access;
         let facts = access.accounts().get(account).filter(|it| it.is_configured() && !it.is_system);
         let Some(stores) = facts.filter(|_| !servers.is_empty()).map(|it| it.storage.is_some()) else { return false };
@@ -122,19 +122,19 @@ impl Shard {
         }
         let ready = self.listeners(account, OF_ACCOUNT);
         // Behind a gateway, what looks like JetStream may be any subscriber in the system account.
-        let mut awaited = servers.iter().filter(|card| stores || card.side == Side::Route);
-        awaited.any(|card| ready.iter().all(|it| it.settings.server_id != card.settings.server_id))
+        let mut awaited = servers.iter().filter(|descriptor| stores || descriptor.side == Side::Route);
+        awaited.any(|descriptor| ready.iter().all(|it| it.settings.server_id != descriptor.settings.server_id))
     }
 
     /// The routes and gateways that want a subject, and may lead to Leat's JetStream.
-    fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> Vec<Arc<Card>> {
+    fn listeners(&mut self, account: AccountNo, subject: &[u8]) -> Vec<Arc<NeighbourDescriptor>> {
         let destinations = self.accounts[account].destinations(subject);
-        let cards = destinations.remote.iter().flat_map(|remote| &remote.plain).map(|holder| &holder.card);
-        let may_have_streams = |card: &&Arc<Card>| match &card.settings.role {
+        let descriptors = destinations.remote.iter().flat_map(|remote| &remote.plain).map(|holder| &holder.descriptor);
+        let may_have_streams = |descriptor: &&Arc<NeighbourDescriptor>| match &descriptor.settings.role {
             Role::Route(route) => route.has_streams,
             Role::OutboundGateway { has_purposes, .. } => *has_purposes,
             Role::InboundGateway { .. } | Role::Leafnode(_) => false,
         };
-        cards.filter(may_have_streams).cloned().collect()
+        descriptors.filter(may_have_streams).cloned().collect()
     }
 }

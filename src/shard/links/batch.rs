@@ -38,7 +38,7 @@ use bytes::Bytes;
 use crate::auth::AccountNo;
 use crate::auth::rights::permissions::Permissions;
 use crate::shard::links::masks::ShardMask;
-use crate::shard::neighbours::card::Holder;
+use crate::shard::neighbours::descriptor::Holder;
 use crate::shard::routing::traced::Scope;
 use crate::shard::service::ReturnPath;
 /// Where a message was published.

@@ -33,7 +33,7 @@ use crate::config::values::SHARDS_MAX;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
-use crate::shard::neighbours::card::Holder;
+use crate::shard::neighbours::descriptor::Holder;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::routing::traced::Scope;
 use crate::shard::rules::{Rule, broken};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::card::{Card, Provenance, Side};
 use super::delivery::GROUPS_ONLY;
+use super::descriptor::{NeighbourDescriptor, Provenance, Side};
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
@@ -59,11 +59,11 @@ impl Shard {
         let traces = self.local.traces;
         let neighbour = self.local.neighbour(slot);
         let Some((account, beginning)) = neighbour.last_account.clone().filter(|_| !traces) else { return 0 };
-        let (card, dialect) = (neighbour.card.clone(), neighbour.dialect);
-        if card.side == Side::Spoke && self.may_be_paused(account) {
+        let (descriptor, dialect) = (neighbour.descriptor.clone(), neighbour.dialect);
+        if descriptor.side == Side::Spoke && self.may_be_paused(account) {
             return 0;
         }
-        let provenance = provenance_of(&card);
+        let provenance = provenance_of(&descriptor);
         let mut at = 0;
         while let Some((canonical, used)) = parse_canonical(&bytes[at..], &beginning, dialect)
             && !may_be_reserved(canonical.reply())
@@ -107,7 +107,7 @@ impl Shard {
 
     fn hear_error<I: Io>(&mut self, io: &mut I, slot: ConnSlot, text: &[u8]) {
         let neighbour = self.local.neighbour(slot);
-        let side = neighbour.card.side;
+        let side = neighbour.descriptor.side;
         let kind = if side == Side::Route { "Route" } else { neighbour.log_names().1 };
         let text = String::from_utf8_lossy(text);
         tracing::error!("{} - {kind} Error {text}", self.local.conns[slot].label());
@@ -138,11 +138,11 @@ impl Shard {
 
     /// Makes a message as clients get it of one that a server has sent, and publishes it.
     fn unpack<I: Io>(&mut self, io: &mut I, slot: ConnSlot, routed: &Routed<'_>, block: Option<&Bytes>) {
-        let card = self.local.neighbour(slot).card.clone();
+        let descriptor = self.local.neighbour(slot).descriptor.clone();
         let Some(account) = self.account_of_message(slot, routed.account) else {
             let (label, name) = (self.local.conns[slot].label(), Quoted(routed.account));
             tracing::debug!("{label} - Unknown account {name} for message on subject: {}", Quoted(routed.subject));
-            if card.side == Side::Gateway {
+            if descriptor.side == Side::Gateway {
                 self.say(slot, &[b"A- ", routed.account, b"\r\n"].concat());
             }
             return;
@@ -168,10 +168,10 @@ impl Shard {
         };
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
-        self.neighbours.pulls.count(card.address.id(), account, &message);
+        self.neighbours.pulls.count(descriptor.address.id(), account, &message);
         let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
         let mut provenance =
-            Provenance { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..provenance_of(&card) };
+            Provenance { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..provenance_of(&descriptor) };
         if !routed.origin.is_empty() {
             provenance.origin = routed.origin;
         }
@@ -296,13 +296,13 @@ impl Shard {
 }
 
 /// Of a message for no queue group.
-fn provenance_of(card: &Card) -> Provenance<'_> {
+fn provenance_of(descriptor: &NeighbourDescriptor) -> Provenance<'_> {
     Provenance {
-        from: card.side,
-        id: card.address.id(),
-        origin: card.leaf_cluster(),
+        from: descriptor.side,
+        id: descriptor.address.id(),
+        origin: descriptor.leaf_cluster(),
         queues: Some(&[]),
-        is_routed_by_nats_server: card.is_route_to_nats_server(),
+        is_routed_by_nats_server: descriptor.is_route_to_nats_server(),
         ..Provenance::OWN
     }
 }

@@ -6,7 +6,7 @@
 
 use smallvec::SmallVec;
 
-use super::card::{Address, Card, Provenance, Side, Stake};
+use super::descriptor::{Address, NeighbourDescriptor, Provenance, Side, Stake};
 use super::hearing::is_optimistic;
 use super::log_oversized;
 use super::rerouting::is_refuser;
@@ -38,7 +38,7 @@ pub(crate) const GROUPS_ONLY: &[u8] = b"_groups_only_";
 pub(crate) type Names<'a> = SmallVec<[&'a [u8]; 4]>;
 
 /// A neighbour that gets a message, and a queue group for which it does.
-pub(crate) type Recipient<'a> = (&'a Card, Option<&'a [u8]>);
+pub(crate) type Recipient<'a> = (&'a NeighbourDescriptor, Option<&'a [u8]>);
 
 impl Shard {
     /// Sends a message to the neighbours that want it and may have it, and to those that were `chosen` for queue
@@ -54,12 +54,12 @@ impl Shard {
         provenance: &Provenance<'_>,
     ) -> bool {
         let reached = remote.plain.iter().filter(|holder| provenance.may_reach(holder));
-        let plain = reached.map(|holder| (&*holder.card, None));
+        let plain = reached.map(|holder| (&*holder.descriptor, None));
         if chosen.is_empty() {
             return self.send_to_neighbours(account, publisher, message, provenance, plain);
         }
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
-        all.sort_by_key(|(card, _)| card.address);
+        all.sort_by_key(|(descriptor, _)| descriptor.address);
         self.send_to_neighbours(account, publisher, message, provenance, all.into_iter())
     }
 
@@ -75,14 +75,16 @@ impl Shard {
         provenance: &Provenance<'_>,
     ) -> bool {
         let way = remote.way_back.as_ref().filter(|_| provenance.id == 0 && !provenance.is_imported);
-        let Some((card, Stake::Answer { prefix })) = way.map(|way| (&*way.card, &way.stake)) else { return false };
+        let Some((descriptor, Stake::Answer { prefix })) = way.map(|way| (&*way.descriptor, &way.stake)) else {
+            return false;
+        };
         let subject = [prefix, message.destination()].concat();
         self.send_to_neighbours(
             account,
             publisher,
             &message.redirected(&subject),
             provenance,
-            [(card, None)].into_iter(),
+            [(descriptor, None)].into_iter(),
         )
     }
 
@@ -105,27 +107,27 @@ impl Shard {
         let has_any = recipients.peek().is_some();
         let mut itineraries: SmallVec<[(SiblingPos, Names<'a>); 2]> = SmallVec::new();
         let mut queues = Names::new();
-        while let Some((card, queue)) = recipients.next() {
+        while let Some((descriptor, queue)) = recipients.next() {
             if let Some(queue) = queue.filter(|_| queues.len() < NAMES_MAX) {
                 queues.push(queue);
             }
-            if recipients.peek().is_some_and(|(next, _)| next.address == card.address) {
+            if recipients.peek().is_some_and(|(next, _)| next.address == descriptor.address) {
                 continue;
             }
             if provenance.is_for_groups_only {
                 queues.push(GROUPS_ONLY);
             }
-            if let Some(pos) = self.siblings.find(card.shard) {
+            if let Some(pos) = self.siblings.find(descriptor.shard) {
                 let open = itineraries.iter().position(|(of, names)| *of == pos && names.len() < NAMES_MAX);
                 let place = open.unwrap_or_else(|| {
                     itineraries.push((pos, Names::from_slice(&[origin, reply_prefix])));
                     itineraries.len() - 1
                 });
-                itineraries[place].1.push(card.address.bytes());
+                itineraries[place].1.push(descriptor.address.bytes());
                 itineraries[place].1.extend_from_slice(&queues);
             } else {
                 let envelope = Envelope { origin, reply_prefix, queues: &queues };
-                self.write_to_neighbour(card.address, account, publisher, envelope, message);
+                self.write_to_neighbour(descriptor.address, account, publisher, envelope, message);
             }
             queues.clear();
         }
@@ -175,8 +177,9 @@ impl Shard {
         let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };
         let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
         let mut envelope = envelope;
-        if neighbour.card.side == Side::Gateway {
-            let is_refused = is_optimistic(&neighbour.card) && neighbour.heard.refuses(name, message.destination());
+        if neighbour.descriptor.side == Side::Gateway {
+            let is_refused =
+                is_optimistic(&neighbour.descriptor) && neighbour.heard.refuses(name, message.destination());
             if is_refused && envelope.queues.is_empty() {
                 return;
             }
@@ -222,9 +225,9 @@ impl Shard {
             && is_pull(message.destination())
             && purpose.is_none()
             && local.hosts_service
-            && neighbour.card.side == Side::Route
+            && neighbour.descriptor.side == Side::Route
         {
-            self.neighbours.pulls.add(self.now, &neighbour.card, account, message);
+            self.neighbours.pulls.add(self.now, &neighbour.descriptor, account, message);
         }
         let pending = conn.out.pending();
         if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
@@ -239,7 +242,7 @@ impl Shard {
             conn.out.write_routed(&mut local.buffers, dialect, name, &envelope, &plain);
         }
         let flow = Flow { out_msgs: 1, out_bytes: message.size() as u64, ..Flow::default() };
-        self.ledger.carry(neighbour.card.side, account, flow);
+        self.ledger.carry(neighbour.descriptor.side, account, flow);
         conn.count_deliveries(&mut local.counters, 1, message.size());
         if !std::mem::replace(&mut conn.dirty, true) {
             local.dirty.push(slot);

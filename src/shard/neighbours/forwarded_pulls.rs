@@ -14,7 +14,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 use super::Neighbours;
-use super::card::Card;
+use super::descriptor::NeighbourDescriptor;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::shard::service::{Interest, Letter, Outbox};
@@ -61,7 +61,7 @@ pub(crate) struct ForwardedPulls {
 
 #[derive(Debug)]
 struct Inbox {
-    route: Arc<Card>,
+    route: Arc<NeighbourDescriptor>,
     account: AccountNo,
     remainder: PullRemainder,
     /// Of its last request: the time, and subject, reply subject and body with blanks between them.
@@ -128,7 +128,13 @@ impl ForwardedPulls {
     }
 
     /// A request leaves on a route.
-    pub(super) fn add(&mut self, now: u64, route: &Arc<Card>, account: AccountNo, request: &Message<'_>) {
+    pub(super) fn add(
+        &mut self,
+        now: u64,
+        route: &Arc<NeighbourDescriptor>,
+        account: AccountNo,
+        request: &Message<'_>,
+    ) {
         let parts @ [subject, reply, body] =
             [request.destination(), request.reply(), &request.body()[request.header_bytes..request.size()]];
         let fits = subject.len() + reply.len() + body.len() <= PULL_BYTES_MAX;

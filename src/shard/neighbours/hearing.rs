@@ -10,7 +10,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 use hashbrown::{HashMap, HashSet};
 
-use super::card::{Card, Holder, Stake};
+use super::descriptor::{Holder, NeighbourDescriptor, Stake};
 use super::handover::{Role, RouteAccounts, RouteSettings};
 use super::sort_if_simulated;
 use super::telling::{LOOP_PREFIX, is_between_servers};
@@ -70,9 +70,9 @@ struct OriginInterest {
 }
 
 impl Heard {
-    fn account(&mut self, name: &[u8], card: &Card) -> &mut AccountInterest {
+    fn account(&mut self, name: &[u8], descriptor: &NeighbourDescriptor) -> &mut AccountInterest {
         if !self.accounts.contains_key(name) {
-            let mode = first_mode(card);
+            let mode = first_mode(descriptor);
             self.accounts.insert(name.into(), AccountInterest { mode, ..AccountInterest::default() });
         }
         self.accounts.get_mut(name).expect("inserted above")
@@ -120,21 +120,21 @@ impl Heard {
     }
 }
 
-fn first_mode(card: &Card) -> InterestMode {
-    if is_optimistic(card) { InterestMode::Optimistic } else { InterestMode::InterestOnly }
+fn first_mode(descriptor: &NeighbourDescriptor) -> InterestMode {
+    if is_optimistic(descriptor) { InterestMode::Optimistic } else { InterestMode::InterestOnly }
 }
 
 /// Whether a cluster gets all messages of an account until it says otherwise.
 #[inline]
-pub(super) fn is_optimistic(card: &Card) -> bool {
-    matches!(card.settings.role, Role::OutboundGateway { is_interest_only: false, .. })
+pub(super) fn is_optimistic(descriptor: &NeighbourDescriptor) -> bool {
+    matches!(descriptor.settings.role, Role::OutboundGateway { is_interest_only: false, .. })
 }
 
 impl Local {
     fn account_interest(&mut self, access: &AccessTable, slot: ConnSlot, name: &[u8]) -> &mut AccountInterest {
         let neighbour = self.neighbour(slot);
         let is_new = !neighbour.heard.accounts.contains_key(name);
-        let interest = neighbour.heard.account(name, &neighbour.card);
+        let interest = neighbour.heard.account(name, &neighbour.descriptor);
         if is_new {
             access.need(name);
             interest.number = access.account_named(name);
@@ -147,9 +147,9 @@ impl Shard {
     /// A neighbour wants something, or no longer does.
     pub(super) fn hear_interest<I: Io>(&mut self, io: &mut I, slot: ConnSlot, interest: &Interest<'_>) {
         let Interest { origin, account, subject, queue, weight } = *interest;
-        let card = self.local.neighbour(slot).card.clone();
+        let descriptor = self.local.neighbour(slot).descriptor.clone();
         let leaf_account;
-        let (account, origin, keys_max) = match &card.settings.role {
+        let (account, origin, keys_max) = match &descriptor.settings.role {
             _ if !subject::is_valid_subscription(subject) => return,
             Role::InboundGateway { .. } => return,
             Role::Leafnode(leaf) => {
@@ -157,7 +157,7 @@ impl Shard {
                     return self.break_loop(io, slot, leaf.account);
                 }
                 leaf_account = self.accounts[leaf.account].name.clone();
-                (leaf_account.as_bytes(), card.leaf_cluster(), leaf.max_subscriptions)
+                (leaf_account.as_bytes(), descriptor.leaf_cluster(), leaf.max_subscriptions)
             }
             Role::Route(RouteSettings { accounts, has_origins_in_unsub, .. }) => {
                 let account = if let RouteAccounts::Dedicated(name) = accounts { name.as_bytes() } else { account };
@@ -173,7 +173,7 @@ impl Shard {
         let config = &self.config;
         let known = self.local.account_interest(&config.access, slot, account);
         // The other connections are the operator's.
-        let is_of_tenant = card.side.is_leaf() && !card.settings.has_dialled;
+        let is_of_tenant = descriptor.side.is_leaf() && !descriptor.settings.has_dialled;
         if let Some(number) = known.number.filter(|_| is_of_tenant && weight > 0)
             && known.bytes > config.budget.limit() / ASSURED_SHARE
             && !config.budget.takes_subscriptions_of(&config.access.account(number).load)
@@ -194,7 +194,7 @@ impl Shard {
             return;
         }
         let of_origin = known.origins.entry(origin.into()).or_insert_with(|| OriginInterest {
-            holder: Holder::new(&card, Stake::Interest { origin: origin.into() }),
+            holder: Holder::new(&descriptor, Stake::Interest { origin: origin.into() }),
             weights: HashMap::default(),
         });
         let (key, weights, holder) = (join_key(subject, queue), &mut of_origin.weights, of_origin.holder.clone());
@@ -242,33 +242,33 @@ impl Shard {
     }
 
     fn change_mode(&mut self, slot: ConnSlot, account: &[u8], change: impl FnOnce(&mut AccountInterest)) {
-        let card = self.local.neighbour(slot).card.clone();
-        if matches!(card.settings.role, Role::OutboundGateway { .. }) {
+        let descriptor = self.local.neighbour(slot).descriptor.clone();
+        if matches!(descriptor.settings.role, Role::OutboundGateway { .. }) {
             let mut interest = std::mem::take(self.local.account_interest(&self.config.access, slot, account));
             change(&mut interest);
-            self.assume(&card, &mut interest);
+            self.assume(&descriptor, &mut interest);
             *self.local.account_interest(&self.config.access, slot, account) = interest;
         }
     }
 
     /// Begins or ceases to send a cluster everything, as its mode says.
-    fn assume(&mut self, card: &Arc<Card>, interest: &mut AccountInterest) {
+    fn assume(&mut self, descriptor: &Arc<NeighbourDescriptor>, interest: &mut AccountInterest) {
         let Some(number) = interest.number else { return };
         if interest.mode == InterestMode::InterestOnly || interest.is_refused {
             if let Some(holder) = interest.assumed.take() {
                 self.set_interest(number, &holder, REST, 1, 0);
             }
         } else if interest.assumed.is_none() {
-            self.set_interest(number, interest.assumed.insert(Holder::new(card, Stake::Assumed)), REST, 0, 1);
+            self.set_interest(number, interest.assumed.insert(Holder::new(descriptor, Stake::Assumed)), REST, 0, 1);
         }
     }
 
     /// Attaches the interest of a neighbour in all accounts that are known, as far as it is not attached.
     pub(super) fn attach_interest(&mut self, slot: ConnSlot) {
         let neighbour = self.local.neighbour(slot);
-        let (card, mut heard) = (neighbour.card.clone(), std::mem::take(&mut neighbour.heard));
-        for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&card)) {
-            heard.account(facts.name.as_bytes(), &card);
+        let (descriptor, mut heard) = (neighbour.descriptor.clone(), std::mem::take(&mut neighbour.heard));
+        for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&descriptor)) {
+            heard.account(facts.name.as_bytes(), &descriptor);
         }
         // Each was asked for when it was first heard of, and may still be queued.
         let asks_again = !self.config.access.is_loading();
@@ -281,10 +281,10 @@ impl Shard {
             interest.was_retired = false;
             interest.charge(&self.config.access);
             for (origin, of_origin) in &mut interest.origins {
-                of_origin.holder = Holder::new(&card, Stake::Interest { origin: origin.clone() });
+                of_origin.holder = Holder::new(&descriptor, Stake::Interest { origin: origin.clone() });
                 self.set_all(number, of_origin, |weight| (0, weight));
             }
-            self.assume(&card, interest);
+            self.assume(&descriptor, interest);
         }
         self.local.neighbour(slot).heard = heard;
     }
@@ -311,7 +311,7 @@ impl Shard {
     pub(super) fn forget_retired(&mut self, slot: ConnSlot) {
         let (neighbour, access) = (self.local.neighbour(slot), Arc::clone(&self.config.access));
         neighbour.last_account.take_if(|(account, _)| access.is_retired(*account));
-        let (first_mode, mut heard) = (first_mode(&neighbour.card), std::mem::take(&mut neighbour.heard));
+        let (first_mode, mut heard) = (first_mode(&neighbour.descriptor), std::mem::take(&mut neighbour.heard));
         heard.accounts.retain(|_, interest| {
             if interest.number.is_some_and(|number| access.is_retired(number)) {
                 self.detach(interest);
@@ -334,9 +334,10 @@ impl Shard {
 
     /// Changes a weight in the indexes of all shards, unless nothing of the subject may go to its holder.
     pub(super) fn set_interest(&mut self, account: AccountNo, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
-        let ((pattern, queue), card) = (split_key(key), &holder.card);
+        let ((pattern, queue), descriptor) = (split_key(key), &holder.descriptor);
         if old != new
-            && (card.exports.lets_interest(pattern, queue, card.side.is_leaf()) || is_between_servers(pattern))
+            && (descriptor.exports.lets_interest(pattern, queue, descriptor.side.is_leaf())
+                || is_between_servers(pattern))
         {
             self.accounts[account].neighbour_interest(holder, key, old, new);
             if !self.siblings.is_empty() {

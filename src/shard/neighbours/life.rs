@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::card::{Address, Card};
+use super::descriptor::{Address, NeighbourDescriptor};
 use super::filter::Filter;
 use super::handover::{Established, Event, Instruction, LinkSettings, Role};
 use super::{Neighbour, dialect};
@@ -36,8 +36,8 @@ impl Shard {
         }
         let is_known = self.config.access.accounts().get(conn.account).is_some();
         let first_ping = FIRST_PING.min(nanos(settings.ping_interval));
-        let card = Card::new(self.id(), Address::new(id, self.next_slot()), settings);
-        conn.neighbour = Some(Box::new(Neighbour::new(card, awaits_pong, events)));
+        let descriptor = NeighbourDescriptor::new(self.id(), Address::new(id, self.next_slot()), settings);
+        conn.neighbour = Some(Box::new(Neighbour::new(descriptor, awaits_pong, events)));
         let slot = self.local.conns.insert(conn);
         if !is_known {
             // It was let in by a configuration that this shard is yet to get, and will come again.
@@ -46,7 +46,7 @@ impl Shard {
             return slot;
         }
         self.neighbours.slots.insert(id, slot);
-        self.shared.directory.put(&self.local.neighbour(slot).card);
+        self.shared.directory.put(&self.local.neighbour(slot).descriptor);
         self.choose_journals();
         self.join_audiences(slot, None);
         self.attach_interest(slot);
@@ -80,13 +80,15 @@ impl Shard {
         self.tell_neighbours();
         self.detach_interest(slot);
         let neighbour = self.local.neighbour(slot);
-        neighbour.heard.forget_moved(&neighbour.card.settings.role, &settings.role);
+        neighbour.heard.forget_moved(&neighbour.descriptor.settings.role, &settings.role);
         let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&settings.imports));
         neighbour.dialect = dialect(&settings.role);
-        let Card { shard, address, rtt, .. } = &*neighbour.card;
-        neighbour.card =
-            Arc::new(Card { rtt: rtt.load(Ordering::Relaxed).into(), ..Card::new(*shard, *address, settings) });
-        self.shared.directory.put(&neighbour.card);
+        let NeighbourDescriptor { shard, address, rtt, .. } = &*neighbour.descriptor;
+        neighbour.descriptor = Arc::new(NeighbourDescriptor {
+            rtt: rtt.load(Ordering::Relaxed).into(),
+            ..NeighbourDescriptor::new(*shard, *address, settings)
+        });
+        self.shared.directory.put(&neighbour.descriptor);
         self.attach_interest(slot);
         self.join_audiences(slot, Some(&imports_before));
     }
@@ -115,7 +117,7 @@ impl Shard {
 
     /// Servers are pinged whether or not they speak: a connection may be lost in one direction only.
     pub(crate) fn ping_neighbour<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let settings = self.local.neighbour(slot).card.settings.clone();
+        let settings = self.local.neighbour(slot).descriptor.settings.clone();
         let conn = &self.local.conns[slot];
         // The answers of a paused leafnode wait behind its messages.
         let is_read = !conn.has_paused_input();
@@ -136,7 +138,7 @@ impl Shard {
         if is_of_last {
             let rtt = (self.now - pings.sent_at).max(1);
             pings.rtt = rtt;
-            self.local.neighbour(slot).card.rtt.store(rtt, Ordering::Relaxed);
+            self.local.neighbour(slot).descriptor.rtt.store(rtt, Ordering::Relaxed);
             self.local.neighbour(slot).compression = io.measured(slot, std::time::Duration::from_nanos(rtt));
         }
     }
@@ -169,14 +171,14 @@ impl Shard {
         let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
         let neighbour = self.local.neighbour(slot);
         let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
-        let remote = neighbour.card.settings.server_name.escape_debug();
+        let remote = neighbour.descriptor.settings.server_name.escape_debug();
         let account = match neighbour.role() {
             Role::Leafnode(_) => format!(" - Account: {account}"),
             _ => String::new(),
         };
         tracing::info!("{label} - {kind} connection closed: {text}{account} - Remote: {remote}");
         self.neighbours.slots.remove(&id);
-        self.shared.directory.remove(&neighbour.card);
+        self.shared.directory.remove(&neighbour.descriptor);
         self.report_route(slot, RouteEvent::Closed);
         self.leave_audiences(slot);
         if !broken(Rule::InterestOutlivesLink) {
@@ -196,7 +198,7 @@ impl Shard {
     pub(crate) fn neighbour_snapshots(&self, want: &Want) -> Vec<NeighbourSnapshot> {
         let snapshots = self.neighbours.slots.values().filter_map(|slot| {
             let neighbour = self.local.conns[*slot].neighbour.as_deref()?;
-            let mut settings = neighbour.card.settings.clone();
+            let mut settings = neighbour.descriptor.settings.clone();
             if let Some(mode) = neighbour.compression.filter(|mode| *mode != settings.compression) {
                 Arc::make_mut(&mut settings).compression = mode;
             }

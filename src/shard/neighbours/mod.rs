@@ -6,7 +6,7 @@
 //! | File | Is about |
 //! |---|---|
 //! | [`handover`] | what the handshake hands over, and hears back |
-//! | [`card`] | what all shards know of a neighbour; who may get what from whom |
+//! | [`descriptor`] | what all shards know of a neighbour; who may get what from whom |
 //! | `filter` | permissions between servers |
 //! | `life` | adoption, instructions, pings, the end |
 //! | `pings` | what a service learns of routes by pings of its own |
@@ -21,7 +21,7 @@
 //!
 //! What a neighbour wants stands in the accounts' indexes of all shards, together with the connection that it came by.
 //! So the publisher's shard decides alone which servers get a message: each once, with the queue groups that are to
-//! have it there, and only where it may go from where it came ([`crate::shard::neighbours::card::Side`]). The members
+//! have it there, and only where it may go from where it came ([`crate::shard::neighbours::descriptor::Side`]). The members
 //! of a group in the own cluster have equal chances; then come leafnodes and hubs, and the nearest other cluster.
 //! The shard that has the connection only writes.
 //!
@@ -34,9 +34,9 @@
 //! NATS Streaming beside another server (`-ns`) uses the same: to the shard that server is a neighbour, and a thread
 //! between the two turns interest and messages into what a client says (`topology/outer`).
 
-pub(crate) mod card;
 mod commands;
 pub(super) mod delivery;
+pub(crate) mod descriptor;
 mod filter;
 pub(crate) mod forwarded_pulls;
 pub(crate) mod handover;
@@ -52,7 +52,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use self::card::Card;
+use self::descriptor::NeighbourDescriptor;
 use self::filter::Filter;
 use self::forwarded_pulls::ForwardedPulls;
 use self::handover::{Event, Role, RouteAccounts};
@@ -87,7 +87,7 @@ impl Neighbours {
 /// Another server, as the shard sees it that is connected to it.
 #[derive(Debug)]
 pub(crate) struct Neighbour {
-    pub(crate) card: Arc<Card>,
+    pub(crate) descriptor: Arc<NeighbourDescriptor>,
     pub(crate) dialect: Dialect,
     imports: Filter,
     /// `None` once the end has been reported.
@@ -106,11 +106,11 @@ pub(crate) struct Neighbour {
 }
 
 impl Neighbour {
-    fn new(card: Card, awaits_pong: bool, events: mpsc::Sender<Event>) -> Self {
+    fn new(descriptor: NeighbourDescriptor, awaits_pong: bool, events: mpsc::Sender<Event>) -> Self {
         Self {
-            dialect: dialect(&card.settings.role),
-            imports: Filter::new(&card.settings.imports),
-            card: Arc::new(card),
+            dialect: dialect(&descriptor.settings.role),
+            imports: Filter::new(&descriptor.settings.imports),
+            descriptor: Arc::new(descriptor),
             events: Some(events),
             heard: Heard::default(),
             unanswered: Unanswered::new(awaits_pong),
@@ -123,7 +123,7 @@ impl Neighbour {
     }
 
     pub(super) fn role(&self) -> &Role {
-        &self.card.settings.role
+        &self.descriptor.settings.role
     }
 
     /// Whether its messages on a subject are let in.
@@ -141,7 +141,7 @@ impl Neighbour {
 
     /// Adds to what monitoring shows of any connection.
     pub(crate) fn describe(&self, conn: &mut ConnSnapshot, lists_subscriptions: bool) {
-        let settings = &self.card.settings;
+        let settings = &self.descriptor.settings;
         (conn.name, conn.version, conn.authorized_user) = match &settings.role {
             Role::Leafnode(leaf) => (settings.server_name.clone(), leaf.version.clone(), leaf.user.user.clone()),
             _ => (settings.server_id.clone(), String::new(), None),

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use foldhash::fast::RandomState;
 use hashbrown::HashMap;
 
-use super::card::{Card, Holder, Provenance, Side, Stake};
+use super::descriptor::{Holder, NeighbourDescriptor, Provenance, Side, Stake};
 use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
@@ -68,23 +68,23 @@ fn hashes(prefix: &[u8]) -> (&[u8], &[u8]) {
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
     version: AtomicU64,
-    cards: Mutex<Vec<Arc<Card>>>,
+    descriptors: Mutex<Vec<Arc<NeighbourDescriptor>>>,
 }
 
 impl Directory {
-    pub(super) fn put(&self, card: &Arc<Card>) {
-        self.replace(card, Some(card.clone()));
+    pub(super) fn put(&self, descriptor: &Arc<NeighbourDescriptor>) {
+        self.replace(descriptor, Some(descriptor.clone()));
     }
 
-    pub(super) fn remove(&self, card: &Card) {
-        self.replace(card, None);
+    pub(super) fn remove(&self, descriptor: &NeighbourDescriptor) {
+        self.replace(descriptor, None);
     }
 
-    fn replace(&self, old: &Card, new: Option<Arc<Card>>) {
+    fn replace(&self, old: &NeighbourDescriptor, new: Option<Arc<NeighbourDescriptor>>) {
         if let Role::Route(_) | Role::OutboundGateway { .. } = old.settings.role {
-            let mut cards = self.cards.lock().unwrap_or_else(PoisonError::into_inner);
-            cards.retain(|card| card.address != old.address);
-            cards.extend(new);
+            let mut descriptors = self.descriptors.lock().unwrap_or_else(PoisonError::into_inner);
+            descriptors.retain(|descriptor| descriptor.address != old.address);
+            descriptors.extend(new);
             self.version.fetch_add(1, Ordering::Release);
         }
     }
@@ -106,7 +106,7 @@ pub(crate) struct Replies {
     origins: Young<Place, Box<[u8]>>,
     /// That of the last way back, which the next one is likely to share.
     last_holder: Option<Arc<Holder>>,
-    directory: (u64, Vec<Arc<Card>>),
+    directory: (u64, Vec<Arc<NeighbourDescriptor>>),
 }
 
 /// Values that are forgotten between one and two times [`YOUNG_TIME`] after they were last put in.
@@ -159,7 +159,7 @@ impl Replies {
     /// The other cluster from which a request with this reply subject has just come, with a prefix.
     pub(crate) fn cluster_of(&self, account: AccountNo, reply: &[u8]) -> Option<&str> {
         let (holder, _) = self.ways_back.values.get(&(account, Arc::from(reply)))?;
-        match &holder.card.settings.role {
+        match &holder.descriptor.settings.role {
             Role::OutboundGateway { cluster, .. } => Some(cluster),
             _ => None,
         }
@@ -218,25 +218,25 @@ impl Shard {
         self.own_prefix().filter(|_| is_needed && !broken(Rule::NoReplyPrefix))
     }
 
-    fn find_card(&mut self, is_it: impl Fn(&Card) -> bool) -> Option<Arc<Card>> {
+    fn find_descriptor(&mut self, is_it: impl Fn(&NeighbourDescriptor) -> bool) -> Option<Arc<NeighbourDescriptor>> {
         let (shared, own) = (&self.shared.directory, &mut self.neighbours.replies.directory);
         let version = shared.version.load(Ordering::Acquire);
         if own.0 != version {
-            *own = (version, shared.cards.lock().unwrap_or_else(PoisonError::into_inner).clone());
+            *own = (version, shared.descriptors.lock().unwrap_or_else(PoisonError::into_inner).clone());
         }
-        own.1.iter().find(|card| is_it(card)).cloned()
+        own.1.iter().find(|descriptor| is_it(descriptor)).cloned()
     }
 
-    fn gateway_to(&mut self, prefix: &[u8]) -> Option<Arc<Card>> {
-        self.find_card(|card| card.side == Side::Gateway && card.hash == hashes(prefix).0)
+    fn gateway_to(&mut self, prefix: &[u8]) -> Option<Arc<NeighbourDescriptor>> {
+        self.find_descriptor(|descriptor| descriptor.side == Side::Gateway && descriptor.hash == hashes(prefix).0)
     }
 
     /// The route to the server that a prefix names: that of the account, or else any that can name it.
-    fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<Card>> {
+    fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<NeighbourDescriptor>> {
         let name = self.accounts[account].name.clone();
         let mut find = |fits: &dyn Fn(&RouteAccounts) -> bool| {
-            let is_fit = |card: &Card| matches!(&card.settings.role, Role::Route(route) if fits(&route.accounts));
-            self.find_card(|card| card.hash == hashes(prefix).1 && is_fit(card))
+            let is_fit = |descriptor: &NeighbourDescriptor| matches!(&descriptor.settings.role, Role::Route(route) if fits(&route.accounts));
+            self.find_descriptor(|descriptor| descriptor.hash == hashes(prefix).1 && is_fit(descriptor))
         };
         find(&|accounts| accounts.has(&name))
             .or_else(|| find(&|accounts| !matches!(accounts, RouteAccounts::Dedicated(_))))
@@ -248,25 +248,25 @@ impl Shard {
     /// any leafnode that dials may call itself a hub: that one has to have the right to publish them again.
     pub(super) fn may_claim_answers(&mut self, slot: ConnSlot, reply: &[u8]) -> bool {
         let neighbour = self.local.neighbour(slot);
-        match neighbour.card.side {
+        match neighbour.descriptor.side {
             Side::Spoke => false,
-            Side::Hub => neighbour.card.settings.has_dialled || neighbour.imports.lets_message(reply, None),
+            Side::Hub => neighbour.descriptor.settings.has_dialled || neighbour.imports.lets_message(reply, None),
             Side::Own | Side::Route | Side::Gateway => true,
         }
     }
 
     /// A request has come from a neighbour with `prefix` before its `reply`.
     pub(super) fn note_way_back(&mut self, slot: ConnSlot, account: AccountNo, prefix: &[u8], reply: &[u8]) {
-        let sender = self.local.neighbour(slot).card.clone();
+        let sender = self.local.neighbour(slot).descriptor.clone();
         // A leafnode has no gateways: its hub knows the way.
         let way = if sender.side == Side::Hub { Some(sender) } else { self.gateway_to(prefix) };
-        let Some(card) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
+        let Some(descriptor) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
         let replies = &mut self.neighbours.replies;
         let last = replies.last_holder.take().filter(|last| {
-            Arc::ptr_eq(&last.card, &card)
+            Arc::ptr_eq(&last.descriptor, &descriptor)
                 && matches!(&last.stake, Stake::Answer { prefix: known } if **known == *prefix)
         });
-        let holder = last.unwrap_or_else(|| Holder::new(&card, Stake::Answer { prefix: prefix.into() }));
+        let holder = last.unwrap_or_else(|| Holder::new(&descriptor, Stake::Answer { prefix: prefix.into() }));
         replies.last_holder = Some(holder.clone());
         if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), self.now) {
             if old.number == holder.number {
@@ -294,15 +294,23 @@ impl Shard {
             Side::Spoke => self.gateway_to(prefix),
             _ => None,
         };
-        if let Some(card) = next {
-            self.send_to_neighbours(account, publisher, message, provenance, [(&*card, None)].into_iter());
+        if let Some(descriptor) = next {
+            self.send_to_neighbours(account, publisher, message, provenance, [(&*descriptor, None)].into_iter());
         } else if is_for_cluster {
             let own = Provenance { from: Side::Own, queues: None, ..*provenance };
             self.publish_from(io, account, publisher, &message.redirected(subject), &own);
         } else if let Some(remote) = &self.accounts[account].destinations(message.destination()).remote {
-            let hubs =
-                remote.plain.iter().filter(|holder| holder.card.side == Side::Hub && provenance.may_reach(holder));
-            self.send_to_neighbours(account, publisher, message, provenance, hubs.map(|holder| (&*holder.card, None)));
+            let hubs = remote
+                .plain
+                .iter()
+                .filter(|holder| holder.descriptor.side == Side::Hub && provenance.may_reach(holder));
+            self.send_to_neighbours(
+                account,
+                publisher,
+                message,
+                provenance,
+                hubs.map(|holder| (&*holder.descriptor, None)),
+            );
         }
         self.commit_large(io, self.siblings.all());
     }

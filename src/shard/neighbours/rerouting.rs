@@ -7,8 +7,8 @@
 //! The last shard to be asked sends the message on. It learns the [`Provenance`] from a *trailer* after the groups of its ring item: a
 //! blank with the side, the origin, the prefix of the reply subject, and the refusers.
 
-use super::card::{Holder, Provenance, Side};
 use super::delivery::{GROUPS_ONLY, Names};
+use super::descriptor::{Holder, Provenance, Side};
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::QueueNames;
@@ -102,14 +102,15 @@ impl Shard {
         let own = [GROUPS_ONLY, self.config.info.server_id.as_bytes()].concat();
         let refusers = Names::from_iter(provenance.refusers());
         let is_left = |holder: &Holder| {
-            let has_refused = match holder.card.side {
-                Side::Route if holder.card.is_route_to_nats_server() => refusers.contains(&NATS_SERVERS),
-                Side::Route => refusers.iter().any(|it| it.ends_with(holder.card.settings.server_id.as_bytes())),
+            let has_refused = match holder.descriptor.side {
+                Side::Route if holder.descriptor.is_route_to_nats_server() => refusers.contains(&NATS_SERVERS),
+                Side::Route => refusers.iter().any(|it| it.ends_with(holder.descriptor.settings.server_id.as_bytes())),
                 side => side != Side::Hub,
             };
             !has_refused && refusers.len() < REFUSERS_MAX && onward.may_reach(holder)
         };
-        let is_leat = |holder: &Holder| holder.card.side == Side::Route && !holder.card.is_route_to_nats_server();
+        let is_leat =
+            |holder: &Holder| holder.descriptor.side == Side::Route && !holder.descriptor.is_route_to_nats_server();
         if let Some((next, _)) = group.choose_among(|it| is_leat(it) && is_left(it), &mut self.rng) {
             let names = [name, &own].into_iter().chain(refusers.iter().copied());
             return self.send_to_neighbours(account, publisher, message, &onward, names.map(|name| (next, Some(name))));

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::card::{Card, Holder, Side};
+use super::descriptor::{Holder, NeighbourDescriptor, Side};
 use super::filter::Filter;
 use super::handover::{Role, RouteAccounts, pool_index};
 use super::replies;
@@ -48,16 +48,16 @@ enum View {
 
 impl View {
     /// That of a neighbour; `None` if it is told nothing of the account.
-    fn of(card: &Card, account: AccountNo, name: &str) -> Option<Self> {
-        match &card.settings.role {
+    fn of(descriptor: &NeighbourDescriptor, account: AccountNo, name: &str) -> Option<Self> {
+        match &descriptor.settings.role {
             Role::Route(route) if route.accounts.has(name) => {
                 Some(Self::Routes { has_origins: route.has_origins && route.has_origins_in_unsub })
             }
             Role::InboundGateway { .. } => Some(Self::Gateways),
             Role::Leafnode(leaf) if leaf.account == account => Some(Self::Leaf {
-                id: card.address.id(),
-                side: card.side,
-                cluster: card.leaf_cluster().into(),
+                id: descriptor.address.id(),
+                side: descriptor.side,
+                cluster: descriptor.leaf_cluster().into(),
                 is_isolated: leaf.is_isolated,
             }),
             _ => None,
@@ -65,7 +65,7 @@ impl View {
     }
 
     fn shows(&self, holder: &Holder, key: &[u8]) -> bool {
-        let (from, origin) = (holder.card.side, holder.origin());
+        let (from, origin) = (holder.descriptor.side, holder.origin());
         match self {
             Self::Routes { .. } => from.is_told_to(Side::Route),
             Self::Gateways => from.is_told_to(Side::Gateway),
@@ -74,7 +74,7 @@ impl View {
                 if from.is_leaf() && from != *side && !is_isolated && key.starts_with(LOOP_PREFIX) {
                     return true;
                 }
-                let is_its_own = *id == holder.card.address.id() || !origin.is_empty() && *origin == **cluster;
+                let is_its_own = *id == holder.descriptor.address.id() || !origin.is_empty() && *origin == **cluster;
                 let is_hidden = *is_isolated && (from.is_leaf() || !origin.is_empty());
                 // A loop may lead from one hub to another one.
                 let finds_loops = from == Side::Hub && key.starts_with(LOOP_PREFIX);
@@ -119,10 +119,10 @@ pub(super) fn is_between_servers(pattern: &[u8]) -> bool {
 /// That of a spoke becomes this server's own, since the same leafnodes may publish in the other account.
 fn upstream<'a>(import: &StreamImport, holder: Option<&'a Holder>, key: &[u8]) -> Option<(Option<&'a Holder>, Key)> {
     let (pattern, queue) = split_key(key);
-    if holder.is_some_and(|holder| !holder.card.side.is_leaf()) || is_between_servers(pattern) {
+    if holder.is_some_and(|holder| !holder.descriptor.side.is_leaf()) || is_between_servers(pattern) {
         return None;
     }
-    Some((holder.filter(|holder| holder.card.side == Side::Hub), join_key(&import.upstream(pattern)?, queue)))
+    Some((holder.filter(|holder| holder.descriptor.side == Side::Hub), join_key(&import.upstream(pattern)?, queue)))
 }
 
 /// The line that tells a key of an audience's tally.
@@ -154,7 +154,7 @@ impl Shard {
             self.neighbours.slots.values().filter_map(|slot| self.local.conns[*slot].neighbour.as_ref());
         let journalled = if self.neighbours.is_empty() {
             Journalled::Nobody
-        } else if neighbours.all(|neighbour| neighbour.card.side == Side::Route) {
+        } else if neighbours.all(|neighbour| neighbour.descriptor.side == Side::Route) {
             Journalled::Near
         } else {
             Journalled::All
@@ -251,7 +251,7 @@ impl Shard {
             for slot in &audience.members {
                 let neighbour = self.local.neighbour(*slot);
                 let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
-                for line in lines.filter(|line| may_tell(&neighbour.imports, neighbour.card.side, line)) {
+                for line in lines.filter(|line| may_tell(&neighbour.imports, neighbour.descriptor.side, line)) {
                     write_if_it_fits(&line, &mut text, neighbour.dialect);
                 }
                 self.say_lines(*slot, &mut text);
@@ -282,19 +282,19 @@ impl Shard {
         imports_before: Option<&Filter>,
     ) {
         self.tell_neighbours();
-        let card = self.local.neighbour(slot).card.clone();
+        let descriptor = self.local.neighbour(slot).descriptor.clone();
         // A server loads the accounts that it hears of. Without JetStream there is no interest to tell before the first
         // client is in, so this one takes back some that it never had.
         let has_to_mention =
-            !self.config.info.jetstream && matches!(&card.settings.role, Role::Route(it) if it.has_streams);
+            !self.config.info.jetstream && matches!(&descriptor.settings.role, Role::Route(it) if it.has_streams);
         let mut text = Vec::new();
         for &account in accounts {
             let name = self.accounts[account].name.clone();
             let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
             let old = audiences.iter().position(|audience| audience.members.contains(&slot));
-            let new = View::of(&card, account, &name).map(|view| self.audience_of(&mut audiences, account, view));
+            let new = View::of(&descriptor, account, &name).map(|view| self.audience_of(&mut audiences, account, view));
             if old != new || imports_before.is_some() {
-                let switch = self.config.gateway.as_ref().filter(|_| card.side == Side::Gateway && old != new);
+                let switch = self.config.gateway.as_ref().filter(|_| descriptor.side == Side::Gateway && old != new);
                 let write_switch = |text: &mut Vec<u8>, is_complete| {
                     if let Some(gateway) = switch {
                         ModeSwitch { account: name.as_bytes().to_vec(), is_complete }.write(text, gateway);
@@ -303,7 +303,8 @@ impl Shard {
                 let neighbour = &*self.local.neighbour(slot);
                 let told = |place: Option<usize>, imports: &Filter| {
                     let all = place.into_iter().flat_map(|place| audiences[place].tally.told());
-                    all.filter(|(key, _)| may_tell(imports, card.side, &line_of(&name, key, 1))).collect::<Vec<_>>()
+                    all.filter(|(key, _)| may_tell(imports, descriptor.side, &line_of(&name, key, 1)))
+                        .collect::<Vec<_>>()
                 };
                 let (before, after) =
                     (told(old, imports_before.unwrap_or(&neighbour.imports)), told(new, &neighbour.imports));

@@ -29,7 +29,7 @@ use crate::shard::service::Joined;
 
 use super::changed::ChangedAccounts;
 use super::tally::{InterestChange, Tally, join_key, split_key};
-use crate::shard::neighbours::card::{Holder, Provenance, Stake};
+use crate::shard::neighbours::descriptor::{Holder, Provenance, Stake};
 use filtered_members::FilteredMembers;
 use interest_index::InterestIndex;
 use remote::{JournalEntry, Journalled, RemoteInterest};

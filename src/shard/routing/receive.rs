@@ -12,7 +12,7 @@ use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::SiblingPos;
-use crate::shard::neighbours::card::Provenance;
+use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::neighbours::rerouting::{is_group, trailer_of};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;

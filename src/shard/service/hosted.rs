@@ -31,7 +31,7 @@ use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
-use crate::shard::neighbours::card::Provenance;
+use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};

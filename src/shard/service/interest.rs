@@ -7,7 +7,7 @@ use super::Interest;
 use crate::auth::accounts::crossings::{Crossings, StreamCrossing};
 use crate::auth::{AccessTable, AccountNo};
 use crate::shard::links::siblings::topics_of;
-use crate::shard::neighbours::card::Provenance;
+use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::Awaited;
 

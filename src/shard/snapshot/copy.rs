@@ -75,7 +75,7 @@ impl Shard {
     fn named_conn_snapshot(&self, slot: ConnSlot, want: &Want) -> ConnSnapshot {
         let mut snapshot = self.conn_snapshot(slot, want);
         if let Some(neighbour) = &self.local.conns[slot].neighbour {
-            snapshot.name.clone_from(&neighbour.card.settings.server_name);
+            snapshot.name.clone_from(&neighbour.descriptor.settings.server_name);
         }
         snapshot
     }

@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use super::{Account, Target, is_choosy};
 use crate::base::subject;
-use crate::shard::neighbours::card::{Holder, Provenance, Side, Stake};
 use crate::shard::neighbours::delivery::Recipient;
+use crate::shard::neighbours::descriptor::{Holder, Provenance, Side, Stake};
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::routing::deliver::pick;
 use crate::shard::routing::tally::{join_key, split_key};
@@ -62,13 +62,14 @@ impl RemoteGroup {
         origin: &[u8],
         rng: &mut fastrand::Rng,
     ) -> Option<Recipient<'_>> {
-        let is_near = |holder: &Holder| match holder.card.side {
+        let is_near = |holder: &Holder| match holder.descriptor.side {
             Side::Gateway => false,
             Side::Hub => true,
             _ => origin.is_empty() || holder.origin() != origin,
         };
-        let has_plain =
-            |holder: &Holder| plain.binary_search_by_key(&holder.card.address, |plain| plain.card.address).is_ok();
+        let has_plain = |holder: &Holder| {
+            plain.binary_search_by_key(&holder.descriptor.address, |plain| plain.descriptor.address).is_ok()
+        };
         self.choose_among(|holder| is_near(holder) && !has_plain(holder), rng)
             .or_else(|| self.choose_among(is_near, rng))
     }
@@ -88,15 +89,15 @@ impl RemoteGroup {
         let least = ranked.iter().map(|(distance, ..)| *distance).min()?;
         let nearest = ranked.iter().filter(|(distance, ..)| *distance == least);
         let members: u64 = nearest.clone().map(|(.., weight)| u64::from(*weight)).sum();
-        pick(nearest.map(|(_, holder, weight)| ((&*holder.card, Some(&*self.name)), *weight)), rng.u64(..members))
+        pick(nearest.map(|(_, holder, weight)| ((&*holder.descriptor, Some(&*self.name)), *weight)), rng.u64(..members))
     }
 }
 
 /// The own cluster comes first, then leafnodes and hubs, then other clusters by their round trips.
 fn distance(holder: &Holder) -> u64 {
-    match holder.card.side {
+    match holder.descriptor.side {
         Side::Route if holder.origin().is_empty() => 0,
-        Side::Gateway => holder.card.rtt.load(Ordering::Relaxed).max(2),
+        Side::Gateway => holder.descriptor.rtt.load(Ordering::Relaxed).max(2),
         _ => 1,
     }
 }
@@ -124,7 +125,7 @@ impl Account {
     /// The weight of another server's interest in `key` changes.
     pub(crate) fn neighbour_interest(&mut self, holder: &Arc<Holder>, key: &[u8], old: u32, new: u32) {
         let number = holder.number;
-        let is_choosy = || u32::from(holder.card.exports.patterns().any(is_choosy));
+        let is_choosy = || u32::from(holder.descriptor.exports.patterns().any(is_choosy));
         let (_, entries) = self.holders.entry(number).or_insert_with(|| {
             self.choosy += is_choosy();
             (holder.clone(), 0)
@@ -141,7 +142,7 @@ impl Account {
         } else {
             self.memo.patch(pattern, self.generation, |_| false);
         }
-        let is_near = holder.card.side == Side::Spoke;
+        let is_near = holder.descriptor.side == Side::Spoke;
         if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journalled == Journalled::All) {
             self.note(Some(holder), pattern, queue, i64::from(new) - i64::from(old));
         }
@@ -184,7 +185,9 @@ impl Account {
         self.index.matches(subject, &mut matches);
         let mut members = matches.queues.iter().filter(|queue| *queue.name == *group).flat_map(|queue| &queue.members);
         members.any(|member| match member {
-            Target::Neighbour { holder, .. } => !self.holders[holder].0.card.exports.lets_message(subject, Some(group)),
+            Target::Neighbour { holder, .. } => {
+                !self.holders[holder].0.descriptor.exports.lets_message(subject, Some(group))
+            }
             Target::Sub(_) | Target::Sibling { .. } => false,
         })
     }
@@ -197,7 +200,7 @@ impl Account {
         let allowed = |target: &Target, queue: Option<&[u8]>| {
             let Target::Neighbour { holder, weight } = target else { return None };
             let holder = &self.holders[holder].0;
-            holder.card.exports.lets_message(without_prefix(subject), queue).then(|| (holder.clone(), *weight))
+            holder.descriptor.exports.lets_message(without_prefix(subject), queue).then(|| (holder.clone(), *weight))
         };
         let mut remote = RemoteInterest::default();
         for (holder, _) in self.matches.plain.iter().filter_map(|target| allowed(target, None)) {
@@ -206,7 +209,7 @@ impl Account {
                 Stake::Interest { .. } | Stake::Assumed => remote.plain.push(holder),
             }
         }
-        remote.plain.sort_unstable_by_key(|holder| (holder.card.address, holder.number));
+        remote.plain.sort_unstable_by_key(|holder| (holder.descriptor.address, holder.number));
         remote.plain.dedup_by_key(|holder| holder.number);
         for group in &self.matches.queues {
             let holders: SmallVec<_> =

@@ -150,7 +150,7 @@ impl Party {
             ConnKind::Leafnode => 4,
         };
         let name = match &conn.neighbour {
-            Some(neighbour) => neighbour.card.settings.server_name.clone(),
+            Some(neighbour) => neighbour.descriptor.settings.server_name.clone(),
             None => conn.identity.as_ref().map(|identity| identity.name.clone()).unwrap_or_default(),
         };
         Self { kind, cid: conn.cid, name }

@@ -27,7 +27,7 @@ use crate::base::clock::timestamp;
 use crate::base::subject;
 use crate::shard::connection::conn::Conn;
 use crate::shard::io::Io;
-use crate::shard::neighbours::card::Provenance;
+use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::service::{Purpose, ServiceMessage, ShownSubject, Source};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
@@ -141,12 +141,12 @@ impl Tracer {
     #[cold]
     pub(crate) fn depart(&self, conn: &Conn, message: &Message<'_>) -> Departure {
         let (Some(scope), Some(neighbour)) = (&self.scope, &conn.neighbour) else { return Departure::Unchanged };
-        let (trace, card) = (&scope.trace, &neighbour.card);
-        let acc = scope.account.as_deref().filter(|_| card.side.is_leaf());
+        let (trace, descriptor) = (&scope.trace, &neighbour.descriptor);
+        let acc = scope.account.as_deref().filter(|_| descriptor.side.is_leaf());
         let note = |hop: Option<&str>, error: Option<&str>| {
             trace.note(&Record::Egress(Egress { to: Party::of(conn), hop, acc, error, ..Egress::default() }));
         };
-        if scope.is_exported || !card.settings.traces {
+        if scope.is_exported || !descriptor.settings.traces {
             // The events of a leafnode would be published in the importing account, on a subject of the sender's choice.
             let unsupported = if trace.is_only { UNSUPPORTED_ONLY } else { UNSUPPORTED };
             scope.note_export(message.destination());
@@ -285,7 +285,7 @@ impl Shard {
         let is_client = link.is_none();
         let (destination, is_only) = match options {
             // A server that cannot trace has checked no destination, and leaves it on what crosses accounts.
-            TraceOptions::To { .. } if link.is_some_and(|link| !link.card.settings.traces) => (None, false),
+            TraceOptions::To { .. } if link.is_some_and(|link| !link.descriptor.settings.traces) => (None, false),
             TraceOptions::To { destination, is_only } => (destination, is_only),
             TraceOptions::Sampled => {
                 let settings = facts.crossings.as_ref().and_then(|crossings| crossings.trace.as_ref());

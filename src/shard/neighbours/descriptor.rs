@@ -59,7 +59,7 @@ impl Side {
 
 /// A connection to another server, for whichever shard has a message for it.
 #[derive(Debug)]
-pub(crate) struct Card {
+pub(crate) struct NeighbourDescriptor {
     pub(crate) shard: u16,
     pub(crate) address: Address,
     pub(crate) side: Side,
@@ -71,7 +71,7 @@ pub(crate) struct Card {
     pub(crate) rtt: AtomicU64,
 }
 
-impl Card {
+impl NeighbourDescriptor {
     pub(crate) fn new(shard: u16, address: Address, settings: LinkSettings) -> Self {
         let hash = match &settings.role {
             Role::OutboundGateway { cluster, .. } => name_hash(cluster),
@@ -137,7 +137,7 @@ impl Address {
 pub(crate) struct Holder {
     /// Its name in the indexes of all shards.
     pub(crate) number: u32,
-    pub(crate) card: Arc<Card>,
+    pub(crate) descriptor: Arc<NeighbourDescriptor>,
     pub(crate) stake: Stake,
 }
 
@@ -153,9 +153,9 @@ pub(crate) enum Stake {
 }
 
 impl Holder {
-    pub(crate) fn new(card: &Arc<Card>, stake: Stake) -> Arc<Self> {
+    pub(crate) fn new(descriptor: &Arc<NeighbourDescriptor>, stake: Stake) -> Arc<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        Arc::new(Self { number: NEXT.fetch_add(1, Ordering::Relaxed), card: card.clone(), stake })
+        Arc::new(Self { number: NEXT.fetch_add(1, Ordering::Relaxed), descriptor: descriptor.clone(), stake })
     }
 
     /// The cluster of leafnodes that the interest is from; empty if it is from none.
@@ -217,15 +217,15 @@ impl Provenance<'_> {
 
     #[inline]
     pub(crate) fn may_reach(&self, holder: &Holder) -> bool {
-        let card = &holder.card;
+        let descriptor = &holder.descriptor;
         // In another account it is another message, which the leafnodes that have sent it cannot make themselves.
         // What a hub has sent does not go up again, where an import in the other direction would close a circle.
-        if self.is_imported && (card.side != Side::Hub || self.from == Side::Hub) {
-            return card.side == Side::Spoke;
+        if self.is_imported && (descriptor.side != Side::Hub || self.from == Side::Hub) {
+            return descriptor.side == Side::Spoke;
         }
-        self.from.forwards_to(card.side)
-            && !(self.is_on_each_server && card.side == Side::Hub)
-            && (self.id != card.address.id() || !card.side.is_leaf())
+        self.from.forwards_to(descriptor.side)
+            && !(self.is_on_each_server && descriptor.side == Side::Hub)
+            && (self.id != descriptor.address.id() || !descriptor.side.is_leaf())
             && (self.origin.is_empty() || self.origin != holder.origin() || broken(Rule::OriginIgnored))
     }
 }
