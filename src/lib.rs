@@ -118,7 +118,6 @@
 //! | sibling | another shard of this server |
 //! | in doubt | of a replica: it may have forgotten votes or entries |
 //! | superseded, set aside | of a replica: its group has another history; it is kept and not served |
-//! | hearing, telling | interest received from and sent to another server |
 
 #![deny(unsafe_code)]
 #![allow(

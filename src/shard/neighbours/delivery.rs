@@ -7,8 +7,8 @@
 use smallvec::SmallVec;
 
 use super::descriptor::{Address, NeighbourDescriptor, Provenance, Side, Stake};
-use super::hearing::is_optimistic;
 use super::log_oversized;
+use super::received_interest::is_optimistic;
 use super::rerouting::is_refuser;
 use crate::auth::AccountNo;
 use crate::shard::Shard;

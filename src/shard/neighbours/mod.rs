@@ -11,8 +11,8 @@
 //! | `life` | adoption, instructions, pings, the end |
 //! | `pings` | what a service learns of routes by pings of its own |
 //! | `commands` | executing what a neighbour says |
-//! | `hearing` | its interest |
-//! | `telling` | the interest that it is told |
+//! | `received_interest` | its interest |
+//! | `sent_interest` | the interest that it is told |
 //! | [`delivery`] | messages to neighbours |
 //! | [`forwarded_pulls`] | pull requests that a failing leader may take with it |
 //! | [`replies`] | answers that cross a gateway ahead of the interest in them |
@@ -40,12 +40,12 @@ pub(crate) mod descriptor;
 mod filter;
 pub(crate) mod forwarded_pulls;
 pub(crate) mod handover;
-mod hearing;
 mod life;
 mod pings;
+mod received_interest;
 pub(crate) mod replies;
 pub(crate) mod rerouting;
-mod telling;
+mod sent_interest;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,10 +56,10 @@ use self::descriptor::NeighbourDescriptor;
 use self::filter::Filter;
 use self::forwarded_pulls::ForwardedPulls;
 use self::handover::{Event, Role, RouteAccounts};
-use self::hearing::Heard;
 use self::pings::Unanswered;
+use self::received_interest::Heard;
 use self::replies::Replies;
-use self::telling::Audience;
+use self::sent_interest::Audience;
 use super::service::Purpose;
 use super::slots::ConnSlot;
 use super::snapshot::{ConnKind, ConnSnapshot};

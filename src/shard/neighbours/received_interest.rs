@@ -12,8 +12,8 @@ use hashbrown::{HashMap, HashSet};
 
 use super::descriptor::{Holder, NeighbourDescriptor, Stake};
 use super::handover::{Role, RouteAccounts, RouteSettings};
+use super::sent_interest::{LOOP_PREFIX, is_between_servers};
 use super::sort_if_simulated;
-use super::telling::{LOOP_PREFIX, is_between_servers};
 use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::{self, REST};
