@@ -53,7 +53,7 @@
 //! # How it works
 //!
 //! **Shards.** A [`shard::Shard`] is one core's share of the broker: a pinned thread with its own connections,
-//! subscription index and buffers. What one shard has for another travels through a [`base::ring`], and there are no
+//! subscription index and buffers. What one shard has for its siblings travels through a [`base::ring`], and there are no
 //! locks on the path of a message. A shard does no I/O by itself: it meets the world through [`shard::io::Io`], which
 //! both [`io`] and the simulator implement.
 //!
@@ -113,11 +113,9 @@
 //! |---|---|
 //! | home | the streams of one log |
 //! | neighbour | a route, gateway or leafnode connection |
-//! | peer, link | a server with which this one replicates streams; the connections that carry their frames |
-//! | node | a server that replicates the channels of NATS Streaming with others |
-//! | sibling | another shard of this server |
+//! | peer | a server with which this one replicates streams |
 //! | in doubt | of a replica: it may have forgotten votes or entries |
-//! | superseded, set aside | of a replica: its group has another history; it is kept and not served |
+//! | set aside | of a replica: its group has another history; it is kept and not served |
 
 #![deny(unsafe_code)]
 #![allow(
