@@ -4,15 +4,18 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
 use crate::harness::require_right_to_mount;
+use crate::support::cluster::Cluster;
 use crate::support::config::Config;
 use crate::support::js_api::JsApi;
 use crate::support::sandbox::Sandbox;
 use crate::support::seccomp::{Answer, IO_URING};
 use crate::support::small_disk::SmallDisk;
+use crate::support::tls::Authority;
 use crate::support::{leat_command, skip_on_peer};
 
 /// What it printed.
@@ -86,6 +89,7 @@ fn a_running_server_and_its_store_are_left_alone() {
         check.join().expect("the check should pass")
     });
     report.expect("ok", "Publishes", "a second");
+    report.expect("ok", "Store owner", "not checked");
     assert_eq!((names(server.dir()), names(&server.dir().join("store")), server.file("pid")), before);
 
     // What would not start a server is refused, not done.
@@ -93,6 +97,91 @@ fn a_running_server_and_its_store_are_left_alone() {
         assert_eq!(leat_command().arg("check").args(args).output().expect("it runs").status.code(), Some(2));
     }
     assert_eq!(api.messages("S"), stored);
+}
+
+#[test]
+fn certificates_that_do_not_load_fail() {
+    let authority = Authority::new();
+    for (key, text) in [("absent.pem", "absent.pem"), ("client-key.pem", "private key does not match")] {
+        let args = ["--tls", "--tlscert", "server.pem", "--tlskey", key];
+        Report::of(&authority.path(""), &Sandbox::default(), &args).expect("FAIL", "Certificate", text);
+
+        // In a file they are an error of the configuration, with its line.
+        let config = Config::new(&format!("tls {{ cert_file: \"server.pem\", key_file: {key:?} }}"));
+        let output = leat_command().args(["check", "-c", config.path()]).current_dir(authority.path("")).output();
+        let output = output.expect("it runs");
+        assert!(
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(text),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn the_certificate_of_each_tls_block_is_judged() {
+    let authority = Authority::new();
+    for block in [
+        "TLS",
+        "websocket { port: 8080, TLS }",
+        "cluster { name: C, port: 6222, TLS }",
+        "gateway { name: C, port: 7222, TLS }",
+        "gateway { name: C, port: 7222, gateways: [{ name: D, url: \"tls://127.0.0.1:7223\", TLS }] }",
+        "leafnodes { port: 7422, TLS }",
+        "leafnodes { remotes: [{ url: \"tls://127.0.0.1:7422\", TLS }] }",
+    ] {
+        let config =
+            Config::new(&block.replace("TLS", "tls { cert_file: \"server.pem\", key_file: \"server-key.pem\" }"));
+        let report = Report::of(&authority.path(""), &Sandbox::default(), &["-c", config.path()]);
+        report.expect("ok", "Certificate", "server.pem: valid until 2040-01-01");
+    }
+}
+
+#[test]
+fn certificates_out_of_date_are_named_with_their_dates() {
+    let authority = Authority::new();
+    let year = |year| rcgen::date_time_ymd(year, 1, 1);
+    let in_days = |days: u64| year(1970) + UNIX_EPOCH.elapsed().expect("a clock") + Duration::from_secs(days * 86_400);
+    let as_own = Config::new("tls { cert_file: \"dated.pem\", key_file: \"key.pem\" }");
+    let as_authority = authority.config("verify: true, ca_file: \"dated.pem\"", "");
+    for (from, until, label, text) in [
+        (year(2000), year(2020), "warn", "expired on 2020-01-01"),
+        (year(2100), year(2101), "warn", "not valid before 2100-01-01"),
+        (year(2000), in_days(29), "warn", "expires on "),
+        (year(2000), in_days(31), "ok", "valid until "),
+    ] {
+        let (mut params, key) = (rcgen::CertificateParams::default(), rcgen::KeyPair::generate().expect("a key"));
+        (params.not_before, params.not_after) = (from, until);
+        fs::write(authority.path("dated.pem"), params.self_signed(&key).expect("a certificate").pem()).expect("a file");
+        fs::write(authority.path("key.pem"), key.serialize_pem()).expect("a file");
+        for config in [as_own.path(), &as_authority] {
+            let report = Report::of(&authority.path(""), &Sandbox::default(), &["-c", config]);
+            report.expect(label, "Certificate", "dated.pem: ");
+            report.expect(label, "Certificate", text);
+        }
+    }
+}
+
+#[test]
+fn the_store_of_another_server_fails() {
+    skip_on_peer("the_store_of_another_server_fails");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    cluster.await_healthy();
+    cluster.stop(1, libc::SIGINT);
+    let check = |name| Report::of(cluster[1].dir(), &Sandbox::default(), &["-js", "-sd", "store", "-n", name]);
+    check("n1").expect("ok", "Store owner", "this server");
+    check("n2").expect("FAIL", "Store owner", "belongs to server \"n1\"");
+}
+
+#[test]
+fn the_owner_of_an_encrypted_store_is_read_with_the_configured_key() {
+    skip_on_peer("the_owner_of_an_encrypted_store_is_read_with_the_configured_key");
+    let config = Config::new("jetstream { store_dir: store, key: \"a key for this test\" }");
+    let mut server = config.server().start();
+    JsApi::new(server.requester()).create_stream("S", &json!({}));
+    server.kill();
+    let check = |args: &[&str]| Report::of(server.dir(), &Sandbox::default(), args);
+    check(&["-c", config.path()]).expect("ok", "Store owner", "any server_name");
+    check(&["-js", "-sd", "store"]).expect("warn", "Store owner", "cannot be told");
 }
 
 #[test]

@@ -133,7 +133,20 @@ impl StoreDirectory {
     /// It cannot be read, is in use, or is no store.
     pub fn open(path: &Path) -> Result<Self, Unusable> {
         let entries = list(path)?;
-        let lock = lock(path)?;
+        Self::read(path, entries, lock(path)?, key_of_environment().as_slice())
+    }
+
+    /// As [`StoreDirectory::open`] with one of these keys, but a server may start meanwhile and change what is read.
+    pub(in crate::cli) fn open_without_lock(path: &Path, keys: &[Secret]) -> Result<Self, Unusable> {
+        Self::read(path, list(path)?, None, keys)
+    }
+
+    fn read(
+        path: &Path,
+        entries: Vec<(String, PathBuf)>,
+        lock: Option<Lock>,
+        keys: &[Secret],
+    ) -> Result<Self, Unusable> {
         let (mut logs, mut oddities) = (Vec::new(), Vec::new());
         for (name, entry) in entries {
             match log_named(&name).filter(|_| entry.is_dir()) {
@@ -182,7 +195,7 @@ impl StoreDirectory {
                 strangers.into_iter().filter(|(name, _)| slot_named(name).is_none() && !layout::is_in_log(name));
             oddities.extend(strangers.map(|(_, entry)| Oddity::Foreign(entry)));
         }
-        let key = if named.is_some_and(|named| named.is_encrypted) { Some(unlock(path, &logs)?) } else { None };
+        let key = if named.is_some_and(|named| named.is_encrypted) { Some(unlock(path, &logs, keys)?) } else { None };
         Ok(Self { path: path.to_owned(), store, logs, oddities, key, _lock: lock })
     }
 
@@ -240,12 +253,14 @@ pub(super) fn key_for(store: &Path) -> Option<Secret> {
 }
 
 /// The key of an encrypted store.
-fn unlock(path: &Path, logs: &[LogId]) -> Result<StoreKey, Unusable> {
-    let text = key_of_environment().ok_or_else(|| Unusable::Locked(path.to_owned()))?;
+fn unlock(path: &Path, logs: &[LogId], keys: &[Secret]) -> Result<StoreKey, Unusable> {
+    if keys.is_empty() {
+        return Err(Unusable::Locked(path.to_owned()));
+    }
     let read = |directory: PathBuf| KeyFile::read(&directory).map_err(|error| Unusable::Unreadable(directory, error));
     let directories = logs.iter().map(|log| path.join(directory_of(*log))).chain([path.to_owned()]);
     let files = directories.map(read).collect::<Result<Vec<_>, _>>()?;
-    let opened = open_any(files.iter().flatten(), &text);
+    let opened = keys.iter().find_map(|key| open_any(files.iter().flatten(), key));
     opened.map(|(key, _)| key).ok_or_else(|| Unusable::WrongKey(path.to_owned()))
 }
 

@@ -32,7 +32,7 @@ struct Turn {
 }
 
 /// Opens a log as it was when its last batch was written.
-pub(super) fn open<'a>(
+pub(in crate::cli) fn open<'a>(
     directory: &StoreDirectory,
     log: LogId,
     on_read: &'a dyn Fn(u64),

@@ -9,10 +9,13 @@
 //! single replicas after the same wait. Once that server is heard, this store is a copy: all of it is set aside, and this server
 //! joins as a new one.
 
-use super::{Cluster, MetaContext};
+use super::directory::{Key, ServerRecord};
+use super::{Cluster, META, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
+use crate::storage::replication::Groups;
 use crate::storage::rules::{Rule, broken};
+use crate::storage::store::Store;
 
 /// How long a server waits for its cluster after a start.
 pub(in crate::jetstream) const TIMEOUT_NS: i64 = 5_000_000_000;
@@ -40,6 +43,15 @@ impl Confirmation {
     pub(super) fn deadline(self) -> Option<Tick> {
         if let Self::Awaited { until, .. } = self { Some(until) } else { None }
     }
+}
+
+/// The server whose replica of the meta group is in this log, with its name if the metadata has that.
+pub(crate) fn store_owner(store: &Store) -> Option<(ServerId, Option<String>)> {
+    let mut replicas = store.streams().filter(|of| store.stream_meta(*of) == Some(META));
+    let (of, owner) = replicas.find_map(|of| Some((of, Groups::stored_owner(store, of)?)))?;
+    let value = store.committed_value(of, &Key::Server(owner).encode());
+    let record = value.and_then(|value| serde_json::from_slice::<ServerRecord>(value).ok());
+    Some((owner, record.map(|record| record.name)))
 }
 
 impl Cluster {

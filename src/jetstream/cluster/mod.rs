@@ -86,6 +86,7 @@ pub(super) use self::bridge::{RecentCopies, bridge_answer};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
+pub(crate) use self::confirmation::store_owner;
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};

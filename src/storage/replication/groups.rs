@@ -196,6 +196,11 @@ impl Groups {
         self.dormant.get(&of).map(|state| state.me).or(self.me)
     }
 
+    /// The server that wrote a replica, for a store whose groups are not open. `None` if it is set aside.
+    pub(crate) fn stored_owner(store: &Store, of: StreamId) -> Option<ServerId> {
+        State::decode(store.replica(of)?.state()).map(|state| state.me)
+    }
+
     /// Lets the replicas take part, as those of this server. Only the first call counts.
     pub(crate) fn start(&mut self, now: &Clock, store: &mut Store, me: ServerId) {
         if self.me.is_some() {
