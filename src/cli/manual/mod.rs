@@ -5,84 +5,116 @@
 
 use std::fmt::Write as _;
 
-/// Declares the pages, and makes each a module of the documentation.
+/// Declares the pages by section, and makes each a module of the documentation.
 macro_rules! pages {
-    ($($(#[doc = $topic:literal])+ $name:ident)*) => {
-        $(
+    ($($section:literal { $($(#[doc = $topic:literal])+ $name:ident)* })*) => {
+        $($(
             // The first definition of a link counts: here that is the module, in the repository the file.
-            #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n[configuration]: crate::cli::manual::configuration\n\
-                     [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n[moving]: crate::cli::manual::moving\n\
-                     [logins]: crate::cli::manual::logins\n[migrate]: crate::cli::manual::migrate\n[monitoring]: crate::cli::manual::monitoring\n\
-                     [tracing]: crate::cli::manual::tracing\n[tuning]: crate::cli::manual::tuning\n\
-                     [operating]: crate::cli::manual::operating\n[rolling]: crate::cli::manual::rolling\n[system]: crate::cli::manual::system\n\
-                     [leafnodes]: crate::cli::manual::leafnodes\n[store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
-                     [recovery]: crate::cli::manual::recovery\n[scaling]: crate::cli::manual::scaling\n[tenants]: crate::cli::manual::tenants\n\
-                     [replication]: crate::cli::manual::replication\n[verify]: crate::cli::manual::verify\n[tls]: crate::cli::manual::tls\n"]
+            #[doc = "[cluster]: crate::cli::manual::cluster\n[compatibility]: crate::cli::manual::compatibility\n\
+                     [configuration]: crate::cli::manual::configuration\n[failover]: crate::cli::manual::failover\n\
+                     [gateways]: crate::cli::manual::gateways\n[jetstream]: crate::cli::manual::jetstream\n\
+                     [leafnodes]: crate::cli::manual::leafnodes\n[logins]: crate::cli::manual::logins\n\
+                     [migrate]: crate::cli::manual::migrate\n[mirrors]: crate::cli::manual::mirrors\n\
+                     [monitoring]: crate::cli::manual::monitoring\n[moving]: crate::cli::manual::moving\n\
+                     [operating]: crate::cli::manual::operating\n[recovery]: crate::cli::manual::recovery\n\
+                     [replication]: crate::cli::manual::replication\n[rolling]: crate::cli::manual::rolling\n\
+                     [scaling]: crate::cli::manual::scaling\n[securing]: crate::cli::manual::securing\n\
+                     [sizing]: crate::cli::manual::sizing\n[start]: crate::cli::manual::start\n\
+                     [store]: crate::cli::manual::store\n[streaming]: crate::cli::manual::streaming\n\
+                     [streams]: crate::cli::manual::streams\n[system]: crate::cli::manual::system\n\
+                     [tenants]: crate::cli::manual::tenants\n[tls]: crate::cli::manual::tls\n\
+                     [tracing]: crate::cli::manual::tracing\n[troubleshooting]: crate::cli::manual::troubleshooting\n\
+                     [tuning]: crate::cli::manual::tuning\n[upgrading]: crate::cli::manual::upgrading\n\
+                     [verify]: crate::cli::manual::verify\n"]
             #[doc = include_str!(concat!(stringify!($name), ".md"))]
             pub(crate) mod $name {}
-        )*
+        )*)*
 
-        const PAGES: &[Page] = &[$(Page {
+        const PAGES: &[Page] = &[$($(Page {
+            section: $section,
             name: stringify!($name),
             topic: concat!($($topic),+),
             text: include_str!(concat!(stringify!($name), ".md")),
-        }),*];
+        },)*)*];
     };
 }
 
 struct Page {
+    section: &'static str,
     name: &'static str,
     topic: &'static str,
     text: &'static str,
 }
 
 pages! {
-    /// what is served, and differences from nats-server and nats-streaming-server
-    compatibility
-    /// the configuration file, reload, addresses
-    configuration
-    /// operators, resolvers of accounts, auth callout
-    logins
-    /// certificates that are accepted, users by certificate, revocation by OCSP
-    tls
-    /// requirements, cores, signals, limits
-    operating
-    /// the live page, metrics for Prometheus, health probes, JSON documents
-    monitoring
-    /// which core or disk is the limit, and what each flag does
-    tuning
-    /// streams, consumers, key-value and object stores: guarantees, settings
-    jetstream
-    /// NATS Streaming: what survives a crash, settings, clustering
-    streaming
-    /// coming from nats-server or nats-streaming-server, and going back
-    moving
-    /// moving the streams of a running nats-server or cluster into a running Leat
-    migrate
-    /// several servers that serve the same clients
-    cluster
-    /// streams on several servers: the promise, setting up, failures
-    replication
-    /// more or fewer replicas, moving streams, adding and removing servers
-    scaling
-    /// what to do when a disk, a server or a majority is lost
-    recovery
-    /// how accounts share time and memory; rate limits
-    tenants
-    /// from a cluster of nats-servers to Leat and back, without a stop
-    rolling
-    /// several clusters, connected to a super-cluster
-    gateways
-    /// servers that join an account of another one
-    leafnodes
-    /// events and requests of the system account
-    system
-    /// following a message through servers and accounts; the latency of services
-    tracing
-    /// looking into a stopped store
-    store
-    /// checking that a JetStream server keeps its promises
-    verify
+    "Start" {
+        /// a first stream, consumer and key-value bucket
+        start
+        /// guarantees and settings of streams and consumers; backups
+        jetstream
+        /// several servers that serve the same clients
+        cluster
+        /// streams on several servers: setup, guarantees, what can lose messages
+        replication
+    }
+    "Tasks" {
+        /// TLS, accounts and encryption at rest, for one server or three
+        securing
+        /// servers, cores, memory and disks; checking a host
+        sizing
+        /// the live page, metrics for Prometheus, health probes, JSON documents
+        monitoring
+        /// what to do about a log line or a stuck consumer
+        troubleshooting
+        /// which core or disk is the limit, and what each flag does
+        tuning
+        /// more or fewer replicas, moving streams, adding and removing servers
+        scaling
+        /// installing a new version of Leat, and downgrading
+        upgrading
+        /// what to do when a disk, a server or a majority is lost
+        recovery
+        /// coming from a stopped nats-server or nats-streaming-server, and going back
+        moving
+        /// moving the streams of a running nats-server or cluster into a running Leat
+        migrate
+        /// replacing the nats-servers of a cluster without a stop (core NATS only)
+        rolling
+        /// checking that a JetStream server keeps its guarantees
+        verify
+    }
+    "Reference" {
+        /// what is served, and differences from nats-server and nats-streaming-server
+        compatibility
+        /// the configuration file, reload, addresses
+        configuration
+        /// signals, logs, requirements, cores, memory, limits
+        operating
+        /// operators, account resolvers, auth callout
+        logins
+        /// accepted certificates, users by certificate, revocation by OCSP
+        tls
+        /// how accounts share time and memory; rate limits
+        tenants
+        /// streams and consumers in detail: consistency, limits, full disks, damage
+        streams
+        /// mirrors and sources
+        mirrors
+        /// replication in detail: failures, leader changes, repair
+        failover
+        /// super-clusters, and one JetStream over them
+        gateways
+        /// servers that join an account of a hub
+        leafnodes
+        /// events and requests of the system account
+        system
+        /// following a message through servers and accounts; service latency
+        tracing
+        /// NATS Streaming: what survives a crash, settings, clustering
+        streaming
+        /// inspecting a stopped store; disks, space, formats
+        store
+    }
 }
 
 /// The names of the pages.
@@ -96,10 +128,13 @@ pub(super) fn names() -> impl Iterator<Item = &'static str> {
 /// When there is no such page; the text names those that there are.
 pub(crate) fn page(name: Option<&str>) -> Result<String, String> {
     let Some(name) = name else {
-        let mut list = "Usage: leat manual <page>\n\nPages:\n".to_owned();
-        for page in PAGES {
+        let mut list = "Usage: leat manual <page>\n".to_owned();
+        for pages in PAGES.chunk_by(|a, b| a.section == b.section) {
             // Writing to a String cannot fail.
-            let _ = writeln!(list, "    {:15}{}", page.name, page.topic.trim());
+            let _ = writeln!(list, "\n{}:", pages[0].section);
+            for page in pages {
+                let _ = writeln!(list, "    {:17}{}", page.name, page.topic.trim());
+            }
         }
         return Ok(list);
     };

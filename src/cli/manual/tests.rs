@@ -189,11 +189,13 @@ fn configuration_is_accepted() {
 fn pages_are_printed() {
     let run = |line: &str| cli::parse(line.split_whitespace().map(OsString::from));
     let Ok(Command::Help(list)) = run("manual") else { panic!("no list") };
+    let sections: Vec<&str> = list.lines().filter_map(|line| line.strip_suffix(':')).collect();
+    assert_eq!(sections, ["Start", "Tasks", "Reference"]);
     for page in PAGES {
         assert!(list.contains(page.name) && list.contains(page.topic.trim()), "{list}");
         assert_eq!(run(&format!("manual {}", page.name)), Ok(Command::Help(page.text.to_owned())));
     }
     let error = run("manual clusters").unwrap_err();
-    assert!(error.to_string().starts_with("leat: the manual has no page \"clusters\": choose from compatibility, "));
+    assert!(error.to_string().starts_with("leat: the manual has no page \"clusters\": choose from start, "));
     assert!(run("manual store verify").is_err(), "one page at a time");
 }

@@ -1,4 +1,4 @@
-//! The commands of the manual's pages on replication and recovery run as they stand there, but for ports.
+//! The commands of the manual's walkthroughs run as they stand there, but for ports.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -51,6 +51,17 @@ fn run(page: &'static str) -> String {
         (read("output"), blocks(page, "text").flat_map(str::lines).last().expect("the page shows output"));
     assert!(code == "0" && output.lines().any(|line| line == promised), "{output}");
     output
+}
+
+#[test]
+fn a_first_stream_consumer_and_bucket_work() {
+    run(include_str!("../../../src/cli/manual/start.md"));
+}
+
+#[test]
+fn a_secured_cluster_replicates_a_stream() {
+    require::program("openssl");
+    run(include_str!("../../../src/cli/manual/securing.md"));
 }
 
 #[test]
