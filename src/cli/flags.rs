@@ -38,6 +38,8 @@ pub(super) enum Effect {
 /// Action other than running a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
+    /// The help text with the commonest flags.
+    ShortHelp,
     /// The help text.
     Help,
     /// The help text about TLS.
@@ -119,7 +121,8 @@ fn without_key() -> Vec<Flag> {
              pid is its process id or PID file",
             Effect::Action(Action::Signal),
         ),
-        flag(QUESTIONS, &["-h", "--help"], "", "Print this text", Effect::Action(Action::Help)),
+        flag(QUESTIONS, &["-h"], "", "Print the commonest flags", Effect::Action(Action::ShortHelp)),
+        flag(QUESTIONS, &["--help"], "", "Print all flags", Effect::Action(Action::Help)),
         flag(QUESTIONS, &["--help_tls"], "", "Print an example of flags for TLS", Effect::Action(Action::HelpTls)),
         flag(QUESTIONS, &["-v", "--version"], "", "Print the version", Effect::Action(Action::Version)),
         flag(LOGGING, &["-VV"], "", "As -V; there is no trace of the system account", Effect::Set(Box::new(trace))),

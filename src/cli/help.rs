@@ -19,6 +19,25 @@ pub(super) fn version() -> String {
     format!("leat {VERSION} (nats-server: v{COMPATIBLE_WITH})")
 }
 
+/// Text of `-h`.
+pub(super) fn short_help() -> String {
+    const TASKS: [(&str, &[&str]); 5] = [
+        ("Start a server", &["config", "addr", "port", "name", "http_port"]),
+        ("Store messages", &["jetstream", "store_dir"]),
+        ("Join a cluster", &["cluster_name", "cluster", "routes"]),
+        ("Secure it", &["user", "pass", "tlscert", "tlskey"]),
+        ("Learn more", &["help", "version"]),
+    ];
+    let mut text = format!("\nUsage: {USAGE}\n");
+    for (task, names) in TASKS {
+        let _ = writeln!(text, "\n{task}:");
+        for name in names {
+            write_flag(&mut text, &flags::all()[flags::find(name).expect("the table has each of these")]);
+        }
+    }
+    text
+}
+
 /// Text of `--help`.
 pub(super) fn help() -> String {
     let mut text = format!("\nUsage: {USAGE}\n");
@@ -114,6 +133,13 @@ mod tests {
         for line in text.lines() {
             assert!(line.len() <= WIDTH, "{line}");
         }
+    }
+
+    #[test]
+    fn flags_are_grouped_by_task() {
+        let section = |name| flags::all()[flags::find(name).unwrap()].section;
+        assert_eq!(["js", "sd", "cluster", "routes"].map(section), ["JetStream", "JetStream", "Cluster", "Cluster"]);
+        assert!(short_help().lines().count() <= 40, "{}", short_help());
     }
 
     /// Scripts cut the reference version out of the version line.

@@ -35,7 +35,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
 /// `leat check [FLAGS]`.
 fn host_check(args: impl Iterator<Item = OsString>) -> Result<Command, CliError> {
     let arguments = Arguments::read(args)?;
-    if arguments.asks(Action::Help) {
+    if arguments.asks(Action::Help) || arguments.asks(Action::ShortHelp) {
         return Ok(Command::Help(check::help()));
     }
     let Command::Run { mut options, .. } = server(&arguments)? else {
@@ -123,6 +123,9 @@ impl Arguments {
         let word = self.word.as_deref();
         if self.asks(Action::Help) || word == Some("help") {
             return Ok(Some(Command::Help(help::help())));
+        }
+        if self.asks(Action::ShortHelp) {
+            return Ok(Some(Command::Help(help::short_help())));
         }
         if self.asks(Action::Version) || word == Some("version") {
             return Ok(Some(Command::Version(help::version())));

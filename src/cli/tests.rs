@@ -175,7 +175,8 @@ fn flags_without_effect() {
 
 #[test]
 fn questions() {
-    for args in [&["-h"], &["--help"], &["help"]] {
+    assert_eq!(run(&["-h"]), Ok(Command::Help(help::short_help())));
+    for args in [&["--help"], &["help"]] {
         assert_eq!(run(args), Ok(Command::Help(help::help())));
     }
     for args in [&["-v"], &["--version"], &["version"]] {

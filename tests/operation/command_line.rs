@@ -28,7 +28,9 @@ fn the_version_is_that_of_the_package() {
 /// Help names the flags and is no error.
 #[test]
 fn help_is_printed() {
-    for argument in ["-h", "--help", "-help", "help"] {
+    let short = run(&["-h"]);
+    assert!(short.code == Some(0) && short.stdout.contains("--routes"), "{}", short.stdout);
+    for argument in ["--help", "-help", "help"] {
         let finished = run(&[argument]);
         assert_eq!(finished.code, Some(0), "{argument}");
         for flag in ["--addr", "--port", "--http_port", "--config", "--signal", "--ports_file_dir", "--user"] {

@@ -58,10 +58,14 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
     service.extend(of_streaming(streaming::TLS, "tls_"));
     let mut store = of_streaming(streaming::file::KEYS, "file_");
     store.extend(flags(streaming::SQL, "sql_", |_, set| set(&mut ())));
-    let mut features = of_server(server::features::KEYS);
-    features.extend(flags(cluster::KEYS, "", cluster::set_by_flag));
+    let mut jetstream = of_server(server::features::KEYS);
+    let mut take = |name: &str| Vec::from_iter(jetstream.extract_if(.., |flag| flag.names.iter().any(|it| it == name)));
+    let (mut routes, switch) = (take("--cluster"), take("--streaming"));
+    routes.extend(flags(cluster::KEYS, "", cluster::set_by_flag));
     vec![
         ("Addresses", of_server(server::addresses::KEYS)),
+        ("JetStream", jetstream),
+        ("Cluster", routes),
         (LOGGING, of_server(server::logging::KEYS)),
         (LOGGING, of_server(server::logging::OWN_KEYS)),
         ("Limits", of_server(server::limits::KEYS)),
@@ -70,7 +74,7 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
         (STREAMING, service),
         (STREAMING_STORE, store),
         ("Replication of NATS Streaming", flags(streaming::cluster::KEYS, "cluster_", streaming::set_of_cluster)),
-        (STREAMING, features),
+        (STREAMING, switch),
     ]
 }
 
