@@ -170,7 +170,9 @@ pub(super) fn health(source: &dyn Source, params: &HealthzParams) -> Result<Heal
     };
     // What a shard that is too busy to answer has is not missing.
     let examined = if facts.stores && facts.options.jetstream.is_some() {
-        params.examine(facts.has_routed_jetstream(), |want| all_shards(source, want).inspect(note_warnings))?
+        params.examine(facts.has_routed_jetstream(), &facts.overview.route_failures, |want| {
+            all_shards(source, want).inspect(note_warnings)
+        })?
     } else {
         Vec::new()
     };

@@ -106,6 +106,15 @@ impl Failure {
         self.logged.as_deref().unwrap_or_default()
     }
 
+    /// What an operator can do about it.
+    pub(super) fn remedy(&self) -> &'static str {
+        match self.reason {
+            "Duplicate Server Name" => "give each server its own server_name",
+            _ if self.text().contains("cluster name") => "give all servers the same cluster name",
+            _ => "check that this is the cluster port of a server, and the credentials and TLS of both",
+        }
+    }
+
     pub(super) fn late() -> Self {
         Self::logged("Stale Connection", "The handshake has not ended in time").telling("Stale Connection")
     }

@@ -48,6 +48,8 @@ pub(crate) struct Overview {
     /// Why configured routes and gateways are refused for a service that this server has too, by what is dialled. The
     /// server is not ready while there are any.
     pub(crate) conflicts: BTreeMap<String, String>,
+    /// Why the last attempt to connect has failed, and the remedy, by the address of a configured route.
+    pub(crate) route_failures: BTreeMap<String, String>,
     /// What services are told of those that replicate with this server.
     pub(super) roster: Roster,
     pub(crate) is_lame_duck: bool,

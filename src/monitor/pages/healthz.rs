@@ -110,7 +110,7 @@ impl Problem {
     }
 
     /// Why a server is not current with the meta group; `None` if it is.
-    fn of_meta_group(cluster: &ClusterSnapshot) -> Option<Self> {
+    fn of_meta_group(cluster: &ClusterSnapshot, route_failures: &BTreeMap<String, String>) -> Option<Self> {
         let text = match cluster.meta.as_ref().filter(|status| status.has_quorum) {
             _ if cluster.is_current => return None,
             None => "JetStream has not established contact with a meta leader",
@@ -118,7 +118,10 @@ impl Problem {
             Some(_) => "JetStream is not current with the meta leader",
         };
         let wait = cluster.meta.as_ref().and_then(|status| cluster.membership.describe_wait(status));
-        Some(Self::unavailable(JETSTREAM, with_wait(text, wait.as_ref())))
+        let is_cut_off = cluster.meta.as_ref().is_none_or(|status| !status.has_quorum);
+        let routes =
+            route_failures.iter().filter(|_| is_cut_off).map(|(address, why)| format!("; route {address} {why}"));
+        Some(Self::unavailable(JETSTREAM, with_wait(text, wait.as_ref()) + &String::from_iter(routes)))
     }
 
     fn of_stream((account, stream): &(String, String), why: &str) -> Self {
@@ -166,6 +169,7 @@ impl HealthzParams {
     pub(crate) fn examine<E>(
         &self,
         is_routed: bool,
+        route_failures: &BTreeMap<String, String>,
         ask: impl Fn(Want) -> Result<Vec<ShardSnapshot>, E>,
     ) -> Result<Vec<Problem>, E> {
         if self.only_server {
@@ -173,7 +177,7 @@ impl HealthzParams {
         }
         // The meta group comes first: the streams that it does not call missing are then known to their shards.
         let cluster = if is_routed { Everything::without_streams(&ask(jsz::want())?).cluster } else { None };
-        let problem = cluster.as_ref().and_then(Problem::of_meta_group);
+        let problem = cluster.as_ref().and_then(|it| Problem::of_meta_group(it, route_failures));
         let is_named = !self.sought.account.is_empty();
         if problem.is_some() || if cluster.is_some() { self.only_meta } else { !is_named } {
             return Ok(Vec::from_iter(problem));

@@ -312,7 +312,8 @@ impl World {
         };
         let params = HealthzParams::default();
         let service = ServiceWant { node_fault: true, ..ServiceWant::default() }.into();
-        let (Ok(shards), Ok(problems)) = (ask(Want { service, ..Want::default() }), params.examine(is_routed, ask));
+        let (Ok(shards), Ok(problems)) =
+            (ask(Want { service, ..Want::default() }), params.examine(is_routed, &Default::default(), ask));
         let node_fault = shards.iter().find_map(|shard| ServiceReport::of(shard)?.node_fault.clone());
         let faults = Vec::from_iter(shards.into_iter().filter_map(|shard| shard.service).flat_map(|it| it.faults));
         let health = healthz(&params, Readiness::Accepting, &faults, node_fault.as_deref(), problems);

@@ -75,6 +75,7 @@ impl Routes {
             tracing::info!("Removed route {address}");
             self.answered.borrow_mut().remove(address);
             services::clear_conflict(&self.node, address);
+            self.note_failure(dialler, None);
             let id = dialler.server.borrow();
             if !self.is_configured(&id) {
                 self.close_all(&id, CloseReason::RouteRemoved);
@@ -197,6 +198,7 @@ impl Routes {
         }
         if is_complete() {
             attempts.succeed();
+            self.note_failure(dialler, None);
             dialler.gossip_mode.set(gossip::DEFAULT);
             self.reconcile();
             self.until(|| !is_complete()).await;
@@ -220,6 +222,10 @@ impl Routes {
             Attempt::Unreachable(error) => {
                 let line = format!("Error trying to connect to route (attempt {number}): {error}");
                 attempts.report(&settings.options, &line);
+                self.note_failure(
+                    dialler,
+                    Some(format!("cannot be reached ({error}): start that server, or correct the route")),
+                );
                 error.kind() == io::ErrorKind::ConnectionRefused
             }
         };
@@ -227,6 +233,15 @@ impl Routes {
             return Some(attempts.pause(cluster.link.connect_backoff));
         }
         attempts.implicit_pause(&cluster.link, is_gone)
+    }
+
+    /// For `/healthz`.
+    fn note_failure(&self, dialler: &Dialler, text: Option<String>) {
+        let address = dialler.url.borrow().address();
+        self.node.update(|overview| match text.filter(|_| dialler.is_explicit.get()) {
+            Some(text) => drop(overview.route_failures.insert(address, text)),
+            None => drop(overview.route_failures.remove(&address)),
+        });
     }
 
     fn is_own_listener(&self, url: &ServerUrl) -> bool {
@@ -272,6 +287,9 @@ impl Routes {
         if dialler.is_explicit.get() {
             services::note_conflict(&self.node, &url.address(), &failure);
         }
+        let text =
+            (!failure.is_silent()).then(|| format!("is refused ({:.200}): {}", failure.text(), failure.remedy()));
+        self.note_failure(dialler, text);
         greeting.fail(failure).await;
         outcome
     }

@@ -5,8 +5,9 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::{MOMENT, assert_each_replica_has, config, consume, contents, create, create_consumer, fill, info, texts};
+use crate::cluster::nodes::Kind::Leat;
 use crate::cluster::nodes::reference;
-use crate::cluster::sites::tls;
+use crate::cluster::sites::{Site, cluster, tls};
 use crate::support::cluster::{Cluster, ELECTION};
 use crate::support::js_api::error_of;
 use crate::support::tls::Authority;
@@ -311,4 +312,18 @@ fn a_seed_that_names_itself_does_not_serve_alone_on_a_new_disk() {
     (1..3).for_each(|server| cluster.restart(server));
     cluster.await_healthy();
     fill(&mut cluster.caller(0), "S", 3..=3);
+}
+
+#[test]
+fn health_names_what_keeps_a_server_out() {
+    skip_on_peer("it gives no reason");
+    let first = Site::start(Leat(1), &(cluster("", &[]) + "server_name: first"));
+    for (name, block, reason) in [
+        ("second", cluster("", &[free_port()]), "correct the route"),
+        ("first", cluster("", &[first.route]), "its own server_name"),
+        ("third", cluster("", &[first.route]).replace("name: C", "name: D"), "the same cluster name"),
+    ] {
+        let site = Site::start(Leat(1), &format!("{block}server_name: {name}, jetstream {{ store_dir: store }}"));
+        wait_until(reason, ELECTION, || site.server.get("/healthz").body.contains(reason));
+    }
 }
