@@ -93,8 +93,19 @@ pub(crate) struct Summaries {
     pub(crate) streams: Vec<StreamSummary>,
     /// Of the streams that are led here: a follower counts nothing that is pending.
     pub(crate) consumers: Vec<ConsumerSummary>,
+    /// Those of the cluster that no server is known to lead. Only the first page has them.
+    pub(crate) leaderless: Vec<LeaderlessStream>,
     /// The logs that have more, and behind which place.
     pub(crate) more: Vec<(LogId, Place)>,
+}
+
+/// A stream of which only the meta group may know here.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaderlessStream {
+    pub(crate) account: String,
+    pub(crate) name: String,
+    /// The names of its servers, and whether each is online.
+    pub(crate) servers: Vec<(String, bool)>,
 }
 
 /// The numbers of a stream, or of its replica here.
@@ -127,7 +138,10 @@ pub(crate) struct ConsumerSummary {
     pub(crate) account: Arc<str>,
     pub(crate) stream: Arc<StreamConfig>,
     pub(crate) name: Arc<str>,
+    pub(crate) config: Arc<ConsumerConfig>,
     pub(crate) is_durable: bool,
+    pub(crate) is_paused: bool,
+    pub(crate) push_bound: bool,
     pub(crate) delivered: Pair,
     pub(crate) ack_floor: Pair,
     /// Since the last delivery and the last acknowledgement, if there was one.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use super::go_json::Layout;
+use super::live::peer_lists::PeerLists;
 use super::pages::accountz::{self, AccountDetail, accountz};
 use super::pages::accstatz::{self, accstatz};
 use super::pages::connz::connz;
@@ -33,6 +34,7 @@ pub(crate) struct Reporter {
     usage: ProcessUsage,
     /// That of the system account, once its thread runs.
     pub(super) mailbox: OnceLock<Arc<Mailbox>>,
+    pub(super) peer_lists: PeerLists,
 }
 
 /// A document that is asked for.
@@ -80,7 +82,13 @@ impl Page {
 
 impl Reporter {
     pub(crate) fn new(source: Arc<dyn Source>) -> Self {
-        Self { source, requests: Mutex::default(), usage: ProcessUsage::start(), mailbox: OnceLock::new() }
+        Self {
+            source,
+            requests: Mutex::default(),
+            usage: ProcessUsage::start(),
+            mailbox: OnceLock::new(),
+            peer_lists: PeerLists::new(),
+        }
     }
 
     /// A document as JSON.

@@ -35,7 +35,24 @@ const cases = {
     await ask("kill a follower");
     await lists({ State: "no leader" });
     await shows("#health", "Unhealthy");
-    await shows("#problem", "JetStream has not established contact with a meta leader");
+    await shows("#problem", /^JetStream has not established contact with a meta leader/);
+  },
+
+  async elsewhere() {
+    await page.goto(url);
+    await lists({ Stream: "FAR", Messages: "2", "Replicas (★ leader)": "★ n2", State: "ok" });
+    await open("Consumers");
+    for (const [name, state] of Object.entries(expected)) {
+      await page.locator("#filter").fill(name);
+      await lists({ Consumer: name, State: state });
+    }
+    await page.locator("tbody tr[tabindex]").press("Enter");
+    await shows('dialog[open] dt:text-is("ack_wait") + dd', "600 s");
+    await page.keyboard.press("Escape");
+    await open("Streams");
+    await ask("kill");
+    await lists({ Stream: "FAR", "Replicas (★ leader)": "n2 offline", State: "offline" });
+    await shows("#health", "Degraded");
   },
 
   async names() {

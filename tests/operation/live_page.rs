@@ -102,6 +102,30 @@ fn page_metrics_and_clients_agree_on_a_cluster() {
 }
 
 #[test]
+fn any_server_shows_the_streams_of_the_others_and_why_consumers_stand_still() {
+    skip_on_peer("the live page");
+    let mut cluster =
+        Cluster::start_with(&[1, 1, 2], |number, settings| settings.top += &format!("\nserver_tags: [t{number}]"));
+    let mut caller = cluster.caller(2);
+    caller.expect("STREAM.CREATE.FAR", &json!({"name": "FAR", "placement": {"tags": ["t2"]}}));
+    ["1", "2"].iter().for_each(|text| _ = caller.store("FAR", text));
+    let mut expected = json!({});
+    for (name, state, mut config) in [
+        ("c1", "max_ack_pending reached", json!({"max_ack_pending": 1})),
+        ("c2", "nobody pulls", json!({})),
+        ("c3", "nobody subscribed", json!({"deliver_subject": "push"})),
+        ("c4", "paused", json!({"pause_until": "2200-01-01T00:00:00Z"})),
+    ] {
+        (config["durable_name"], config["ack_policy"], config["ack_wait"]) =
+            (json!(name), json!("explicit"), json!(600e9 as u64));
+        caller.expect(&format!("CONSUMER.CREATE.FAR.{name}"), &json!({"stream_name": "FAR", "config": config}));
+        expected[name] = json!(state);
+    }
+    caller.send("$JS.API.CONSUMER.MSG.NEXT.FAR.c1", &[], "1");
+    browse("elsewhere", &format!("{}/live", cluster[0].monitor_url()), &expected, |_| cluster.kill(2));
+}
+
+#[test]
 fn names_stay_text_below_a_base_path_and_over_a_restart() {
     skip_on_peer("the live page");
     let config = Config::new("jetstream { store_dir: store }\nhttp_base_path: /a/b\nwrite_deadline: \"10m\"");

@@ -231,6 +231,10 @@ impl Directory {
         self.streams.get(&number)?.assignment()
     }
 
+    pub(super) fn stream_count(&self) -> usize {
+        self.numbers.len()
+    }
+
     pub(super) fn find(&self, account: &str, name: &str) -> Option<&Assignment> {
         self.assignment(*self.numbers.get(&(account.to_owned(), name.to_owned()))?)
     }

@@ -43,7 +43,7 @@ pub(crate) struct Membership {
     /// How much of that the accounts may have for definitions.
     pub(in crate::jetstream) shares: super::definitions::Shares,
     /// This server too.
-    pub(super) names: Vec<(ServerId, String)>,
+    pub(crate) names: Vec<(ServerId, String)>,
     /// The servers of other clusters, each with the name of that.
     pub(super) elsewhere: Vec<(ServerId, String)>,
     /// The clusters behind leafnodes.

@@ -5,6 +5,7 @@ use super::{Cluster, Membership, MetaContext};
 use crate::base::clock::Clock;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::Server;
+use crate::jetstream::report::{LeaderlessStream, PLACES_AT_ONCE};
 use crate::storage::replication::Status;
 use crate::storage::shared::SharedLog;
 
@@ -79,6 +80,22 @@ impl Cluster {
             missing: missing.collect(),
             replicated: self.directory.load(self.peers.me).replicated,
         }
+    }
+
+    /// The first of the streams that no server says it leads.
+    pub(in crate::jetstream) fn leaderless(&self) -> Vec<LeaderlessStream> {
+        let led: usize = self.peers.hellos().filter_map(|(id, _)| self.peers.member(id)).map(|it| it.leads.len()).sum();
+        // Mostly there is none to look for.
+        let count = self.directory.stream_count().saturating_sub(led).min(PLACES_AT_ONCE);
+        let streams = self.directory.records().filter_map(|(_, record)| record.assignment());
+        let server = |id: &_| (self.membership.name_of(*id).unwrap_or_default().to_owned(), self.peers.is_online(*id));
+        Vec::from_iter(streams.filter(|it| self.peers.leaders(it).next().is_none()).take(count).map(|it| {
+            LeaderlessStream {
+                account: it.account.clone(),
+                name: it.config.name.clone(),
+                servers: it.servers.iter().map(server).collect(),
+            }
+        }))
     }
 
     /// Bytes that the replicas on this server have reserved in memory and on disk.

@@ -886,6 +886,9 @@ impl JetStream {
             cluster: cluster.map(|cluster| cluster.snapshot(now, &self.server, &logs[0])),
             ..JetStreamSnapshot::default()
         };
+        if let Some(cluster) = cluster.filter(|_| *want == JetStreamWant::Summaries(None)) {
+            snapshot.summaries.leaderless = cluster.leaderless();
+        }
         // Nothing is answered here.
         let out = &mut Outbox::default();
         for (home, log) in self.homes.iter().zip(logs) {

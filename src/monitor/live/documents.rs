@@ -5,22 +5,28 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::json;
-use serde_json::value::to_raw_value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::Text;
 use crate::base::clock::Moment;
 use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::cluster::ClusterSnapshot;
+use crate::jetstream::report::ConsumerSummary;
 use crate::monitor::LogReport;
+use crate::monitor::http::Shared;
 use crate::monitor::pages::varz::total;
-use crate::monitor::sampler::{Sampler, StreamRow};
+use crate::monitor::sampler::{ROWS_MAX, Sample, Sampler, StreamRow, Streams};
 use crate::shard::snapshot::ConnSnapshot;
 use crate::storage::log::COMMIT_BOUNDS_US;
 use crate::storage::replication::Role;
 
 /// Characters that are shown of what a client says about itself.
 const NAME_CHARS_MAX: usize = 200;
+/// Filters that are shown of a consumer.
+const FILTERS_MAX: usize = 3;
+/// A consumer stands still after so long without a delivery or an acknowledgement.
+const STANDSTILL_NS: i64 = 5_000_000_000;
 
 /// Rows without the names of their fields, which would be most of the bytes.
 #[derive(Serialize)]
@@ -33,7 +39,15 @@ struct Table<R> {
 }
 
 #[derive(Serialize)]
-struct StreamsDocument<S, C> {
+struct StreamsDocument<L> {
+    /// The [`ServerLists`] of each, this one first.
+    servers: Vec<Box<RawValue>>,
+    leaderless: Vec<L>,
+}
+
+#[derive(Serialize)]
+struct ServerLists<'a, S, C> {
+    server: &'a str,
     uptime_ms: u128,
     streams: Table<S>,
     consumers: Table<C>,
@@ -47,7 +61,7 @@ struct ConnectionsDocument<R> {
 }
 
 /// The server as a whole, its cores and its meta group.
-pub(super) fn server(sampler: &Sampler) -> Text {
+pub(super) fn server(Shared { sampler, .. }: &Shared) -> Text {
     let vitals = sampler.vitals();
     let (facts, shards) = (&vitals.facts, &vitals.shards);
     let cores = shards.iter().map(|shard| {
@@ -97,43 +111,91 @@ fn peers(peers: &[PeerInfo], is_led_here: bool) -> Vec<(&str, &'static str, Opti
     peers.iter().map(|peer| (&*peer.name, state(peer), is_led_here.then_some(peer.lag))).collect()
 }
 
-pub(super) fn streams(sampler: &Sampler) -> Text {
+/// The lists of this server, and the last that the others have sent.
+pub(super) fn streams(Shared { sampler, reporter, .. }: &Shared) -> Text {
     let sample = sampler.streams();
     let all = sample.value.as_ref()?;
-    let streams = all.streams.iter().map(|row @ StreamRow { summary: it, state, leader, .. }| {
+    let mut servers = reporter.peer_lists.renew(&all.servers);
+    servers.insert(0, lists(sampler, &sample, |_| true, ROWS_MAX)?);
+    let leaderless = all.leaderless.iter().map(|it| (&it.account, &it.name, &it.servers)).collect();
+    Some((to_raw_value(&StreamsDocument { servers, leaderless }).ok()?, sample.pause))
+}
+
+/// The streams that are wanted and the consumers, up to so many of each.
+pub(super) fn lists(
+    sampler: &Sampler,
+    sample: &Sample<Option<Streams>>,
+    is_wanted: fn(&StreamRow) -> bool,
+    rows_max: usize,
+) -> Option<Box<RawValue>> {
+    let (all, facts) = (sample.value.as_ref()?, sampler.facts());
+    let streams = all.streams.iter().filter(|row| is_wanted(row));
+    let unwanted = all.streams.len() - streams.clone().count();
+    let streams = streams.take(rows_max).map(|row @ StreamRow { summary: it, state, leader, .. }| {
         let (storage, peers) = (if it.is_memory { "memory" } else { "file" }, peers(&row.peers, row.is_led_here()));
         (&*it.account, &it.name, storage, it.messages, it.bytes, it.last_seq, it.consumers, state.name(), leader, peers)
     });
-    let consumers = all.consumers.iter().map(|it| {
-        let (stream, delivered) = (&it.stream.name, it.delivered.consumer_seq);
-        (
-            &*it.account,
-            stream,
-            &*it.name,
-            it.num_pending,
-            it.num_ack_pending,
-            it.num_redelivered,
-            it.num_waiting,
-            delivered,
-        )
-    });
-    let document = StreamsDocument {
-        uptime_ms: sample.taken.since(sampler.facts().start).as_millis(),
+    let document = ServerLists {
+        server: &facts.server_name,
+        uptime_ms: sample.taken.since(facts.start).as_millis(),
         streams: Table {
             columns: "account name storage messages bytes last_seq consumers state leader peers",
             rows: streams.collect(),
-            total: all.stream_count(),
+            total: all.stream_count() - unwanted,
         },
         consumers: Table {
-            columns: "account stream name pending unacknowledged redelivered waiting delivered",
-            rows: consumers.collect(),
+            columns: "account stream name pending unacknowledged redelivered waiting delivered state \
+                deliver_subject filters more_filters ack_policy ack_wait_ms max_ack_pending max_deliver",
+            rows: all.consumers.iter().take(rows_max).map(consumer).collect(),
             total: all.consumer_count,
         },
     };
-    Some((to_raw_value(&document).ok()?, sample.pause))
+    to_raw_value(&document).ok()
 }
 
-pub(super) fn connections(sampler: &Sampler) -> Text {
+fn consumer(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> impl Serialize {
+    (
+        &*it.account,
+        &it.stream.name,
+        &*it.name,
+        it.num_pending,
+        it.num_ack_pending,
+        it.num_redelivered,
+        it.num_waiting,
+        it.delivered.consumer_seq,
+        consumer_state(it),
+        clipped(&config.deliver_subject),
+        Vec::from_iter(config.filters().take(FILTERS_MAX).map(|filter| clipped(filter))),
+        config.filters().count().saturating_sub(FILTERS_MAX),
+        config.ack_policy,
+        config.ack_wait / 1_000_000,
+        config.max_ack_pending,
+        config.max_deliver,
+    )
+}
+
+/// Why a consumer stands still, if it does. A busy one meets its limits all the time.
+fn consumer_state(it @ ConsumerSummary { config, .. }: &ConsumerSummary) -> &'static str {
+    let is_recent = |ns: Option<i64>| ns.is_some_and(|ns| ns < STANDSTILL_NS);
+    let is_full = u64::try_from(config.max_ack_pending).is_ok_and(|max| (1..=it.num_ack_pending).contains(&max));
+    let is_push = !config.deliver_subject.is_empty();
+    if it.is_paused {
+        "paused"
+    } else if is_full && it.num_pending > 0 && !is_recent(it.since_ack_ns) {
+        "max_ack_pending reached"
+    } else if it.num_pending + it.num_ack_pending == 0 || is_recent(it.since_delivery_ns) || is_recent(it.since_ack_ns)
+    {
+        "ok"
+    } else if is_push && !it.push_bound {
+        "nobody subscribed"
+    } else if !is_push && it.num_waiting == 0 {
+        "nobody pulls"
+    } else {
+        "ok"
+    }
+}
+
+pub(super) fn connections(Shared { sampler, .. }: &Shared) -> Text {
     const COLUMNS: &str =
         "cid kind name address account library core seconds subscriptions queued in_msgs out_msgs reason";
     let sample = sampler.connections();

@@ -5,6 +5,7 @@
 //! [`POLICY`] makes the browser refuse anything else.
 
 mod documents;
+pub(super) mod peer_lists;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use serde_json::value::RawValue;
 
 use super::Unmade;
 use super::http::{JSON, Made, Shared, SharedState, from_sampler};
-use super::sampler::{Paced, Sampler};
+use super::sampler::Paced;
 
 /// Nothing from elsewhere, nothing inline, no text parsed as markup, no frame around the page.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -44,7 +45,7 @@ const FILES: &[(&str, &str, &str)] = &[
 type Text = Option<(Box<RawValue>, Duration)>;
 
 /// A path, and what makes the document there.
-type Document = (&'static str, fn(&Sampler) -> Text);
+type Document = (&'static str, fn(&Shared) -> Text);
 
 const DOCUMENTS: [Document; 3] = [
     ("/live/server.json", documents::server),
@@ -77,8 +78,8 @@ pub(super) fn routes(mut router: Router<Arc<Shared>>, at: impl Fn(&str) -> Strin
 }
 
 async fn get_document(index: usize, State(shared): SharedState) -> Response {
-    let make = move |Shared { sampler, documents, .. }: &Shared| {
-        let sample = sampler.paced(&documents.0[index], || DOCUMENTS[index].1(sampler));
+    let make = move |shared @ Shared { sampler, documents, .. }: &Shared| {
+        let sample = sampler.paced(&documents.0[index], || DOCUMENTS[index].1(shared));
         let (data, pause) = sample.value.as_ref().ok_or(Unmade::Failed)?;
         let envelope = Envelope {
             interval_ms: sample.pause.max(*pause).as_millis(),

@@ -6,7 +6,7 @@ use std::hash::Hash;
 use super::keep_highest;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::cluster::Membership;
-use crate::jetstream::report::{ConsumerSummary, JetStreamWant, StreamSummary};
+use crate::jetstream::report::{ConsumerSummary, JetStreamWant, LeaderlessStream, StreamSummary};
 use crate::monitor::reporter::all_shards;
 use crate::monitor::{ServiceReport, ServiceWant, Source};
 use crate::shard::snapshot::Want;
@@ -18,6 +18,10 @@ pub(in crate::monitor) struct Streams {
     pub(in crate::monitor) streams: Vec<StreamRow>,
     /// Durable ones first, since only those get series; then the longest backlogs.
     pub(in crate::monitor) consumers: Vec<ConsumerSummary>,
+    /// Of the whole cluster.
+    pub(in crate::monitor) leaderless: Vec<LeaderlessStream>,
+    /// The names of its servers; none outside of one.
+    pub(in crate::monitor) servers: Vec<String>,
     /// The counts and sums include those for which the lists have no room. This one is by [`State`].
     pub(in crate::monitor) stream_counts: [usize; State::ALL.len()],
     pub(in crate::monitor) consumer_count: usize,
@@ -77,6 +81,7 @@ impl Streams {
                 membership = part.cluster.map_or(membership, |cluster| cluster.membership);
                 streams.extend(part.summaries.streams);
                 all.consumers.extend(part.summaries.consumers);
+                all.leaderless.extend(part.summaries.leaderless);
                 more.extend(part.summaries.more);
             }
             resumed = Some(more);
@@ -90,6 +95,7 @@ impl Streams {
             all.bytes += row.summary.bytes;
             all.streams.push(row);
         }
+        all.servers = membership.names.into_iter().map(|(_, name)| name).collect();
         all.consumer_count = all.consumers.len();
         all.durable_count = all.consumers.iter().filter(|consumer| consumer.is_durable).count();
         all.pending = all.consumers.iter().map(|consumer| consumer.num_pending).sum();

@@ -31,6 +31,8 @@ use self::subjects::Topic;
 use self::subscribers::Polls;
 use crate::auth::AccountNo;
 use crate::auth::accounts::trust::AccountTokens;
+use crate::monitor::live::peer_lists;
+use crate::monitor::sampler::Sampler;
 use crate::monitor::{Facts, Reporter};
 use crate::resolver::Resolver;
 use crate::shard::fair_queue::FairQueue;
@@ -98,6 +100,7 @@ impl SystemThread {
         });
         reporter.mailbox.get_or_init(|| mailbox.clone());
         let system = System {
+            sampler: Sampler::new(reporter.source.clone()),
             reporter,
             broker: Box::new(broker),
             facts,
@@ -142,6 +145,8 @@ struct Signals {
 /// The state of the thread.
 struct System {
     reporter: Arc<Reporter>,
+    /// For the live pages of other servers.
+    sampler: Sampler,
     broker: Box<dyn Broker>,
     /// As they were when the thread woke.
     facts: Arc<Facts>,
@@ -174,6 +179,7 @@ impl System {
                 self.post(Letter::publication(account, &subject), b"", &document);
             }
             self.advise_ocsp_refusal();
+            self.request_lists();
             match signals.announced.try_recv() {
                 Ok((Announcement::Reloaded, _)) => self.follow_reload(),
                 Ok((Announcement::AccountsChanged, _)) => self.review_audience(),
@@ -206,6 +212,13 @@ impl System {
         }
     }
 
+    fn request_lists(&mut self) {
+        if let Some(request) = self.reporter.peer_lists.request(&self.facts) {
+            let inbox = subjects::lists_inbox(&self.facts.server_id);
+            self.send(peer_lists::SUBJECT.as_bytes(), inbox.as_bytes(), b"", &documents::text(&request));
+        }
+    }
+
     fn advise_ocsp_refusal(&mut self) {
         let Ok(refusal) = self.facts.ocsp_cache.refusals.receiver.try_recv() else { return };
         let prefix = format!("$SYS.SERVER.{}.OCSP.PEER", self.facts.server_id);
@@ -235,6 +248,7 @@ impl System {
         select.recv(self.mailbox.reports.waiting());
         select.recv(self.mailbox.jwts.waiting());
         select.recv(self.mailbox.events.waiting());
+        select.recv(&self.reporter.peer_lists.wanted);
         select.recv(&self.facts.ocsp_cache.refusals.receiver);
         self.resolver.iter().for_each(|resolver| resolver.watch(&mut select));
         if self.schedule.takes_changes() {

@@ -12,6 +12,7 @@ use super::documents::{Origin, UserDocument, text};
 use super::options::{Body, HEALTHZ, PageOptions};
 use super::subjects::{Service, Topic, token};
 use crate::monitor::go_json::Layout;
+use crate::monitor::live::peer_lists;
 use crate::monitor::pages::accstatz::{self, accstatz};
 use crate::monitor::pages::healthz::HealthzParams;
 use crate::monitor::pages::ipqueuesz::ipqueuesz;
@@ -78,6 +79,7 @@ impl System {
             Topic::Report => self.hear_report(&mail.payload),
             Topic::Leave => self.servers.forget(&token(&mail.subject, 2), &self.facts.access),
             Topic::PollAnswer => self.polls.hear(mail),
+            Topic::Lists => self.reporter.peer_lists.receive(&mail.payload),
             Topic::Claims(what) => self.handle_claims(what, mail),
             // Without a reply subject this one asks for the event.
             Topic::Service(Service::Statistics) => self.serve(Service::Statistics, mail),
@@ -89,6 +91,11 @@ impl System {
                 self.publish(&mail.reply, &identity);
             }
             Topic::AccountConnections => self.answer_counts(&token(&mail.subject, ACCOUNT_TOKEN), &mail.reply),
+            Topic::ListsRequest => {
+                peer_lists::answer(&self.sampler, &mail.payload)
+                    .iter()
+                    .for_each(|lists| self.publish(&mail.reply, lists));
+            }
             Topic::SubscribersHere => self.answer_poll(mail),
             Topic::Subscribers => self.begin_poll(mail),
         }

@@ -3,6 +3,7 @@
 use super::claims::{self, Claims};
 use super::options::{self, PageOptions};
 use crate::monitor::Facts;
+use crate::monitor::live::peer_lists;
 use crate::resolver::Resolver;
 use crate::shard::system::{COUNT_SUBSCRIBERS, Senders, counts_subjects};
 
@@ -23,6 +24,9 @@ pub(super) enum Topic {
     PollAnswer,
     /// Another server is alive, and may say how many connections an account has there.
     Report,
+    /// Another server wants the lists of this one for its live page, or sends its own.
+    ListsRequest,
+    Lists,
     /// Another server is going.
     Leave,
     /// Something for the resolver.
@@ -90,6 +94,11 @@ pub(super) fn poll_inbox(id: &str, poll: impl std::fmt::Display) -> String {
     format!("$SYS._INBOX.{id}.{poll}")
 }
 
+/// Where it wants the lists of the others.
+pub(super) fn lists_inbox(id: &str) -> String {
+    format!("$SYS._INBOX.{id}.live.lists")
+}
+
 /// The patterns of this server, and what each is for.
 pub(super) fn subscriptions(facts: &Facts, resolver: Option<&Resolver>) -> (Vec<(String, Senders)>, Vec<Topic>) {
     let id = &*facts.server_id;
@@ -118,6 +127,9 @@ pub(super) fn subscriptions(facts: &Facts, resolver: Option<&Resolver>) -> (Vec<
             services.iter().map(|(name, what)| (format!("$SYS.REQ.{kind}.{whom}.{name}"), Topic::Service(*what))),
         );
     }
+    if facts.options.may_replicate() {
+        all.extend([(peer_lists::SUBJECT.to_owned(), Topic::ListsRequest), (lists_inbox(id), Topic::Lists)]);
+    }
     if facts.options.access.operators.resolver().is_some() {
         all.extend(claims::subscriptions(resolver.and_then(Resolver::kind), id));
     }
@@ -128,9 +140,13 @@ impl Topic {
     fn senders(self) -> Senders {
         match self {
             Self::Service(Service::User) | Self::Subscribers => Senders::Clients,
-            Self::PollAnswer | Self::Report | Self::Leave => Senders::Servers,
+            Self::PollAnswer | Self::Report | Self::Leave | Self::Lists => Senders::Servers,
             Self::Claims(claims) => claims.senders(),
-            Self::Service(_) | Self::Identity | Self::AccountConnections | Self::SubscribersHere => Senders::Anybody,
+            Self::Service(_)
+            | Self::Identity
+            | Self::AccountConnections
+            | Self::SubscribersHere
+            | Self::ListsRequest => Senders::Anybody,
         }
     }
 }

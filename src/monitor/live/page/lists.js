@@ -1,26 +1,27 @@
 // The lower part of the page: streams, consumers, connections and slow clients. The address names the list in view.
 
 import { Table } from "./table.js";
-import { NOTHING, badge, bytes, duration, exact, fill, serverBadge, short } from "./text.js";
+import { NOTHING, badge, bytes, duration, exact, fill, micros, serverBadge, short } from "./text.js";
 
 const STATES = {
   ok: ["good", "ok"],
   degraded: ["warn", "degraded"],
   catching_up: ["warn", "catching up"],
   leaderless: ["bad", "no leader"],
+  offline: ["bad", "offline"],
 };
 
 const byId = (id) => document.getElementById(id);
 const orNothing = (text) => text || NOTHING;
 const number = (title, key, show, from) => ({ title, key, show, from, style: "number" });
+const detail = (title, key, show) => ({ title, key, show, from: Infinity });
+const limit = (value) => (value > 0 ? exact(value) : "unlimited");
 const account = (from) => ({ title: "Account", key: "account", show: orNothing, style: "medium quiet", from });
 
-let serverName = "";
-
-function replicas(_, { peers, leader }) {
+function replicas(_, { server, peers, leader }) {
   // A narrow column cuts off the last ones.
   const rank = ([name, state]) => (name === leader ? 0 : state === "offline" || state === "behind" ? 1 : 2);
-  const servers = [[serverName, "online"], ...peers];
+  const servers = [...(server ? [[server, "online"]] : []), ...peers];
   servers.sort((one, other) => rank(one) - rank(other) || one[0].localeCompare(other[0]));
   return servers.map((server) => serverBadge(server, leader));
 }
@@ -58,26 +59,34 @@ const lists = {
       { title: "Replicas (★ leader)", key: "leader", show: replicas, style: "wide", from: 860 },
       { title: "State", key: "trouble", show: (_, row) => badge(...STATES[row.state]), style: "state" },
     ],
-    empty: "No stream has a replica on this server.",
-    scope: "Streams with a replica on this server",
+    empty: "There are no streams.",
+    scope: "Streams, as their leaders see them",
   },
   consumers: {
     id: (row) => `${row.stream} ${row.name} ${row.account}`,
-    searched: ["name", "stream", "account"],
+    searched: ["name", "stream", "account", "state"],
     rates: { rate: "delivered" },
     order: { key: "pending", sign: -1 },
     columns: [
       { title: "Consumer", key: "name", style: "title" },
       { title: "Stream", key: "stream", from: 480 },
-      account(1100),
+      account(1300),
       number("Lag", "pending", exact),
       number("Unacked", "unacknowledged", exact),
-      number("Redelivered", "redelivered", exact, 800),
-      number("Waiting pulls", "waiting", exact, 940),
-      number("Delivered/s", "rate", short, 680),
+      number("Redelivered", "redelivered", exact, 1000),
+      number("Waiting pulls", "waiting", exact, 1140),
+      number("Delivered/s", "rate", short, 880),
+      { title: "State", key: "state", show: (state) => badge(state === "ok" ? "good" : "warn", state), style: "long-state", from: 680 },
+      detail("Leader", "server"),
+      detail("Delivery", "deliver_subject", (subject) => (subject ? `push to ${subject}` : "pull")),
+      detail("Filters", "filters", (all, { more_filters: more }) => orNothing(all.join(" ")) + (more ? ` and ${more} more` : "")),
+      detail("ack_policy", "ack_policy"),
+      detail("ack_wait", "ack_wait_ms", (ms) => (ms > 0 ? micros(1000 * ms) : NOTHING)),
+      detail("max_ack_pending", "max_ack_pending", limit),
+      detail("max_deliver", "max_deliver", limit),
     ],
-    empty: "No stream that this server leads has a consumer.",
-    scope: "Consumers of the streams that this server leads; other leaders show theirs",
+    empty: "There are no consumers.",
+    scope: "Consumers of the streams that have a leader; a click shows the settings",
   },
   connections: {
     ...connection,
@@ -116,7 +125,7 @@ const lists = {
     scope: "Connections that are behind with reading, and the last that were cut off for it",
   },
 };
-for (const list of Object.values(lists)) Object.assign(list, { rows: [], total: null, uptime_ms: Infinity });
+for (const list of Object.values(lists)) Object.assign(list, { rows: [], total: null });
 
 const table = new Table(byId("list"), byId("details"));
 const tab = (key) => document.querySelector(`nav a[href="#${key}"]`);
@@ -125,39 +134,66 @@ const inView = () => offered().find((key) => `#${key}` === location.hash) ?? off
 
 /** The lists of JetStream are offered only where there is one. */
 export function setServer(server) {
-  const hasChanged = serverName !== server.name || tab("streams").hidden === Boolean(server.jetstream);
-  serverName = server.name;
+  const hasChanged = tab("streams").hidden === Boolean(server.jetstream);
   tab("streams").hidden = tab("consumers").hidden = !server.jetstream;
   if (hasChanged) draw();
 }
 
-/** Takes the tables of a document. */
-export function showLists({ uptime_ms, ...tables }, interval_ms) {
-  for (const [key, { columns, rows, total }] of Object.entries(tables)) {
-    const list = lists[key];
-    const fields = columns.split(" ");
-    const seconds = (uptime_ms - list.uptime_ms) / 1000;
-    if (seconds === 0) continue;
+/** The rows of one table of a server, each with the server and the time of its sample. */
+function rowsOf({ server, uptime_ms, ...tables }, key) {
+  const fields = tables[key].columns.split(" ");
+  return tables[key].rows.map((values) => {
+    const row = { server, uptime_ms };
+    fields.forEach((field, at) => (row[field] = values[at]));
+    return row;
+  });
+}
+
+const leftOut = (servers, key) => servers.reduce((sum, it) => sum + it[key].total - it[key].rows.length, 0);
+
+export function showStreams({ servers, leaderless }, interval_ms) {
+  const unled = leaderless.map(([account, name, replicas]) => {
+    const peers = replicas.map(([server, isOnline]) => [server, isOnline ? "online" : "offline"]);
+    const state = replicas.some(([, isOnline]) => isOnline) ? "leaderless" : "offline";
+    return { account, name, storage: NOTHING, leader: "", peers, state };
+  });
+  // A leader knows more than a follower here, unless it has ceased to lead since its answer.
+  const [own, ...others] = servers.map((server) => rowsOf(server, "streams"));
+  const isOutdated = new Set([...unled, ...own.filter((row) => row.consumers !== null)].map(lists.streams.id));
+  const streams = [...unled, ...own, ...others.flat().filter((row) => !isOutdated.has(lists.streams.id(row)))];
+  streams.forEach((row) => (row.trouble = Object.keys(STATES).indexOf(row.state)));
+  show("streams", streams, leftOut(servers, "streams"), interval_ms);
+  const consumers = servers.flatMap((server) => rowsOf(server, "consumers"));
+  consumers.forEach((row) => (row.trouble = Number(row.state !== "ok")));
+  show("consumers", consumers, leftOut(servers, "consumers"), interval_ms);
+}
+
+export function showConnections(server, interval_ms) {
+  show("connections", rowsOf(server, "connections"), leftOut([server], "connections"), interval_ms);
+  const slow = rowsOf(server, "slow");
+  slow.forEach((row) => Object.assign(row, { trouble: 1, seconds_ago: row.reason ? row.seconds : -1, reason: row.reason ?? "" }));
+  show("slow", slow, leftOut([server], "slow"), interval_ms);
+}
+
+/** Of rows with the same id the last counts. `more` have been left out. */
+function show(key, rows, more, interval_ms) {
+  const list = lists[key];
+  const earlier = new Map(list.rows.map((row) => [row.id, row]));
+  for (const row of rows) {
+    row.id = list.id(row);
+    const before = earlier.get(row.id);
     // The time goes back when the server has started again.
-    const earlier = new Map(seconds > 0 ? list.rows.map((row) => [row.id, row]) : []);
-    list.rows = rows.map((values) => {
-      const row = {};
-      fields.forEach((field, at) => (row[field] = values[at]));
-      row.id = list.id(row);
-      if (key === "streams") row.trouble = Object.keys(STATES).indexOf(row.state);
-      if (key === "slow") Object.assign(row, { seconds_ago: row.reason ? row.seconds : -1, reason: row.reason ?? "" });
-      for (const [rate, counter] of Object.entries(list.rates)) {
-        const growth = row[counter] - earlier.get(row.id)?.[counter];
-        row[rate] = growth >= 0 ? growth / seconds : null;
-      }
-      return row;
-    });
-    Object.assign(list, { total, uptime_ms, interval_ms });
-    const needsAttention = key === "slow" ? total > 0 : list.rows.some((row) => row.trouble > 0);
-    tab(key).querySelector("b").className = `badge ${needsAttention ? "warn" : ""}`;
-    fill(tab(key).querySelector("b"), exact(total));
+    const seconds = before && before.server === row.server ? (row.uptime_ms - before.uptime_ms) / 1000 : NaN;
+    for (const [rate, counter] of Object.entries(list.rates)) {
+      const growth = seconds > 0 ? row[counter] - before[counter] : NaN;
+      row[rate] = seconds === 0 ? before[rate] : growth >= 0 ? growth / seconds : null;
+    }
   }
-  if (inView() in tables) draw();
+  list.rows = [...new Map(rows.map((row) => [row.id, row])).values()];
+  Object.assign(list, { total: list.rows.length + more, interval_ms });
+  tab(key).querySelector("b").className = `badge ${list.rows.some((row) => row.trouble > 0) ? "warn" : ""}`;
+  fill(tab(key).querySelector("b"), exact(list.total));
+  if (inView() === key) draw();
 }
 
 function draw() {

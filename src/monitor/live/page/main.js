@@ -1,6 +1,6 @@
 // Asks the server for its documents, as often as each says, and not while the page is hidden or paused.
 
-import { setServer, showLists } from "./lists.js";
+import { setServer, showConnections, showStreams } from "./lists.js";
 import { showHealth, showServer } from "./overview.js";
 
 const RETRY_MS = 2000;
@@ -56,5 +56,5 @@ follow(
     showHealth("Unreachable", `${problem} The numbers below are the last that it gave.`);
   },
 );
-follow("streams.json", showLists, listFailed);
-follow("connections.json", showLists, listFailed);
+follow("streams.json", showStreams, listFailed);
+follow("connections.json", showConnections, listFailed);

@@ -18,8 +18,9 @@ const charts = {
 let last = null;
 
 /** `problem` is a sentence, or null. */
-export function showHealth(state, problem) {
-  byId("health").className = `badge ${problem ? "bad" : "good"}`;
+export function showHealth(state, problem, tone = problem ? "bad" : "good") {
+  byId("health").className = `badge ${tone}`;
+  byId("problem").className = `notice ${tone}`;
   fill(byId("health"), state);
   byId("problem").hidden = !problem;
   fill(byId("problem"), problem ?? "");
@@ -30,7 +31,9 @@ export function showServer(server) {
   fill(byId("name"), server.name);
   const about = [`Leat ${server.version}`, `up ${duration(server.uptime_ms / 1000)}`];
   fill(byId("about"), [...about, ...(server.cluster ? [`cluster ${server.cluster}`] : [])].join(" · "));
-  showHealth(server.problem ? "Unhealthy" : "Healthy", server.problem);
+  const offline = server.meta?.peers.filter(([, state]) => state === "offline").map(([name]) => name) ?? [];
+  if (server.problem || offline.length === 0) showHealth(server.problem ? "Unhealthy" : "Healthy", server.problem);
+  else showHealth("Degraded", `This server is healthy. Offline in its cluster: ${offline.join(", ")}.`, "warn");
   tile("clients", exact(server.clients), "", `${exact(server.subscriptions)} subscriptions`);
   byId("stored").hidden = !server.jetstream;
   if (server.jetstream) {
@@ -90,9 +93,10 @@ function quantile(share, bounds, counts) {
 function showMemory({ memory, resident_bytes: resident, memory_limit: limit }) {
   const card = byId("memory");
   fill(card.querySelector("small"), `${bytes(resident)} resident${limit ? ` of ${bytes(limit)}` : ""}`);
+  const whole = Math.max(limit ?? 0, sum(memory.map(([, used]) => used)));
   const parts = memory.map(([, used], index) => {
     const part = colored(element("span"), index);
-    part.style.flexGrow = used;
+    part.style.width = `${(100 * used) / whole}%`;
     return part;
   });
   fill(card.querySelector(".bar"), ...parts);
