@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use crate::config::Options;
 use crate::config::access::resolver::Resolver;
 use crate::host::{Finding, Problem, Verdict};
-use crate::wire::tls::{Certificate, ClientContext, Context, LoadError, Subject, TlsOptions, load_authorities};
+use crate::wire::tls::{Certificate, ClientContext, Context, LoadError, TlsOptions, load_authorities};
 
 /// A certificate that expires sooner gets a warning.
 const RENEWAL_SECONDS: i64 = 30 * 24 * 3600;
@@ -109,7 +109,7 @@ fn judge_dates(file: &Path, now: i64) -> Vec<Verdict> {
         } else {
             continue;
         };
-        let subject = Subject::of(certificate.subject()).to_string();
+        let subject = certificate.subject().to_string();
         verdicts.push(Verdict::Warning(Problem::new(format!("{file}: {subject:?} {what}"), remedy)));
     }
     if verdicts.is_empty() {
