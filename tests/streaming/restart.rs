@@ -451,7 +451,7 @@ fn a_replay_passes_by_a_damaged_segment() {
             server.await_stderr("segments 2 to 2 are missing");
         } else {
             server.await_stderr("00000001.segment");
-            server.await_stderr("(channel orders)");
+            server.await_stderr("of channel \"orders\"");
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupI
 fn warn_of_dropped_tail(context: &Context<'_>, of: StreamId, history: &History) {
     let dropped = context.store.replica(of).and_then(|it| it.dropped_tail(of, |id| history.has_passed_by(id)));
     if let Some((notice, name)) = dropped.zip(context.store.stream_meta(of).and_then(crate::jetstream::name_in_meta)) {
-        tracing::warn!("JetStream: {notice} ({name})");
+        tracing::warn!("JetStream: {}", notice.describe(|_| name.clone()));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
+use crate::io::disk::layout::directory_of;
 use crate::jetstream;
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{Delivery, Event, Target};
@@ -10,6 +11,9 @@ use crate::storage::shared::SharedLog;
 use crate::storage::store::{self, ConsumerKey, Next, Notice, Store, Takes};
 use crate::storage::stream::Marked;
 use crate::streaming;
+
+/// The remedy for damage whose extent is not known.
+pub(super) const VERIFY: &str = "to list all damage, stop the server and run `leat store verify`";
 
 /// Where the results of a store go: to the protocol that a consumer belongs to.
 struct Outlet<'a> {
@@ -160,41 +164,49 @@ impl store::Outlet for Outlet<'_> {
     }
 }
 
-/// Logs a notice. Names come from the store, since a protocol may not know the streams that it does not lead.
+/// What operators call a stream. Names come from the store, since a protocol may not know the streams that it does not lead.
+pub(super) fn stream_name(store: &Store, stream: StreamId) -> String {
+    let meta = store.meta_before_aside(stream).unwrap_or_default();
+    jetstream::name_in_meta(meta)
+        .or_else(|| streaming::channel_of(meta).map(|channel| format!("channel {channel:?}")))
+        .unwrap_or_else(|| format!("stream {}", stream.get()))
+}
+
+/// Logs a notice with the directory of its log.
 fn report(store: &Store, label: &str, faults: &mut Vec<String>, notice: &Notice) {
-    let about = |stream| {
-        let meta = store.meta_before_aside(stream).unwrap_or_default();
-        match (jetstream::KnownStream::decode(meta), streaming::channel_of(meta)) {
-            (Some(known), _) => format!("JetStream: {notice} (stream {} > {})", known.account, known.config.name),
-            (None, Some(channel)) => format!("STREAM: {notice} (channel {channel})"),
-            (None, None) => format!("{label}: {notice}"),
-        }
+    let label = match notice.stream().and_then(|stream| store.meta_before_aside(stream)) {
+        Some(meta) if jetstream::name_in_meta(meta).is_some() => "JetStream",
+        Some(meta) if streaming::channel_of(meta).is_some() => "STREAM",
+        _ => label,
     };
+    let (text, log) = (notice.describe(|stream| stream_name(store, stream)), directory_of(store.log().id()));
+    let line = format!("{label}: {text} ({log})");
     match notice {
         Notice::Faulted(_) => {
-            tracing::error!("{label}: {notice}");
+            tracing::error!("{line}; check the disk and its free space");
             faults.push(notice.to_string());
         }
         Notice::Healed => {
-            tracing::warn!("{label}: {notice}");
+            tracing::warn!("{line}");
             faults.clear();
         }
-        Notice::Space { .. } | Notice::Replacing { .. } => tracing::warn!("{label}: {notice}"),
-        Notice::Repaired { stream, .. }
-        | Notice::Unrepaired { stream, .. }
-        | Notice::Emptied { stream }
-        | Notice::TailDropped { stream, .. } => {
-            tracing::warn!("{}", about(*stream))
+        Notice::Space { full: true } => tracing::warn!("{line}; free disk space, or purge streams"),
+        Notice::Replacing { .. } => tracing::warn!("{line}; check the disk"),
+        Notice::Unrepaired { .. } => tracing::warn!("{line}; start its offline replicas, and check free disk space"),
+        Notice::Space { full: false }
+        | Notice::Repaired { .. }
+        | Notice::Emptied { .. }
+        | Notice::TailDropped { .. } => tracing::warn!("{line}"),
+        Notice::Damaged { stream, .. } if store.replica(*stream).is_some() => {
+            tracing::error!("{line}; a repair from other replicas is attempted; check the disk")
         }
-        Notice::Damaged { stream, .. }
-        | Notice::Lost { stream, .. }
-        | Notice::Diverged { stream, .. }
-        | Notice::UnknownEntry { stream, .. }
-        | Notice::CommitLost { stream, .. } => {
-            tracing::error!("{}", about(*stream));
+        Notice::Damaged { .. } => tracing::error!("{line}; consumers skip them; {VERIFY}"),
+        Notice::Lost { .. } => tracing::error!("{line}; publish them again, and check the disks"),
+        Notice::CommitLost { .. } => {
+            tracing::error!("{line}; delete the stream, or accept the loss as `leat manual replication` describes")
         }
-        Notice::ReadFailed { .. } | Notice::CutShort { .. } => {
-            tracing::error!("{label}: {notice}")
-        }
+        Notice::Diverged { .. } | Notice::UnknownEntry { .. } => tracing::error!("{line}"),
+        Notice::ReadFailed { .. } => tracing::error!("{line}; reads of its messages fail; check the file and the disk"),
+        Notice::CutShort { .. } => tracing::error!("{line}; {VERIFY}"),
     }
 }

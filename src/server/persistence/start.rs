@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::outlet::{VERIFY, stream_name};
 use super::service::Persistence;
 use crate::base::clock::Clock;
 use crate::config::streaming::StoreType;
@@ -196,7 +197,7 @@ pub(crate) fn start(
             });
             if let Some((log, name)) = copying {
                 let what = "where an overwrite needs new space: when the disk is full, nothing is acknowledged";
-                tracing::warn!("{label}: {} is on {name}, {what}", log.display());
+                tracing::warn!("{label}: {} is on {name}, {what}; keep space free", log.display());
             }
             if protocols.jetstream.is_some() {
                 tracing::info!("JetStream: Store Directory: {:?}", path.display().to_string());
@@ -359,10 +360,13 @@ fn in_files(
         let Opened { mut store, report } =
             opened.map_err(|refusal| CannotStart::Log(place.path().to_owned(), refusal))?;
         for repair in &report.repairs {
-            tracing::warn!("{label}: {}: {repair}", place.path().display());
+            let text = repair.describe(|stream| stream_name(&store, stream));
+            let remedy = if repair.is_damage() { format!("; {VERIFY}") } else { String::new() };
+            tracing::warn!("{label}: {}: {text}{remedy}", place.path().display());
         }
         if report.senseless > 0 {
-            tracing::error!("{label}: {}: {} records make no sense", place.path().display(), report.senseless);
+            let (log, count) = (place.path().display(), report.senseless);
+            tracing::error!("{label}: {log}: skipped {count} records that cannot be decoded; {VERIFY}");
         }
         store.share_free_space(free_space);
         if let Some(free) = place.free_bytes() {

@@ -130,56 +130,81 @@ impl fmt::Display for FileOf {
 
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(|stream| format!("stream {}", stream.get())))
+    }
+}
+
+impl Notice {
+    /// The stream that it is about, unless it is about a file or the whole log.
+    pub(crate) fn stream(&self) -> Option<StreamId> {
         match self {
-            Self::Faulted(fault) => write!(f, "writing to the log failed, nothing is acknowledged: {fault}"),
-            Self::Healed => f.write_str("the log is flushed again, in a new segment"),
-            Self::Space { full: true } => f.write_str("no space left for messages, publishes are refused"),
-            Self::Space { full: false } => f.write_str("there is space for messages again"),
+            Self::Damaged { stream, .. }
+            | Self::Repaired { stream, .. }
+            | Self::Unrepaired { stream, .. }
+            | Self::Lost { stream, .. }
+            | Self::Diverged { stream, .. }
+            | Self::Emptied { stream }
+            | Self::TailDropped { stream, .. }
+            | Self::UnknownEntry { stream, .. }
+            | Self::CommitLost { stream, .. } => Some(*stream),
+            Self::Faulted(_)
+            | Self::Healed
+            | Self::Space { .. }
+            | Self::Replacing { .. }
+            | Self::ReadFailed { .. }
+            | Self::CutShort { .. } => None,
+        }
+    }
+
+    /// The text for operators. `name` says what they call a stream, such as `stream '$G > ORDERS'`.
+    pub(crate) fn describe(&self, name: impl Fn(StreamId) -> String) -> String {
+        match self {
+            Self::Faulted(fault) => format!("writing to the log failed, nothing is acknowledged: {fault}"),
+            Self::Healed => "the log is flushed again, in a new segment".to_owned(),
+            Self::Space { full: true } => "no space left for messages, publishes are refused".to_owned(),
+            Self::Space { full: false } => "there is space for messages again".to_owned(),
             Self::Damaged { stream, file, flaw } => {
-                write!(f, "{file}: messages of stream {} are damaged: {flaw}", stream.get())
+                format!("{file}: messages of {} are damaged: {flaw}", name(*stream))
             }
             Self::Repaired { stream, messages } => {
-                write!(f, "{messages} damaged messages of stream {} are repaired from other replicas", stream.get())
+                format!("{messages} damaged messages of {} are repaired from other replicas", name(*stream))
             }
-            Self::Unrepaired { stream, seq } => write!(
-                f,
-                "message {seq} of stream {} is not repaired yet: its readers wait, and the stream gives no server up",
-                stream.get()
+            Self::Unrepaired { stream, seq } => format!(
+                "message {seq} of {} is not repaired yet: its readers wait, and no replica can be removed until then",
+                name(*stream)
             ),
-            Self::Lost { stream, messages, first, last } => write!(
-                f,
-                "{messages} messages of stream {}, from {first} to {last}, are damaged on all replicas and are removed",
-                stream.get()
+            Self::Lost { stream, messages, first, last } => format!(
+                "{messages} messages of {}, from {first} to {last}, are damaged on all replicas and are removed",
+                name(*stream)
             ),
-            Self::Replacing { file } => write!(f, "{file} has damage: what is needed of it is moved to other files"),
-            Self::Diverged { stream, index } => write!(
-                f,
-                "the replica of stream {} differs from its leader at entry {index}; unless it becomes current again, \
+            Self::Replacing { file } => format!("{file} has damage: its live data is moved to other files"),
+            Self::Diverged { stream, index } => format!(
+                "the replica of {} differs from its leader at entry {index}; unless it becomes current again, \
                  start this server with an empty store",
-                stream.get()
+                name(*stream)
             ),
             Self::Emptied { stream } => {
-                write!(f, "stream {} in memory is emptied here: its group has another history", stream.get())
+                format!(
+                    "{} loses its messages in memory here: the other replicas have continued with another history",
+                    name(*stream)
+                )
             }
-            Self::TailDropped { stream, first, last } => write!(
-                f,
-                "a former leader's messages {first} to {last} of stream {} are dropped here, as the other replicas have \
+            Self::TailDropped { stream, first, last } => format!(
+                "a former leader's messages {first} to {last} of {} are dropped here, as the other replicas have \
                  gone on without them. None was acknowledged, unless volumes were restored or a majority was lost: then \
                  publish them again",
-                stream.get()
+                name(*stream)
             ),
-            Self::UnknownEntry { stream, index } => write!(
-                f,
-                "the replica of stream {} stops: this version does not understand entry {index}; upgrade this server",
-                stream.get()
+            Self::UnknownEntry { stream, index } => format!(
+                "the replica of {} stops: this version does not understand entry {index}; upgrade this server",
+                name(*stream)
             ),
-            Self::CommitLost { stream, index, best } => write!(
-                f,
-                "stream {} stops: entry {index} was committed, and the best replica ends at entry {best}",
-                stream.get()
+            Self::CommitLost { stream, index, best } => format!(
+                "{} stops: entry {index} was committed, and the best replica ends at entry {best}",
+                name(*stream)
             ),
-            Self::ReadFailed { file, fault } => write!(f, "{file} cannot be read: {fault}"),
-            Self::CutShort { file, end } => write!(f, "{file} ends at byte {end}, what was behind it is lost"),
+            Self::ReadFailed { file, fault } => format!("{file} cannot be read: {fault}"),
+            Self::CutShort { file, end } => format!("{file} ends at byte {end}, the data after it is lost"),
         }
     }
 }

@@ -109,7 +109,7 @@ fn a_consumer_waits_for_a_damaged_message_and_misses_only_what_all_lack() {
     let mut seen = std::collections::BTreeSet::from([text(1)]);
     consumed.retain(|text| seen.insert(text.clone()));
     assert_eq!(consumed, [2, 3, 5].map(text));
-    let report = "from 4 to 4, are damaged on all replicas and are removed (stream A > S)";
+    let report = "of stream 'A > S', from 4 to 4, are damaged on all replicas and are removed";
     wait_until("the loss is logged", ELECTION, || (0..3).any(|server| cluster[server].stderr().contains(report)));
     assert_each_replica_has(&cluster, "S", &[1, 2, 3, 5].map(text));
 }

@@ -179,96 +179,96 @@ impl Repair {
 
 impl fmt::Display for Repair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(|stream| format!("stream {}", stream.get())))
+    }
+}
+
+impl Repair {
+    /// The text for operators. `name` says what they call a stream, such as `stream '$G > ORDERS'`.
+    pub(crate) fn describe(&self, name: impl Fn(StreamId) -> String) -> String {
         let file = |slot: &Slot| format!("{:08}.segment", slot.0);
         match self {
-            Self::TornTail { slot, offset } => write!(f, "{}: cut at {offset}, behind the last flush", file(slot)),
+            Self::TornTail { slot, offset } => format!("{}: cut at {offset}, after the last flush", file(slot)),
             Self::LostBatches { slot, offset, end, batches } => {
-                write!(
-                    f,
+                format!(
                     "{}: bytes {offset} to {end} are damaged, batches {} to {} are lost",
                     file(slot),
                     batches.0.0,
                     batches.1.0
                 )
             }
-            Self::DamagedRun { slot, run, flaw } => write!(
-                f,
-                "{}: {:?} of stream {} are damaged, sequence numbers {} to {}: {flaw}",
+            Self::DamagedRun { slot, run, flaw } => format!(
+                "{}: {:?} of {} are damaged, sequence numbers {} to {}: {flaw}",
                 file(slot),
                 run.kind,
-                run.stream.get(),
+                name(run.stream),
                 run.first_seq,
                 run.last_seq
             ),
             Self::DamagedHead { slot, segment, flaw } => {
-                write!(f, "{}: the head of segment {} is damaged: {flaw}", file(slot), segment.0)
+                format!("{}: the head of segment {} is damaged: {flaw}", file(slot), segment.0)
             }
             Self::DamagedCheckpoint { at, slot: Some(slot), reason } => {
-                write!(f, "{} at {}: a checkpoint cannot be used: {reason}", file(slot), at.offset())
+                format!("{} at {}: a checkpoint cannot be used: {reason}", file(slot), at.offset())
             }
             Self::DamagedCheckpoint { at, slot: None, reason } => {
-                write!(f, "{}: a checkpoint cannot be used: {reason}", Fileless(at.segment()))
+                format!("{}: a checkpoint cannot be used: {reason}", Fileless(at.segment()))
             }
-            Self::NoCheckpoint => f.write_str("no checkpoint can be used, removed messages may be there again"),
+            Self::NoCheckpoint => "no checkpoint can be used, removed messages may be there again".to_owned(),
             Self::ShortFile { slot, bytes, end } => {
-                write!(f, "{}: cut at byte {bytes}, everything from there to byte {end} is lost", file(slot))
+                format!("{}: cut at byte {bytes}, everything from there to byte {end} is lost", file(slot))
             }
-            Self::MissingSegments { first, last } => write!(
-                f,
+            Self::MissingSegments { first, last } => format!(
                 "segments {} to {} are missing (these are numbers of segments, not names of files)",
                 first.0, last.0
             ),
-            Self::EmptyFile { slot } => write!(f, "{}: empty, a missing segment may have been in it", file(slot)),
-            Self::NewestMissing { slot, segment, last: BatchNo(0) } => write!(
-                f,
+            Self::EmptyFile { slot } => format!("{}: empty, a missing segment may have been in it", file(slot)),
+            Self::NewestMissing { slot, segment, last: BatchNo(0) } => format!(
                 "{}: segment {}, the newest, is missing, and so are all others: everything in this log is lost",
                 file(slot),
                 segment.0
             ),
-            Self::NewestMissing { slot, segment, last } => write!(
-                f,
+            Self::NewestMissing { slot, segment, last } => format!(
                 "{}: segment {}, the newest, is missing: everything after batch {} is lost",
                 file(slot),
                 segment.0,
                 last.0
             ),
-            Self::NewestShort { slot, bytes, expected, last } => write!(
-                f,
+            Self::NewestShort { slot, bytes, expected, last } => format!(
                 "{}: the newest segment is cut at byte {bytes} of {expected}: everything after batch {} is lost",
                 file(slot),
                 last.0
             ),
-            Self::EndUnknown { stream, last_seq } => write!(
-                f,
-                "stream {}: whatever came after message {last_seq} is lost; new messages get those numbers again",
-                stream.get()
+            Self::EndUnknown { stream, last_seq } => format!(
+                "{}: any messages after sequence {last_seq} are lost; new messages get those numbers again",
+                name(*stream)
             ),
-            Self::OrphanedStream { stream, messages } => write!(
-                f,
-                "stream {}: its configuration is lost; its {messages} messages are kept but not served (see leat store dump)",
-                stream.get()
+            Self::OrphanedStream { stream, messages } => format!(
+                "{}: its configuration is lost; its {messages} messages are kept but not served (see leat store dump)",
+                name(*stream)
             ),
-            Self::LimitsSuspended { stream } => write!(
-                f,
-                "stream {}: its latest configuration may be lost; its limits remove nothing until it is updated",
-                stream.get()
+            Self::LimitsSuspended { stream } => format!(
+                "{}: its latest configuration may be lost; its limits are not enforced until it is updated",
+                name(*stream)
             ),
-            Self::LateSegment { slot, segment } => write!(
-                f,
+            Self::LateSegment { slot, segment } => format!(
                 "{}: segment {} was lost and is there again, after the log has gone on without it; it is left alone",
                 file(slot),
                 segment.0
             ),
             Self::DamagedNote { flaw } => {
-                write!(f, "newest: damaged, whether the newest segment is there is not known: {}", flaw.defect)
+                format!("newest: damaged, whether the newest segment is there is not known: {}", flaw.defect)
             }
             Self::UnreadableNote { fault } => {
-                write!(f, "newest: cannot be read, whether the newest segment is there is not known: {fault}")
+                format!("newest: cannot be read, whether the newest segment is there is not known: {fault}")
             }
-            Self::ForeignFile { slot, flaw } => write!(f, "{}: not a segment of this log: {flaw}", file(slot)),
-            Self::UnreadableFile { slot, fault } => write!(f, "{}: {fault}", file(slot)),
+            Self::ForeignFile { slot, flaw } => format!("{}: not a segment of this log: {flaw}", file(slot)),
+            Self::UnreadableFile { slot, fault } => format!("{}: {fault}", file(slot)),
             Self::OpenTransaction { stream, first_seq } => {
-                write!(f, "stream {}: an incomplete transaction from {first_seq} on does not count", stream.get())
+                format!(
+                    "{}: an incomplete transaction from sequence {first_seq} on is discarded; it was never acknowledged",
+                    name(*stream)
+                )
             }
         }
     }
