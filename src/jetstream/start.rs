@@ -77,8 +77,11 @@ fn newest_of_each_name(streams: Vec<Known>) -> Vec<Known> {
     let is_served = |known: &Known| newest[&name(known)] == known.of;
     let (served, kept): (Vec<_>, Vec<_>) = streams.into_iter().partition(is_served);
     for Known { log, of, stream, .. } in kept {
-        let (of, log, name) = (of.get(), log.0, stream.config.name);
-        tracing::warn!("JetStream: stream {of} of log {log} is kept and not served: a newer one has its name {name:?}");
+        let (of, log, account, name) = (of.get(), log.0, stream.account, stream.config.name);
+        tracing::warn!(
+            "JetStream: an older stream '{account} > {name}' is kept and not served: a newer one has its name; \
+             to read it, stop the server and run: leat store dump DIR {of} --log {log}"
+        );
     }
     served
 }
@@ -98,7 +101,8 @@ fn named(known: &[Known]) -> Named {
                 config.deliver_subjects().filter(|it| shared.contains(it)).map(str::to_owned).collect();
             for subject in &own {
                 tracing::warn!(
-                    "JetStream: {account} > {} copies nothing through {subject}: another stream has that deliver subject",
+                    "JetStream: {account} > {} copies nothing through {subject}: another stream has that deliver subject; \
+                     give each its own",
                     config.name,
                 );
             }

@@ -36,7 +36,10 @@ pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [Shared
         let meta = store.stream_meta(of).expect("it was found in this store");
         if let Some(KnownStream { account, config, .. }) = KnownStream::decode(meta) {
             let (of, name) = (of.get(), config.name);
-            tracing::warn!("JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside");
+            tracing::warn!(
+                "JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside; \
+                 to read it, stop the server and run: leat store dump DIR {of} --log {log}"
+            );
         }
         if store.replica(of).is_none() {
             groups.set_aside(now, store, of);

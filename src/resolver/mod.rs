@@ -391,7 +391,7 @@ impl Resolver {
             tracing::info!("Account [{key}] has reached its ttl, and no other server has it");
             return self
                 .remove(key)
-                .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] is left: {error}"));
+                .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] cannot be removed: {error}"));
         }
         // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
         let lasts = |token| self.store.ttl().is_none() && self.pause_until_renewal(&token).is_none();

@@ -161,7 +161,7 @@ impl Server {
         drop(answer);
         let mut left = gather(&answers, self.orders.len(), answer_deadline());
         if left.len() < self.orders.len() {
-            tracing::warn!("some shards are busy and will work by the new configuration a little later");
+            tracing::warn!("some shards are busy and will apply the new configuration a little later");
         }
         if let Some(outer) = &self.outer {
             outer.reload(options);

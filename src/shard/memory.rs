@@ -313,7 +313,7 @@ impl Budget {
         if is_outgrown && !self.has_warned.swap(true, Relaxed) {
             tracing::warn!(
                 "Indexes, consumers and subscriptions take {unaccounted} bytes of the memory_limit of {}: \
-                 new subjects, message ids and streams are refused for the accounts that have most",
+                 new subjects, message ids and streams are refused for the accounts that have most; raise memory_limit",
                 self.limit
             );
         } else if !is_outgrown && now >= self.next_all_clear.load(Relaxed) && self.has_warned.swap(false, Relaxed) {

@@ -118,14 +118,19 @@ pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
         replicas.range((hash, 0)..=(hash, usize::MAX)).next().is_some() && !replicas.contains(&(hash, log))
     });
     for Namesake { log, of, .. } in left_behind {
-        warn_of_twin(log, of);
+        warn_of_twin(logs, log, of);
         logs[log].passed_over.insert(of);
     }
     pass_over_namesakes("STREAM", logs, channels);
 }
 
-fn warn_of_twin(log: usize, of: StreamId) {
-    tracing::warn!("STREAM: log {log}: stream {} is kept and not served: it has a twin", of.get());
+fn warn_of_twin(logs: &[SharedLog], log: usize, of: StreamId) {
+    let channel = logs[log].store.meta_before_aside(of).and_then(super::channel_of);
+    let (name, of) = (channel.map_or_else(|| "cluster metadata".to_owned(), |it| format!("channel {it:?}")), of.get());
+    tracing::warn!(
+        "STREAM: a second copy of {name} is kept and not served; \
+         to read it, stop the server and run: leat store dump DIR {of} --log {log}"
+    );
 }
 
 /// Leaves each group of a node one replica.
@@ -136,7 +141,7 @@ fn set_twins_aside(now: &Clock, logs: &mut [SharedLog]) {
         left.extend(log.replicas().map(|(of, group)| ((place, of), group)));
     }
     for (log, of) in twins.into_iter().chain(set_strays_aside(now, logs, left)) {
-        warn_of_twin(log, of);
+        warn_of_twin(logs, log, of);
     }
 }
 

@@ -153,7 +153,7 @@ impl Thread {
     fn hand_over(&self, upgraded: Upgraded, accepting: u16) {
         if let Some(leafnodes) = self.leafnodes.as_ref().filter(|_| upgraded.is_leafnode) {
             if let Err(mpsc::error::TrySendError::Full(Upgraded { peer, .. })) = leafnodes.try_send(upgraded) {
-                tracing::error!("{peer} - websocket handshake error: too many leafnodes are under way");
+                tracing::error!("{peer} - websocket handshake error: too many leafnode handshakes are in flight");
             }
             return;
         }

@@ -83,7 +83,9 @@ impl Cluster {
         if let Some((of, cluster)) = self.replica.zip(self.peers.cluster)
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
         {
-            tracing::warn!("JetStream store is a copy of that of a server which runs, and is set aside");
+            tracing::warn!(
+                "JetStream store is a copy of a running server's, and is set aside: this server joins as a new one"
+            );
             self.replace_directory(context, of, cluster);
             self.needs_review = true;
         }

@@ -536,7 +536,7 @@ impl Cluster {
     /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
     fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: StreamId, cluster: u32) {
         tracing::error!(
-            "JetStream cluster metadata of this server is set aside: the cluster has gone on with another history"
+            "JetStream cluster metadata of this server is set aside: the cluster has continued with another history, which this server now copies"
         );
         self.replicas.distrust(context, self.peers.me, &self.directory);
         let former = std::mem::take(&mut self.directory);
@@ -929,7 +929,7 @@ impl Cluster {
         let keys = self.watch.take_changes(&mut context.log.store, of).unwrap_or_default();
         for key in keys.iter().filter_map(|key| Key::decode(key)) {
             if let Err(error) = self.follow_value(context, of, key) {
-                tracing::error!("JetStream cluster metadata: {key:?} makes no sense, and is passed over: {error}");
+                tracing::error!("JetStream cluster metadata: skipped {key:?}, which cannot be decoded: {error}");
             }
         }
         // A replica that is sound and has applied all its values has seen each assignment that the store has acted on.
@@ -1021,7 +1021,8 @@ impl Cluster {
         if self.membership.mode == Mode::Standalone || self.is_current(context.now, context.log) {
             for (number, (account, stream)) in std::mem::take(&mut self.replicas.found) {
                 tracing::warn!(
-                    "JetStream stream '{account} > {stream}' is kept: it is of a cluster that does not list it"
+                    "JetStream stream '{account} > {stream}' is not served, as the cluster does not list it; \
+                     to read it, stop the server and run `leat store dump`"
                 );
                 context.command(None, Command::Unlist { account, name: stream, number });
             }
@@ -1128,7 +1129,9 @@ impl Cluster {
             ),
             (Mode::Standalone, Mode::Undecided) => {
                 tracing::warn!(
-                    "JetStream cluster bootstrapping: nothing is served while two servers would do so alone"
+                    "JetStream is paused on server {:?}: it ran standalone and has met another JetStream server; \
+                     it resumes once they form a cluster",
+                    context.server.name
                 );
             }
             _ => {}

@@ -58,7 +58,10 @@ impl Home {
                 self.create_candidate(context, assignment, inheritance.salt)
             }
             _ => {
-                tracing::error!("JetStream stream '{account} > {}' has lost the copy that was chosen", config.name);
+                tracing::error!(
+                    "JetStream stream '{account} > {}' is not served: this server has lost the copy chosen for the import",
+                    config.name
+                );
                 return true;
             }
         };

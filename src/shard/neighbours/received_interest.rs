@@ -180,7 +180,7 @@ impl Shard {
         {
             // Its clients would not hear of a refusal, and it would never repeat the subscription.
             tracing::error!(
-                "{} - maximum subscriptions exceeded: its account has used up its part of memory_limit",
+                "{} - maximum subscriptions exceeded: its account has used up its part of memory_limit; raise that limit",
                 self.local.conns[slot].label()
             );
             return self.close(io, slot, CloseReason::MaximumSubscriptions);

@@ -95,7 +95,12 @@ impl Groups {
             match State::decode(replica.state()) {
                 Some(state) => _ = dormant.insert(of, state),
                 None if replica.is_set_aside() => {}
-                None => tracing::error!("JetStream: log {}: the Raft state of stream {} is unknown", log.0, of.get()),
+                None => tracing::error!(
+                    "JetStream: stream {} of log {} is not served here: its Raft state cannot be decoded; \
+                     stop the server, and `leat store inspect` shows its name",
+                    of.get(),
+                    log.0
+                ),
             }
         }
         let has_lineage = dormant.values().any(|state| !state.lineage.is_empty());
@@ -219,7 +224,8 @@ impl Groups {
         if let Some(State { me: other, .. }) = self.dormant.values().next() {
             let count = self.dormant.len();
             tracing::error!(
-                "JetStream: {count} replicas are not served: they are of peer {other}, another server_name"
+                "JetStream: {count} replicas are not served: they belong to peer {other}; \
+                 give this server the server_name that wrote the store, or an empty store if that server runs"
             );
         }
     }

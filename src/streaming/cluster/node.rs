@@ -205,7 +205,9 @@ impl Node {
                 return self.halt(context, reason, None);
             }
             if self.rival.replace(theirs.clone()).as_ref() != Some(theirs) {
-                tracing::error!("STREAM: Node {name:?} is of another cluster with the same id, and is ignored");
+                tracing::error!(
+                    "STREAM: Node {name:?} is of another cluster with the same id, and is ignored; give each cluster its own id"
+                );
                 self.say_soon();
             }
             return;
@@ -284,7 +286,9 @@ impl Node {
                 self.hello.has_leader = leader.is_some();
                 Notice::Leader(leader).send(None, context.out);
             }
-            Event::QuorumLost(_) => tracing::warn!("STREAM: The cluster has no leader"),
+            Event::QuorumLost(_) => {
+                tracing::warn!("STREAM: The cluster has no leader; check that a majority of its nodes is connected")
+            }
             Event::Superseded(of) => self.replace_directory(context, of),
             Event::HandoverPlanned(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }

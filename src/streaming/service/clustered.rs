@@ -266,7 +266,9 @@ impl Streaming {
                 }
                 Event::QuorumLost(_) => {
                     let name = logs[place].store.stream_meta(of).and_then(home::channel_of).unwrap_or_default();
-                    tracing::warn!("STREAM: Channel {name:?} has no leader");
+                    tracing::warn!(
+                        "STREAM: Channel {name:?} has no leader and stores nothing; check that a majority of nodes is connected"
+                    );
                 }
                 Event::Superseded(_) => self.supersede(now, (place, &mut logs[place]), of),
                 Event::HandoverPlanned(_)

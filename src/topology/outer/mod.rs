@@ -75,7 +75,7 @@ impl Outer {
         runtime.shutdown_background();
         match outcome.unwrap_or_else(|late| Err(late.into())) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                tracing::warn!("STREAM: Taking over without a look for another service: {error}");
+                tracing::warn!("STREAM: Taking over without checking for another active service: {error}");
                 Ok(())
             }
             outcome => outcome,

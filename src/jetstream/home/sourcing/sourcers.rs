@@ -325,7 +325,11 @@ impl Sourcers {
     fn limit_retired(&mut self, context: &mut Context<'_>, home: &mut Surroundings<'_>, owner: &Owner<'_>) {
         if self.retired.len() > RETIRED_MAX {
             let (count, name) = (self.retired.len() - RETIRED_MAX, &owner.config.name);
-            tracing::warn!("JetStream stream {name:?} gives up deleting the consumers of {count} removed sources");
+            tracing::warn!(
+                "JetStream stream '{} > {name}' gives up deleting the consumers of {count} removed sources, which may \
+                 hold messages back; delete them on the origin streams",
+                owner.account
+            );
             self.retired.sort_by_key(|key| !self.by_key[key].copier.knows_origin());
             for key in self.retired.split_off(RETIRED_MAX) {
                 self.remove(context, home, key);
