@@ -3,7 +3,7 @@
 //! A module may import only those before it in the table, so no two import each other. The same holds among the parts
 //! that a row names. `sim` is exempt as a target: it is compiled for tests only, so nothing else can import it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -48,6 +48,51 @@ fn no_test_has_the_attribute_of_tokio() {
         let is_hidden = fs::read_to_string(&file).unwrap().lines().any(|line| line.trim().starts_with("#[tokio::test"));
         assert!(!is_hidden, "{}: write #[test] and #[tokio::main]", file.display());
     }
+}
+
+/// Types above [`METHODS_MAX`], by layer, with their methods and fields. These numbers may only fall.
+/// Types of one name in a layer count together.
+const LARGE_TYPES: [(&str, &str, usize, usize); 4] = [
+    ("storage", "Log", 182, 55),
+    ("storage", "Store", 391, 44),
+    ("shard", "Shard", 362, 31),
+    ("jetstream", "Home", 363, 16),
+];
+const METHODS_MAX: usize = 150;
+
+#[test]
+fn no_type_grows_beyond_its_bound() {
+    for layer in layers().into_iter().filter(|layer| layer.name != "sim") {
+        let texts = Vec::from_iter(sources(&src().join(&layer.name)).iter().map(|it| fs::read_to_string(it).unwrap()));
+        let (methods, fields) = (members(&texts, "impl ", "fn "), members(&texts, "struct ", ": "));
+        for (name, &count) in &methods {
+            match LARGE_TYPES.iter().find(|(of, large, ..)| *of == layer.name && large == name) {
+                None => assert!(count <= METHODS_MAX, "{name} in {} has {count} methods: split it", layer.name),
+                Some(&(.., most, most_fields)) => {
+                    assert_eq!((count, fields[name]), (most, most_fields), "split {name}, or lower its numbers");
+                }
+            }
+        }
+    }
+}
+
+/// By type, the lines with `mark` directly inside its blocks that begin with `keyword`. Relies on the layout of rustfmt.
+fn members<'a>(texts: &'a [String], keyword: &str, mark: &str) -> BTreeMap<&'a str, usize> {
+    let (mut counts, mut open) = (BTreeMap::new(), None);
+    for line in texts.iter().flat_map(|text| text.lines()).filter(|line| !line.is_empty()) {
+        match line.strip_prefix("    ") {
+            None => {
+                let generic = || line.strip_prefix(keyword.trim_end())?.split_once("> ");
+                let rest = line.split_once(keyword).or_else(generic).filter(|_| !line.contains(" for "));
+                open = rest.and_then(|(_, rest)| rest.split(|letter| !is_in_name(letter)).next());
+            }
+            Some(code) if code.starts_with(char::is_alphabetic) && code.contains(mark) => {
+                open.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
+            }
+            Some(_) => {}
+        }
+    }
+    counts
 }
 
 #[test]
