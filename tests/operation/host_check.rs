@@ -102,7 +102,13 @@ fn a_running_server_and_its_store_are_left_alone() {
 #[test]
 fn certificates_that_do_not_load_fail() {
     let authority = Authority::new();
-    for (key, text) in [("absent.pem", "absent.pem"), ("client-key.pem", "private key does not match")] {
+    let in_one_line = fs::read_to_string(authority.path("server-key.pem")).expect("a file").replace('\n', "");
+    fs::write(authority.path("line.pem"), in_one_line).expect("a file");
+    for (key, text) in [
+        ("absent.pem", "absent.pem"),
+        ("line.pem", "on lines of their own"),
+        ("client-key.pem", "private key does not match"),
+    ] {
         let args = ["--tls", "--tlscert", "server.pem", "--tlskey", key];
         Report::of(&authority.path(""), &Sandbox::default(), &args).expect("FAIL", "Certificate", text);
 

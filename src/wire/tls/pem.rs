@@ -16,7 +16,7 @@ use crate::base::text::without_mark;
 /// What is wrong with the file, in one line that names it.
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = certificate_sections(file)?.into_iter().collect::<Result<Vec<_>, _>>();
-    all.map_err(|error| damaged("certificate", file, &error))
+    all.map_err(|error| damaged("certificate", file, &without_content(&error)))
 }
 
 /// The sections for certificates in a file, at least one, each with its contents or what is wrong with it. A damaged
@@ -74,7 +74,7 @@ pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String>
             file,
             &"it is protected by a password; 'openssl pkey -in FILE -out NEW' writes it without",
         )),
-        Some(Err(error)) => Err(damaged("private key", file, &error)),
+        Some(Err(error)) => Err(damaged("private key", file, &without_content(&error))),
         None => Err(missing("a private key", "pkey", file, &text)),
     }
 }
@@ -86,6 +86,16 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
     let clean = |line| without_mark(line).unwrap_or(line).trim_ascii();
     let lines: Vec<&[u8]> = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(clean).collect();
     Ok(lines.join(&b'\n'))
+}
+
+/// These errors quote a line, which is a whole key if its ends of lines are lost.
+fn without_content(error: &Error) -> String {
+    match error {
+        Error::MissingSectionEnd { .. } | Error::IllegalSectionStart { .. } => {
+            "each section needs BEGIN and END on lines of their own".to_owned()
+        }
+        other => other.to_string(),
+    }
 }
 
 fn damaged(what: &str, file: &Path, error: &dyn Display) -> String {
