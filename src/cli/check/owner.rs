@@ -38,8 +38,9 @@ fn judge(store: &Path, options: &Options) -> Verdict {
         Ok(keys) => Vec::from_iter(keys.key.into_iter().chain(keys.previous)),
         Err(error) => return unknown(&error.to_string(), "configure one encryption key"),
     };
-    let owner = StoreDirectory::open_without_lock(store, &keys)
-        .and_then(|directory| Ok(store_owner(reading::open(&directory, META_LOG, &|_| {})?.store())));
+    let owner = StoreDirectory::open_without_lock(store, &keys).and_then(|directory| {
+        reading::open(&directory, META_LOG, &|_| {}).map(|log| store_owner(log.store(), log.report()))
+    });
     match owner {
         Ok(None) => Verdict::Fine("any server_name: the store has no metadata of a JetStream cluster".to_owned()),
         Ok(Some((id, name))) => match &options.server_name {

@@ -15,7 +15,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::Groups;
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::Store;
+use crate::storage::store::{Report, Store};
 
 /// How long a server waits for its cluster after a start.
 pub(in crate::jetstream) const TIMEOUT_NS: i64 = 5_000_000_000;
@@ -46,11 +46,11 @@ impl Confirmation {
 }
 
 /// The server whose replica of the meta group is in this log, with its name if the metadata has that.
-pub(crate) fn store_owner(store: &Store) -> Option<(ServerId, Option<String>)> {
-    let mut replicas = store.streams().filter(|of| store.stream_meta(*of) == Some(META));
-    let (of, owner) = replicas.find_map(|of| Some((of, Groups::stored_owner(store, of)?)))?;
-    let value = store.committed_value(of, &Key::Server(owner).encode());
-    let record = value.and_then(|value| serde_json::from_slice::<ServerRecord>(value).ok());
+pub(crate) fn store_owner(store: &Store, report: &Report) -> Option<(ServerId, Option<String>)> {
+    let mut replicas = report.replica_records.iter().filter(|(of, _)| store.stream_meta(*of) == Some(META));
+    let (values, owner) = replicas.find_map(|(_, it)| Some((&it.values, Groups::stored_owner(&it.state)?)))?;
+    let value = values.iter().find(|(key, _)| *key == Key::Server(owner).encode());
+    let record = value.and_then(|(_, value)| serde_json::from_slice::<ServerRecord>(value).ok());
     Some((owner, record.map(|record| record.name)))
 }
 

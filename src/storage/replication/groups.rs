@@ -202,8 +202,8 @@ impl Groups {
     }
 
     /// The server that wrote a replica, for a store whose groups are not open. `None` if it is set aside.
-    pub(crate) fn stored_owner(store: &Store, of: StreamId) -> Option<ServerId> {
-        State::decode(store.replica(of)?.state()).map(|state| state.me)
+    pub(crate) fn stored_owner(state: &[u8]) -> Option<ServerId> {
+        State::decode(state).map(|state| state.me)
     }
 
     /// Lets the replicas take part, as those of this server. Only the first call counts.

@@ -39,6 +39,8 @@ pub struct Report {
     pub(crate) batches: u64,
     /// Of a store that is only read: the streams that are replicas. It has their committed state as ordinary streams.
     pub(crate) replicas: BTreeMap<StreamId, replica::Progress>,
+    /// Of the same replicas.
+    pub(crate) replica_records: Vec<(StreamId, crate::storage::store::replica::ReplicaRecords)>,
 }
 
 impl Store {
@@ -105,9 +107,16 @@ impl Store {
         options: Options,
     ) -> Opened {
         let to_read = opening.streams.iter_mut().filter(|_| access == Access::Read);
-        let replicas = to_read.filter_map(|(of, slot)| Some((*of, slot.leave_group()?))).collect();
-        let mut report =
-            Report { repairs: recovered.repairs, senseless: opening.senseless, batches: recovered.batches, replicas };
+        let (replicas, replica_records) = to_read
+            .filter_map(|(of, slot)| slot.leave_group().map(|(progress, records)| ((*of, progress), (*of, records))))
+            .unzip();
+        let mut report = Report {
+            repairs: recovered.repairs,
+            senseless: opening.senseless,
+            batches: recovered.batches,
+            replicas,
+            replica_records,
+        };
         let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);

@@ -87,6 +87,13 @@ pub struct Replica {
     base: Box<[u8]>,
 }
 
+/// The Raft state and the committed values of a replica, for tools.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaRecords {
+    pub(crate) state: Vec<u8>,
+    pub(crate) values: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
 /// How far a replica has come, for tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct Progress {
@@ -301,11 +308,13 @@ impl StreamSlot {
     }
 
     /// Makes an ordinary stream of what a replica has committed, if it is one.
-    pub(super) fn leave_group(&mut self) -> Option<Progress> {
+    pub(super) fn leave_group(&mut self) -> Option<(Progress, ReplicaRecords)> {
         let replica = self.replica.take()?;
+        let state = replica.state().to_vec();
         let (EntryId { term, index }, incomplete) = (replica.applied, replica.is_incomplete());
         (self.consumers, self.next_consumer) = (replica.committed.consumers, replica.committed.next_consumer);
-        Some(Progress { applied: index, term, unapplied: replica.unapplied.len() as u64, incomplete })
+        let progress = Progress { applied: index, term, unapplied: replica.unapplied.len() as u64, incomplete };
+        Some((progress, ReplicaRecords { state, values: replica.committed.values.into_iter().collect() }))
     }
 
     /// Whether other replicas may repair it.
