@@ -47,7 +47,7 @@ pub(crate) struct Membership {
     /// The servers of other clusters, each with the name of that.
     pub(super) elsewhere: Vec<(ServerId, String)>,
     /// The clusters behind leafnodes.
-    pub(in crate::jetstream) edges: BTreeSet<String>,
+    pub(crate) edges: BTreeSet<String>,
     pub(super) tags: Vec<(ServerId, Vec<String>)>,
 }
 

@@ -115,9 +115,11 @@ fn peers(peers: &[PeerInfo], is_led_here: bool) -> Vec<(&str, &'static str, Opti
 pub(super) fn streams(Shared { sampler, reporter, .. }: &Shared) -> Text {
     let sample = sampler.streams();
     let all = sample.value.as_ref()?;
-    let mut servers = reporter.peer_lists.renew(&all.servers);
+    // Who may look at an edge is not to see the other tenants of its hub.
+    let mut servers = reporter.peer_lists.renew(if all.is_edge { &[] } else { &all.servers });
     servers.insert(0, lists(sampler, &sample, |_| true, ROWS_MAX)?);
-    let leaderless = all.leaderless.iter().map(|it| (&it.account, &it.name, &it.servers)).collect();
+    let leaderless =
+        all.leaderless.iter().filter(|_| !all.is_edge).map(|it| (&it.account, &it.name, &it.servers)).collect();
     Some((to_raw_value(&StreamsDocument { servers, leaderless }).ok()?, sample.pause))
 }
 

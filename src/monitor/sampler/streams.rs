@@ -22,6 +22,8 @@ pub(in crate::monitor) struct Streams {
     pub(in crate::monitor) leaderless: Vec<LeaderlessStream>,
     /// The names of its servers; none outside of one.
     pub(in crate::monitor) servers: Vec<String>,
+    /// This server extends the JetStream of a hub.
+    pub(in crate::monitor) is_edge: bool,
     /// The counts and sums include those for which the lists have no room. This one is by [`State`].
     pub(in crate::monitor) stream_counts: [usize; State::ALL.len()],
     pub(in crate::monitor) consumer_count: usize,
@@ -95,6 +97,7 @@ impl Streams {
             all.bytes += row.summary.bytes;
             all.streams.push(row);
         }
+        all.is_edge = source.facts().options.extending_remotes().next().is_some() && !membership.edges.is_empty();
         all.servers = membership.names.into_iter().map(|(_, name)| name).collect();
         all.consumer_count = all.consumers.len();
         all.durable_count = all.consumers.iter().filter(|consumer| consumer.is_durable).count();
