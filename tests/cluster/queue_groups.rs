@@ -94,7 +94,7 @@ fn a_push_delivery_passes_the_members_that_are_denied_its_stored_subject() {
             Site::start(Leat(2), &(cluster("", &[]) + &users + "server_name: a, jetstream { store_dir: data }"));
         let [second, third] = [Leat(2), kind].map(|kind| Site::start(kind, &(cluster("", &[first.route]) + &users)));
         let (mut api, mut allowed) = (JsApi::new(first.server.requester()), third.server.client());
-        allowed.subscribe("work.* q", "77");
+        allowed.subscribe("work.a q", "77");
         let _denied = [(&first, 0), (&first, 1), (&second, 0), (&second, 1)].map(|(site, shard)| {
             let mut member =
                 site.server.connect_on(shard).login(&json!({"verbose": false, "user": "few", "pass": "x"}));
