@@ -22,7 +22,7 @@ fn the_version_is_that_of_the_package() {
     assert!(run(&["--version"]).stdout.starts_with(&format!("leat {VERSION} ")));
     let server = Server::start(1);
     assert_eq!([&server.client().info()["leat"], &server.get_json("/varz")["leat"]["version"]], [VERSION; 2]);
-    assert!(run(&["manual", "compatibility"]).stdout.contains(&format!("\n| {VERSION} |")));
+    assert!(run(&["manual", "upgrading"]).stdout.contains(&format!("\n| {VERSION} |")));
 }
 
 /// Help names the flags and is no error.

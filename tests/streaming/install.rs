@@ -87,7 +87,7 @@ fn the_package_has_every_file_that_the_build_reads() {
     }
     let readme = include_str!("../../README.md");
     let links = readme.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
-    read.extend(links.filter(|link| !link.contains("://")).map(str::to_owned));
+    read.extend(links.filter(|link| !link.is_empty() && !link.contains("://")).map(str::to_owned));
 
     let missing: Vec<&String> = read.iter().filter(|file| !packaged.contains(file.as_str())).collect();
     assert!(missing.is_empty(), "`include` in Cargo.toml leaves out {missing:?}");

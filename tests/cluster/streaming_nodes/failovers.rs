@@ -91,7 +91,7 @@ fn a_node_that_has_lost_a_log_waits_for_all_others() {
     std::fs::remove_dir_all(&log).and_then(|()| std::fs::create_dir(&log)).expect("the log is emptied");
     [1, 2].into_iter().for_each(|place| cluster.node_mut(place).restart_same_port());
     cluster.leader_among(&[1, 2]);
-    cluster.node(2).await_stderr("\" has no leader\n");
+    cluster.node(2).await_stderr("\" has no leader and stores nothing");
     cluster.node_mut(0).restart_same_port();
     cluster.await_health();
     let mut client = cluster.connect(cluster.leader(), "reader");
