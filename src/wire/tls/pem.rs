@@ -16,7 +16,7 @@ use crate::base::text::without_mark;
 /// What is wrong with the file, in one line that names it.
 pub(crate) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let all = certificate_sections(file)?.into_iter().collect::<Result<Vec<_>, _>>();
-    all.map_err(|error| damaged("certificate", file, &without_content(&error)))
+    all.map_err(|error| damaged("certificate", file, &error))
 }
 
 /// The sections for certificates in a file, at least one, each with its contents or what is wrong with it. A damaged
