@@ -16,12 +16,8 @@ const STREAMS: [&str; 4] = ["A", "B", "C", "D"];
 /// Enough for an import to be caught at it, and what clients see of that.
 fn large_volume() -> (Volume, [Value; 4]) {
     let volume = Volume::new();
-    let expected = volume.with_nats_server(|server| {
-        STREAMS.map(|name| {
-            fill(&mut api(server), name, 1000);
-            seen(&mut api(server), name)
-        })
-    });
+    volume.with_nats_server(|server| STREAMS.map(|name| fill(&mut api(server), name, 1000)));
+    let expected = volume.seen_by_nats_server(STREAMS);
     (volume, expected)
 }
 
@@ -90,15 +86,15 @@ fn a_kill_between_the_last_renames_is_made_up_for() {
 
 #[test]
 fn what_nats_server_stores_between_two_attempts_is_imported() {
-    let (volume, mut expected) = large_volume();
+    let (volume, _) = large_volume();
     // Until a kill comes in time.
     while !volume.join(".import").exists() {
         remove_store(&volume);
         drop(start_until(&volume, &[], "Imported $G > B"));
     }
-    expected[0] = volume.with_nats_server(|server| {
+    let expected = volume.with_nats_server(|server| {
         api(server).store("A", 1);
-        seen(&mut api(server), "A")
+        STREAMS.map(|name| seen(&mut api(server), name))
     });
     has_all(&volume, &expected);
 }

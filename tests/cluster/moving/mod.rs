@@ -64,6 +64,11 @@ impl Volume {
         outcome
     }
 
+    /// What nats-server itself finds in its files. Even an orderly stop may lose the acknowledgements of its last 100 ms.
+    fn seen_by_nats_server<const N: usize>(&self, streams: [&str; N]) -> [Value; N] {
+        self.with_nats_server(|server| streams.map(|name| seen(&mut api(server), name)))
+    }
+
     fn leat(&self) -> ServerBuilder {
         self.config.server().shards(2)
     }
@@ -131,11 +136,11 @@ fn seen(api: &mut JsApi, name: &str) -> Value {
 #[test]
 fn the_first_start_imports_and_no_later_one() {
     let volume = Volume::new();
-    let expected = volume.with_nats_server(|server| {
+    volume.with_nats_server(|server| {
         fill(&mut api(server), "DELETED", 1);
         fill(&mut api(server), "ORDERS", 5);
-        seen(&mut api(server), "ORDERS")
     });
+    let [expected] = volume.seen_by_nats_server(["ORDERS"]);
     let before = volume.old_files();
     let server = volume.leat().start();
     server.await_stderr("JetStream: Imported $G > ORDERS: 5 messages, 1 consumer");
@@ -284,10 +289,8 @@ fn encrypted_files_are_read_with_the_configured_keys() {
     for (cipher, keys) in [("chacha", "key: word"), ("aes", "key: next, prev_key: word")] {
         let volume = Volume::new();
         volume.configure(&format!("key: word, cipher: {cipher}"), "");
-        let expected = volume.with_nats_server(|server| {
-            fill(&mut api(server), "ORDERS", 5);
-            seen(&mut api(server), "ORDERS")
-        });
+        volume.with_nats_server(|server| fill(&mut api(server), "ORDERS", 5));
+        let [expected] = volume.seen_by_nats_server(["ORDERS"]);
         for (keys, cause) in [("", "and no key is given"), ("key: wrong", "with another key")] {
             volume.configure(keys, "");
             let refusal = volume.refusal();
