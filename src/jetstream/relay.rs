@@ -36,6 +36,7 @@ const FOR_FOLLOWER: u8 = KINDS + 22;
 const RESUME_PULLS: u8 = KINDS + 23;
 const AUDIT: u8 = KINDS + 24;
 const FOR_OTHER_PARTS: u8 = KINDS + 25;
+const POSSIBLE_COPY: u8 = KINDS + 26;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -103,6 +104,8 @@ pub(super) enum RelayMessage<'a> {
     Unled(Passed<'a>),
     /// To the catalog: a request that is not for this server, and may have to be bridged.
     ForOtherParts(Passed<'a>),
+    /// A bridged request that may also arrive in its own account.
+    PossibleCopy(Passed<'a>),
     /// To the catalog's shard, in a cluster.
     Home(HomeReport),
     /// To all: the mode of the server or the names of the others have changed.
@@ -133,8 +136,9 @@ impl<'a> RelayMessage<'a> {
             | Self::ForOrigin { passed, .. }
             | Self::ForFollower { passed, .. }
             | Self::PurgeRequest(passed)
-            | Self::Unled(passed) => Some(passed.account),
-            Self::ForOtherParts(passed) => Some(passed.account),
+            | Self::Unled(passed)
+            | Self::PossibleCopy(passed)
+            | Self::ForOtherParts(passed) => Some(passed.account),
             Self::Command(_, command) => match &**command {
                 Command::Assign { requester, .. } => requester.as_ref().map(|requester| requester.account),
                 command => command.stream().map(|(account, _)| account),
@@ -196,6 +200,7 @@ impl<'a> RelayMessage<'a> {
             }
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::ForOtherParts(passed) => passed.encode(FOR_OTHER_PARTS, out),
+            Self::PossibleCopy(passed) => passed.encode(POSSIBLE_COPY, out),
             Self::Home(report) => {
                 out.push(HOME);
                 serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
@@ -284,6 +289,7 @@ impl<'a> RelayMessage<'a> {
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             FOR_OTHER_PARTS => Self::ForOtherParts(Passed::decode(rest)?),
+            POSSIBLE_COPY => Self::PossibleCopy(Passed::decode(rest)?),
             HOME => Self::Home(serde_json::from_slice(rest).ok()?),
             FENCE_RAISED => Self::FenceRaised,
             ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),

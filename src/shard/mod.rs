@@ -186,6 +186,8 @@ pub struct Config {
     pub has_scoped_acks: bool,
     /// The accounts that this server connects to a hub.
     pub accounts_with_remotes: std::collections::BTreeSet<String>,
+    /// This server listens for leafnodes.
+    pub accepts_leafnodes: bool,
 }
 
 impl Config {
@@ -224,6 +226,7 @@ impl Config {
                 .filter(|it| !it.is_disabled)
                 .map(|it| it.account.clone())
                 .collect(),
+            accepts_leafnodes: options.leafnodes.link.port.is_some(),
             websocket_info: None,
             shards: u16::try_from(shards).unwrap_or(u16::MAX),
             budget: Arc::new(Budget::new(options.memory_limit())),

@@ -5,7 +5,8 @@
 //! links. They treat it as any copy of a request, and the answer comes back by its [address](crate::jetstream::reply_address).
 //! Publishes, pulls and deliveries stay in their part, as on nats-server.
 //!
-//! The parts are known only roughly, as while remotes are added. So a server that gets a request both ways [drops the second](RecentCopies).
+//! While the servers of an edge differ in their remotes, or another server dials it, a request may also arrive in its own account. Only
+//! then is it compared with those that have, and [the second copy dropped](RecentCopies): elsewhere an equal request is another one.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -38,6 +39,14 @@ const LARGE_ANSWER_BYTES: usize = 16 << 10;
 /// How long the second copy of a request may take.
 const COPY_NS: i64 = 120_000_000_000;
 
+/// The leafnode connections in the configuration of a server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LeafnodeLayout {
+    /// The accounts that have a remote.
+    pub(super) remotes: BTreeSet<String>,
+    pub(super) accepts_leafnodes: bool,
+}
+
 /// The messages of one account for one server.
 #[derive(Debug, Default)]
 pub(super) struct BridgeQueue {
@@ -58,6 +67,8 @@ pub(super) enum BridgeMessage {
         reply: Vec<u8>,
         cluster: String,
         payload: String,
+        /// The sender cannot rule out that it also arrives in its own account.
+        may_be_copy: bool,
     },
     /// Back to who has sent one of the others, which has counted for so much.
     Received {
@@ -99,13 +110,25 @@ pub(in crate::jetstream) fn bridge_answer(
 }
 
 fn lacks_remote(server: &Hello, account: &str) -> bool {
-    server.remotes.as_ref().is_some_and(|remotes| !remotes.contains(account))
+    server.record.is_observer && !server.leafnodes.remotes.contains(account)
 }
 
 /// Whether the messages of an account may not pass between this server and another.
 fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
     here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
+}
+
+/// Whether they are sure not to: one of the two is in an edge that neither dials nor is dialled for the account.
+fn is_isolated(peers: &Peers, other: ServerId, account: &str) -> bool {
+    let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
+    let any_beside = |server: &Hello, test: &dyn Fn(&LeafnodeLayout) -> bool| {
+        peers.hellos().any(|(_, it)| it.record.cluster == server.record.cluster && test(&it.leafnodes))
+    };
+    let dials = |server| any_beside(server, &|it| it.remotes.contains(account));
+    [(here, there), (there, here)].into_iter().any(|(edge, far)| {
+        edge.record.is_observer && !dials(edge) && !(dials(far) && any_beside(edge, &|it| it.accepts_leafnodes))
+    })
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
@@ -116,8 +139,14 @@ pub(super) fn reply_at(peers: &Peers, other: ServerId, account: &str, reply: &[u
     own.map_or_else(|| reply.to_vec(), |own| reply_address::by_way_of(own.boot, reply))
 }
 
-fn is_bridged(request: Passed<'_>) -> bool {
+pub(in crate::jetstream) fn is_bridged(request: Passed<'_>) -> bool {
     reply_address::portable(request.reply) != reply_address::inbox(request.reply)
+}
+
+/// The accounts in which a request travels. An imported one also does in that of its client.
+fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + use<'a> {
+    let accounts = [Some(request.account), request.return_path().map(|path| path.account)];
+    accounts.into_iter().filter_map(|account| Some(&*server.accounts.get(account?)?.name))
 }
 
 impl BridgeMessage {
@@ -191,11 +220,8 @@ impl Cluster {
             .get(passed.account)
             .filter(|_| has_entered_here && !context.server.membership.edges.is_empty())?
             .name;
-        peers.hello(peers.me).filter(|own| own.remotes.is_none() || lacks_remote(own, account))?;
-        // An imported request also travels in the account of its client.
-        let importer = passed.return_path().and_then(|path| accounts.get(path.account));
-        let is_cut_off =
-            |id: &ServerId| is_apart(peers, *id, account) && importer.is_none_or(|it| is_apart(peers, *id, &it.name));
+        peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_remote(own, account))?;
+        let is_cut_off = |id: &ServerId| carriers(context.server, passed).all(|it| is_apart(peers, *id, it));
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),
@@ -229,13 +255,19 @@ impl Cluster {
         };
         answerer.and_then(refusal).map_or(Ok(()), Err)?;
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
-        let (subject, reply) = (passed.subject.to_vec(), reply_address::by_way_of(self.boot, passed.reply));
-        let payload = String::from_utf8_lossy(passed.payload).into_owned();
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
-        let cluster = cluster.unwrap_or(&context.server.membership.cluster_name).to_owned();
-        let request = BridgeMessage::Request { account: account.clone(), subject, reply, cluster, payload };
-        all.into_iter()
-            .for_each(|to| self.peers.advance_queue(to, account.clone(), Some(request.clone()), 0, context.out));
+        let cluster = cluster.unwrap_or(&context.server.membership.cluster_name);
+        for to in all {
+            let request = BridgeMessage::Request {
+                account: account.clone(),
+                subject: passed.subject.to_vec(),
+                reply: reply_address::by_way_of(self.boot, passed.reply),
+                cluster: cluster.to_owned(),
+                payload: String::from_utf8_lossy(passed.payload).into_owned(),
+                may_be_copy: !carriers(context.server, passed).all(|it| is_isolated(&self.peers, to, it)),
+            };
+            self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
+        }
         Ok(())
     }
 
@@ -245,21 +277,19 @@ impl Cluster {
             self.peers.send(from, &Message::Bridge(received), context.out);
         }
         match message {
-            BridgeMessage::Request { account: name, subject, reply, cluster, payload } => {
+            BridgeMessage::Request { account: name, subject, reply, cluster, payload, may_be_copy } => {
                 let call = Call::parse(&subject).filter(|_| self.peers.is_online(from));
                 let Some((account, call)) = context.server.accounts.number_of(&name).zip(call) else { return };
                 let key = call.at_home_of().map(|stream| place_key(&context.server.options, &name, stream.as_bytes()));
                 let shard = key.map_or(CATALOG, |key| context.places.of_key(key).0);
                 let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
-                let request = RelayMessage::Request(Passed {
-                    account,
-                    subject,
-                    reply,
-                    path: b"",
-                    cluster,
-                    headers: b"",
-                    payload,
-                });
+                let passed = Passed { account, subject, reply, path: b"", cluster, headers: b"", payload };
+                // Each side is the first to know of its own new remote.
+                let request = if may_be_copy || !is_isolated(&self.peers, from, &name) {
+                    RelayMessage::PossibleCopy(passed)
+                } else {
+                    RelayMessage::Request(passed)
+                };
                 context.out.relay(Some(shard), Source::forwarded(CATALOG, None), |bytes| request.encode(bytes));
             }
             BridgeMessage::Received { account, bytes } => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::bridge::BridgeMessage;
+use super::bridge::{BridgeMessage, LeafnodeLayout};
 use super::calendar::TimeMessage;
 use super::claims::Fingerprint;
 use super::directory::ServerRecord;
@@ -126,9 +126,8 @@ pub(super) struct Hello {
     /// It has imported a node of a cluster of nats-server, and not yet heard what becomes of that.
     #[serde(default)]
     pub(super) has_legacy: bool,
-    /// Of an edge: the accounts that it connects to its hub.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) remotes: Option<BTreeSet<String>>,
+    #[serde(default)]
+    pub(super) leafnodes: LeafnodeLayout,
     /// Those that have JetStream in its configuration.
     pub(super) accounts: BTreeSet<String>,
 }

@@ -82,7 +82,8 @@ pub(super) use self::alternates::{Alternates, Mirror};
 pub(super) use self::assignment::{Assignment, Origin};
 use self::balance::Balance;
 use self::bridge::BridgedAnswer;
-pub(super) use self::bridge::{RecentCopies, bridge_answer};
+use self::bridge::LeafnodeLayout;
+pub(super) use self::bridge::{RecentCopies, bridge_answer, is_bridged};
 pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
@@ -308,8 +309,7 @@ pub(super) struct Cluster {
     suspicion_end: Option<Tick>,
     calendar: Calendar,
     tags: Vec<String>,
-    /// The accounts that this server connects to a hub.
-    remotes: BTreeSet<String>,
+    leafnodes: LeafnodeLayout,
     /// As the shards were last told.
     membership: Membership,
     founding: Founding,
@@ -392,7 +392,7 @@ impl Cluster {
             suspicion_end: None,
             calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
-            remotes: BTreeSet::new(),
+            leafnodes: LeafnodeLayout::default(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
             founding,
             peers: Peers::new(ServerId::of(""), cluster),
@@ -453,7 +453,10 @@ impl Cluster {
             }
         }
         self.tags = config.server_tags.clone();
-        self.remotes = config.accounts_with_remotes.clone();
+        self.leafnodes = LeafnodeLayout {
+            remotes: config.accounts_with_remotes.clone(),
+            accepts_leafnodes: config.accepts_leafnodes,
+        };
         switch_accounts(&mut self.accounts, &switched);
         self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
         self.needs_review = true;
@@ -1175,7 +1178,7 @@ impl Cluster {
             oversized: self.oversized.own.clone(),
             is_leaving,
             has_left,
-            remotes: self.is_observer.then(|| self.remotes.clone()),
+            leafnodes: self.leafnodes.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),

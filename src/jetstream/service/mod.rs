@@ -413,7 +413,10 @@ impl JetStream {
         match RelayMessage::decode(said) {
             None => {}
             Some(message) if self.is_early(&message) => self.early_relays.push((source, said.into())),
-            Some(RelayMessage::Request(passed)) => self.request(now, logs, source, passed, Hop::Last, out),
+            Some(RelayMessage::PossibleCopy(passed)) if self.copies.is_second(now.tick(), &self.server, passed) => {}
+            Some(RelayMessage::Request(passed) | RelayMessage::PossibleCopy(passed)) => {
+                self.request(now, logs, source, passed, Hop::Last, out);
+            }
             Some(RelayMessage::Ack(passed)) => self.acknowledge(now, logs, source, passed, Hop::Last, out),
             Some(RelayMessage::Orphan(passed)) => self.find_mirror(now, logs, source, passed, out),
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
@@ -703,6 +706,7 @@ impl JetStream {
         if has_edges
             && !is_for_messages
             && !hop.is_released()
+            && !cluster::is_bridged(passed)
             && self.copies.is_second(now.tick(), &self.server, passed)
         {
             return;
@@ -720,7 +724,7 @@ impl JetStream {
                 self.with_cluster(now, logs, out, |cluster, context| {
                     cluster.send_to_other_parts(context, source, passed)
                 });
-            } else {
+            } else if has_edges {
                 out.relay(Some(CATALOG), source, |bytes| RelayMessage::ForOtherParts(passed).encode(bytes));
             }
             return;

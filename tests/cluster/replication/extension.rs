@@ -114,6 +114,25 @@ fn an_account_without_a_remote_manages_all_streams_and_keeps_its_messages_apart(
 }
 
 #[test]
+fn equal_requests_of_two_sides_without_a_remote_are_both_carried_out() {
+    let mut cluster = layout_sharing(&[2], &["SYS"]);
+    (0..5).for_each(|number| cluster.restart(number));
+    cluster.await_healthy();
+    for (stream, near, far) in [("H", 1, 3), ("E", 3, 1)] {
+        let mut caller = cluster.caller(near);
+        create(&mut caller, stream, &json!({"num_replicas": 2}));
+        info(&mut cluster.caller(far), stream);
+        for (round, server) in [near, far].repeat(3).into_iter().enumerate() {
+            caller.store(stream, &round.to_string());
+            let mut client = cluster[server].client();
+            client.subscribe("same", "1");
+            client.send(format!("PUB $JS.API.STREAM.PURGE.{stream} same 0\r\n\r\n"));
+            wait_until("it is purged", ELECTION, || info(&mut caller, stream)["state"]["messages"] == 0);
+        }
+    }
+}
+
+#[test]
 fn each_request_is_carried_out_once_while_only_some_servers_of_an_edge_have_the_remote() {
     skip_on_peer("its system account carries all requests");
     let mut cluster = layout(&[2]);
