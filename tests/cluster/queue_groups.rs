@@ -111,3 +111,34 @@ fn a_push_delivery_passes_the_members_that_are_denied_its_stored_subject() {
         assert_eq!(BTreeSet::from_iter(jobs.map(|it| it.payload)).len(), JOBS, "none comes twice");
     });
 }
+
+#[test]
+fn a_denied_message_returns_to_nats_server_and_does_not_circle() {
+    skip_on_peer("it circles");
+    let few = "{user: few, password: x, permissions: {subscribe: {deny: work.a}}}";
+    let users = format!("no_auth_user: all, authorization {{ users: [{{user: all, password: x}}, {few}] }}\n");
+    let first = Site::start(Reference, &(cluster("", &[]) + &users));
+    let second = Site::start(Leat(2), &(cluster("", &[first.route]) + &users));
+    let [mut publisher, mut allowed, mut watcher] = [(); 3].map(|()| first.server.client());
+    allowed.subscribe("work.* q", "77");
+    let [_denied_there, _denied_here, mut denied] =
+        [first.server.connect(), second.server.connect_on(0), second.server.connect_on(1)].map(|client| {
+            let mut member = client.login(&json!({"verbose": false, "user": "few", "pass": "x"}));
+            member.subscribe("work.* q", "77");
+            sync(&mut publisher, &mut member);
+            sync(&mut member, &mut allowed);
+            member
+        });
+    (0..JOBS).for_each(|_| publisher.publish("work.a", "equal"));
+    (0..JOBS).for_each(|_| assert_eq!(allowed.next_msg().payload, b"equal"));
+    allowed.send("UNSUB 77\r\n");
+    assert_eq!(sync(&mut denied, &mut allowed).len(), 0, "none comes twice");
+
+    watcher.subscribe("work.a", "1");
+    sync(&mut denied, &mut watcher);
+    publisher.publish("work.a", "for nobody");
+    // The publish, and 17 returns.
+    (0..18).for_each(|_| assert_eq!(watcher.next_msg().payload, b"for nobody"));
+    sync(&mut publisher, &mut denied);
+    assert_eq!(sync(&mut denied, &mut watcher).len(), 0);
+}

@@ -48,6 +48,10 @@ impl RemoteInterest {
 }
 
 impl RemoteGroup {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Holder> {
+        self.holders.iter().map(|(holder, _)| &**holder)
+    }
+
     /// Chooses among the nearest members that a message may reach, with equal chances for each.
     pub(crate) fn choose(&self, provenance: &Provenance<'_>, rng: &mut fastrand::Rng) -> Option<Recipient<'_>> {
         self.choose_among(|holder| provenance.may_reach(holder), rng)

@@ -92,7 +92,7 @@ pub(crate) fn is_odd(digits: &[u8]) -> bool {
 
 /// A body in whose headers a field has this value and no other, or is gone if the value is empty; and the bytes of
 /// those headers.
-pub(super) fn with_field(body: &[u8], header_bytes: usize, name: &str, value: &[u8]) -> (Vec<u8>, usize) {
+pub(crate) fn with_field(body: &[u8], header_bytes: usize, name: &str, value: &[u8]) -> (Vec<u8>, usize) {
     let write = |out: &mut Vec<u8>| out.extend_from_slice(value);
     rewritten(body, header_bytes, name, (!value.is_empty()).then_some(write))
 }
