@@ -99,6 +99,11 @@ impl Fronts {
         self.is_short() || self.has_missed && self.has_room()
     }
 
+    /// Nothing is owed any more. A wait that has timed out must not count against the next removal.
+    pub(super) fn forget_timeout(&mut self, now: Tick) {
+        self.owed_since.take_if(|since| now >= *since + LAG_NS);
+    }
+
     /// A message is stored, and the stream's last number was `before`.
     pub(super) fn follow(&mut self, before: u64, subject: &[u8], message: Kept) {
         if self.upto == before && self.has_room() {
@@ -190,7 +195,8 @@ impl Decider<'_> {
     /// Whether a message for a full subject has to wait for a read that tells what it replaces. So many `earlier` ones of its
     /// batch have the same subject.
     pub(super) fn awaits_front(&mut self, now: Tick, subject: &[u8], earlier: u64) -> bool {
-        let lacks_head = self.draft.first <= self.draft.last && self.details(self.draft.first).is_none();
+        let is_waiting = self.draft.fronts.as_ref().is_some_and(|fronts| fronts.owed_since.is_some());
+        let awaits_head = is_waiting && self.draft.first <= self.draft.last && self.details(self.draft.first).is_none();
         let Draft { fronts, owed, crowded, .. } = self.draft;
         let fronts = fronts.get_or_insert_default();
         if crowded.contains_key(subject) {
@@ -198,7 +204,7 @@ impl Decider<'_> {
         }
         // The subject may not be full after all. The end of a large purge is not in sight.
         // With the oldest messages known too, `max_msgs` leaves the next publishes nothing to wait for.
-        if !owed.is_empty() || fronts.owed_since.is_some() && lacks_head {
+        if !owed.is_empty() || awaits_head {
             return now < *fronts.owed_since.get_or_insert(now) + LAG_NS;
         }
         fronts.owed_since = None;

@@ -225,6 +225,7 @@ impl Decider<'_> {
         }
         if self.draft.owed.is_empty() {
             self.draft.owed_filters = OwedFilters::default();
+            self.draft.fronts.iter_mut().for_each(|fronts| fronts.forget_timeout(now.tick()));
         }
         let mut wanted = self.wanted(vague, unknown_age);
         let has_searched = self.draft.fronts.as_ref().is_some_and(|fronts| fronts.has_searched);
