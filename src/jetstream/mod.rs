@@ -114,5 +114,6 @@ struct Server {
     serves_streaming: bool,
     membership: cluster::Membership,
     alternates: cluster::Alternates,
+    stream_numbers: cluster::StreamNumbers,
     fences: cluster::Fences,
 }

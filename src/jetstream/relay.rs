@@ -2,7 +2,7 @@
 
 use super::audit::Described;
 use super::catalog::{Abandoned, CATALOG, ChannelNews, Command};
-use super::cluster::{Claim, HomeReport, Membership, Mirror, RouteProgress};
+use super::cluster::{Claim, HomeReport, Membership, Mirror, NumberChange, RouteProgress};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
@@ -37,6 +37,7 @@ const RESUME_PULLS: u8 = KINDS + 23;
 const AUDIT: u8 = KINDS + 24;
 const FOR_OTHER_PARTS: u8 = KINDS + 25;
 const POSSIBLE_COPY: u8 = KINDS + 26;
+const NUMBER: u8 = KINDS + 27;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -112,6 +113,8 @@ pub(super) enum RelayMessage<'a> {
     Membership(Box<Membership>),
     /// To all: what a stream of the cluster has mirrored, and what it mirrors now.
     Mirror(Box<[Option<Mirror>; 2]>),
+    /// To all.
+    Number(NumberChange),
     /// To the catalog's shard, or the home of a stream that is handed over: what a server has sent to its JetStream.
     Frame { from: ServerId, frame: &'a [u8] },
     /// To all: routes are to be sent a PING.
@@ -226,6 +229,10 @@ impl<'a> RelayMessage<'a> {
                 out.push(MIRROR);
                 serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
             }
+            Self::Number(change) => {
+                out.push(NUMBER);
+                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
+            }
             Self::Membership(membership) => {
                 out.push(MEMBERSHIP);
                 serde_json::to_writer(out, membership).expect("plain strings and numbers always serialise");
@@ -297,6 +304,7 @@ impl<'a> RelayMessage<'a> {
             HANDOVER => serde_json::from_slice(rest).map(|(number, news)| Self::Handover(number, news)).ok()?,
             RESUME_PULLS => Self::ResumePulls(serde_json::from_slice(rest).ok()?),
             MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
+            NUMBER => Self::Number(serde_json::from_slice(rest).ok()?),
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {

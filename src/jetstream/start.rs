@@ -175,6 +175,7 @@ impl<'a> Instances<'a> {
             serves_streaming: self.serves_streaming,
             membership: self.membership.clone(),
             alternates: Default::default(),
+            stream_numbers: Default::default(),
             fences: Fences::new(self.fence_count.clone()),
         };
         let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);

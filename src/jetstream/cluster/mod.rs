@@ -18,7 +18,7 @@
 //! |---|---|
 //! | `founding.rs` | how a server comes into a cluster |
 //! | `confirmation.rs`, `calendar.rs` | how far it believes its own store, and its own clock |
-//! | `membership.rs`, `alternates.rs` | what all shards know of the cluster |
+//! | `membership.rs`, `alternates.rs`, `deleted_copies.rs` | what all shards know of the cluster |
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `pending_requests.rs` | the meta leader: it records, places, and waits for streams' leaders |
@@ -42,6 +42,7 @@ mod calendar;
 mod claims;
 mod confirmation;
 pub(super) mod definitions;
+mod deleted_copies;
 mod directory;
 mod expiring;
 mod failovers;
@@ -88,6 +89,7 @@ pub(super) use self::claims::{Claim, Claims, Fingerprint};
 use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 pub(crate) use self::confirmation::store_owner;
+pub(super) use self::deleted_copies::{NumberChange, StreamNumbers};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
@@ -543,6 +545,7 @@ impl Cluster {
         );
         self.replicas.distrust(context, self.peers.me, &self.directory);
         let former = std::mem::take(&mut self.directory);
+        NumberChange::DirectoryReplaced.broadcast(context.out);
         for (_, record) in former.records() {
             alternates::follow(Some(record), None, context.out);
             self.mirrors.touch(&former, record);
@@ -948,7 +951,9 @@ impl Cluster {
         let value = context.log.store.committed_value(of, &key.encode()).unwrap_or(b"null");
         match key {
             Key::LastNumber => {
-                (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true)
+                (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true);
+                NumberChange::Last { cluster: self.peers.cluster, number: self.directory.last_number }
+                    .broadcast(context.out);
             }
             Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
             Key::DefinitionsSize(number) => {
@@ -982,6 +987,7 @@ impl Cluster {
                     |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
                 self.needs_review |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
+                NumberChange::Stream { number, is_assigned: assignment.is_some() }.broadcast(context.out);
                 self.succession.follow(self.peers.me, number, assignment);
                 let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
                 if old.iter().any(is_own) && !new.iter().any(is_own) {

@@ -489,6 +489,7 @@ impl JetStream {
             Some(RelayMessage::Handover(number, news)) => self.handover_news(now, logs, number, news, out),
             Some(RelayMessage::ResumePulls(changes)) => out.resume_pulls(changes),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
+            Some(RelayMessage::Number(change)) => self.server.stream_numbers.apply(change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
             Some(RelayMessage::Answered { number, answer }) => {
                 self.audits.answered(now, &self.server, number, answer, out);
@@ -648,6 +649,9 @@ impl JetStream {
         }
         let flow = AckSubject::parse_flow_control(subject);
         let Some(ack) = flow.or_else(|| AckSubject::parse(subject)) else { return };
+        if self.server.is_from_deleted_copy(headers) {
+            return;
+        }
         let domain = self.server.options.domain.as_deref();
         if !self.server.accounts.get(account).is_some_and(|known| ack.is_addressed_to(domain, &known.name)) {
             return out.refuse(account, source, subject, reply);
@@ -689,6 +693,9 @@ impl JetStream {
         if self.server.accounts.is_answered_elsewhere(account, ACCOUNT_INFO) {
             // All that the account has of JetStream is what it imports.
             return out.refuse(account, source, subject, reply);
+        }
+        if !matches!(call, Call::DeleteConsumer { .. }) && self.server.is_from_deleted_copy(passed.headers) {
+            return;
         }
         let place = call.at_home_of().map(|stream| self.place_of(account, stream.as_bytes()));
         let shard = if hop != Hop::First { self.shard } else { place.map_or(CATALOG, |(shard, _)| shard) };

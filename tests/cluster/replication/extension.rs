@@ -215,6 +215,30 @@ fn an_edge_serves_its_streams_without_its_hub_and_catches_up() {
 }
 
 #[test]
+fn a_source_that_has_missed_its_deletion_takes_no_jobs() {
+    skip_on_peer("its origins do not know which stream copies");
+    let mut cluster = start(&[1]);
+    let mut at_hub = cluster.caller(1);
+    for (queue, copy) in [("Q", "GONE"), ("R", "KEPT")] {
+        create(&mut at_hub, queue, &json!({"retention": "workqueue"}));
+        create(&mut cluster.caller(3), copy, &json!({"num_replicas": 1, "sources": [{"name": queue}]}));
+        fill(&mut at_hub, queue, 1..=1);
+        wait_until("it is copied", ELECTION, || contents(&mut at_hub, queue).is_empty());
+    }
+    cluster.settings(0).top = cluster.settings(0).top.replace("user: SYS", "user: other");
+    cluster.reload(0);
+    wait_until("the edge has lost the metadata", ELECTION, || cluster[3].get("/healthz").status != 200);
+    at_hub.request("STREAM.DELETE.GONE", &Value::Null);
+    // Each server applies the metadata in order, so the queue's leader has heard of the deletion after this.
+    at_hub.expect("STREAM.UPDATE.Q", &config("Q", &json!({"retention": "workqueue"})));
+    for job in 2..=4 {
+        ["Q", "R"].iter().for_each(|queue| fill(&mut at_hub, queue, job..=job));
+        wait_until("the other is copied", ELECTION, || contents(&mut at_hub, "R").is_empty());
+    }
+    assert_eq!(contents(&mut at_hub, "Q"), texts(2..=4));
+}
+
+#[test]
 fn an_edge_with_another_domain_or_a_cluster_of_its_own_stays_apart() {
     skip_on_peer("it discards the metadata of the edge");
     let mut cluster = layout(&[2, 1]);

@@ -217,7 +217,15 @@ impl Home {
         let tag = self.copies_tag(of);
         let entry = self.streams.get_mut(&of)?;
         let Leader { answers, timers, .. } = &mut self.leader;
-        let home = Surroundings { of, account: entry.account?, tag, answers, timers, positions: &mut self.positions };
+        let home = Surroundings {
+            of,
+            number: entry.number,
+            account: entry.account?,
+            tag,
+            answers,
+            timers,
+            positions: &mut self.positions,
+        };
         Some((&mut entry.intake.sourcers, home))
     }
 

@@ -48,6 +48,8 @@ pub(super) type Routes = HashMap<Box<[u8]>, u64, RandomState>;
 /// What the sourcers of a stream need of their home.
 pub(super) struct Surroundings<'a> {
     pub(super) of: StreamId,
+    /// That of the stream in its cluster.
+    pub(super) number: Option<u64>,
     pub(super) account: AccountNo,
     /// That of the subscriptions.
     pub(super) tag: u64,
@@ -126,7 +128,8 @@ impl Sourcer {
                 Action::Ask { request, reply } => {
                     // Acknowledgements and deletions that the last commit has set free were decided first.
                     home.answers.release(context);
-                    let parts = [request.headers.as_bytes(), request.body.as_bytes()];
+                    let headers = context.server.headers_of_copy(home.number, request.headers);
+                    let parts = [&headers, request.body.as_bytes()];
                     let [header_bytes, payload_bytes] = parts.map(<[u8]>::len);
                     let letter = Letter::request(account, request.subject.as_bytes());
                     let letter = Letter { reply: reply.as_bytes(), header_bytes, payload_bytes, ..letter };
@@ -134,7 +137,8 @@ impl Sourcer {
                 }
                 Action::Tell { subject, headers, after } => {
                     let letter = Letter::request(account, &subject);
-                    home.answers.push_message(context, of, after, &letter, headers.as_bytes(), b"");
+                    let headers = context.server.headers_of_copy(home.number, headers);
+                    home.answers.push_message(context, of, after, &letter, &headers, b"");
                 }
                 Action::SavePosition => home.positions.set(context, of, self.key, self.copier.position()),
                 Action::SaveConsumers => home.positions.set_consumers(context, of, self.key, self.copier.consumers()),
