@@ -544,7 +544,7 @@ impl Catalog {
         }
     }
 
-    fn add(&mut self, account: &str, config: StreamConfig) {
+    pub(super) fn add(&mut self, account: &str, config: StreamConfig) {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
     }
 

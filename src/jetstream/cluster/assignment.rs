@@ -21,6 +21,9 @@ pub(in crate::jetstream) struct Assignment {
     pub(in crate::jetstream) number: u64,
     /// Begins at 0, and rises with each update.
     pub(in crate::jetstream) revision: u64,
+    /// The revision that has set `config`, if later ones have only changed the servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) configured_at: Option<u64>,
     /// All that are to hold a replica. The first is the first to lead, and leads again when leaders are spread.
     pub(in crate::jetstream) servers: Vec<ServerId>,
     pub(in crate::jetstream) origin: Origin,
@@ -74,6 +77,7 @@ impl Assignment {
             created,
             number: 0,
             revision: 0,
+            configured_at: None,
             servers,
             origin,
             members_version: 0,
@@ -96,6 +100,11 @@ impl Assignment {
                 self.servers
             );
         }
+    }
+
+    /// Tells the later of two configurations of one stream.
+    pub(in crate::jetstream) fn config_revision(&self) -> u64 {
+        self.configured_at.unwrap_or(self.revision)
     }
 
     /// Tells the later of two assignments of one stream.

@@ -81,6 +81,8 @@ pub(super) enum Message {
     /// To the meta leader.
     Overtaken(Overtaking),
     /// To the meta leader.
+    LostUpdate(Box<LostUpdate>),
+    /// To the meta leader.
     Offer(Box<Offer>),
     /// Back to who has offered a stream.
     Declined { account: String, name: String, reason: String },
@@ -167,6 +169,14 @@ pub(in crate::jetstream) struct Overtaking {
     pub(in crate::jetstream) number: u64,
     pub(in crate::jetstream) assignment_version: (u64, bool, u64),
     pub(in crate::jetstream) members_version: u64,
+}
+
+/// A stream has a later configuration than the directory of its leader's server, which lags or was restored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::jetstream) struct LostUpdate {
+    pub(in crate::jetstream) number: u64,
+    pub(in crate::jetstream) revision: u64,
+    pub(in crate::jetstream) config: StreamConfig,
 }
 
 /// A stream that a server has from before it joined.

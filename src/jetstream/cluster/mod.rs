@@ -99,7 +99,7 @@ pub(super) use self::held_deletions::COPY_DELETED;
 use self::held_deletions::HeldDeletions;
 use self::leader::Leader;
 pub(crate) use self::membership::{Membership, Mode, group_name};
-pub(super) use self::messages::{Arrival, Lag, Overtaking, pass_on};
+pub(super) use self::messages::{Arrival, Lag, LostUpdate, Overtaking, pass_on};
 use self::messages::{Hello, Message, Offer};
 use self::mirrors::Mirrors;
 use self::oversized::OversizedAccounts;
@@ -157,6 +157,7 @@ pub(super) enum HomeReport {
     Relocated(Arrival),
     Lagging(Lag),
     Overtaken(Overtaking),
+    LostUpdate(Box<LostUpdate>),
     Inherited(u64),
     Offer(Box<Offer>),
     AllOffered,
@@ -230,6 +231,11 @@ pub(super) fn lagging(out: &mut Outbox, lag: Lag) {
 /// Has the meta leader record that a stream has all of its [`Inheritance`].
 pub(super) fn inherited(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Inherited(number));
+}
+
+/// Has the meta leader record a configuration, if its directory has lost that.
+pub(super) fn lost_update(out: &mut Outbox, update: LostUpdate) {
+    report(out, HomeReport::LostUpdate(Box::new(update)));
 }
 
 /// Has the meta leader overrule members that its directory has lost.
@@ -684,6 +690,12 @@ impl Cluster {
                     leader.split(context, &self.peers).1.overtaken(overtaking);
                 }
             }
+            Message::LostUpdate(update) => {
+                if let Some(leader) = &mut self.leader {
+                    let (catalog, mut session) = leader.split(context, &self.peers);
+                    session.recover_update(catalog, *update);
+                }
+            }
             Message::Offer(offer) => {
                 if let Some(leader) = &mut self.leader {
                     leader.offers.push((from, *offer));
@@ -787,6 +799,11 @@ impl Cluster {
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, context.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), context.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), context.out),
+            HomeReport::LostUpdate(update) => {
+                if self.directory.version >= ClusterVersion::HISTORIES {
+                    self.replicas.lost_update(&self.peers, update, context.out);
+                }
+            }
             HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, context.out),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, context.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),

@@ -6,17 +6,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::directory::StreamRecord;
+use super::directory::{StreamRecord, successor};
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
-use super::{Assignment, Cluster, MetaContext, Overtaking};
+use super::{Assignment, Cluster, LostUpdate, MetaContext, Overtaking};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, RecoverRequest};
-use crate::jetstream::catalog::Executive as _;
+use crate::jetstream::catalog::{Catalog, Executive as _};
 use crate::jetstream::home::{Requester, post};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Members;
@@ -184,6 +184,30 @@ impl Session<'_, '_> {
         let name = &config.name;
         tracing::warn!("JetStream stream '{account} > {name}' has moved in another history, and that move is undone");
         self.force(number, &[], members_version);
+    }
+
+    /// Records an update again that a stream has carried out, and that is lost here. The older limits would remove messages.
+    /// The servers of the stream stay those of this directory.
+    pub(super) fn recover_update(
+        &mut self,
+        catalog: &mut Catalog,
+        LostUpdate { number, revision, mut config }: LostUpdate,
+    ) {
+        let is_older = |it: &&Assignment| it.config_revision() < revision && it.config != config;
+        let Some(known) = self.draft.directory.assignment(number).filter(is_older) else { return };
+        (config.num_replicas, config.placement) = (known.config.num_replicas, known.config.placement.clone());
+        let (account, name) = (&known.account, &known.config.name);
+        // It has these subjects already. A stream that they overlap here may be about to tell that it has given them up.
+        catalog.add(account, config.clone());
+        tracing::info!(
+            "JetStream stream '{account} > {name}' has a later configuration than the cluster's metadata, which takes it over"
+        );
+        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("it was just found"));
+        let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("it is assigned") };
+        // Above the stream's own, whatever the clock says.
+        assignment.revision = successor(assignment.revision, revision);
+        (assignment.config, assignment.configured_at) = (config, None);
+        self.record(number, Some(record));
     }
 
     /// Removes servers that are lost, and forces the streams that have no leader without them.

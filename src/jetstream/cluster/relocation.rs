@@ -25,6 +25,7 @@ impl Session<'_, '_> {
     pub(super) fn revise(&mut self, number: u64, config: Option<StreamConfig>, servers: Vec<ServerId>) {
         let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
         let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+        assignment.configured_at = config.is_none().then(|| assignment.config_revision());
         assignment.revision = successor(assignment.revision, self.context.now.time().unsigned_abs());
         let destination = assignment.destination();
         if servers.len() != destination.len() || servers.iter().any(|server| !destination.contains(server)) {

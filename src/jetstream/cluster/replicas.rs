@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::directory::{Directory, StreamName, StreamRecord};
-use super::messages::{Arrival, Message, Offer, Overtaking, Question};
+use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
@@ -75,6 +75,8 @@ pub(super) struct Replicas {
     arrivals: BTreeMap<u64, Arrival>,
     /// Groups that are ahead of their assignments, until those change.
     overtakings: BTreeMap<u64, Overtaking>,
+    /// Likewise configurations.
+    lost_updates: BTreeMap<u64, Box<LostUpdate>>,
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
@@ -111,6 +113,7 @@ impl Replicas {
         let is_named = |record: &&StreamRecord| record.servers().contains(&me);
         let was_deferred = self.deferred.remove(&number);
         self.overtakings.remove(&number);
+        self.lost_updates.remove(&number);
         let (old, is_found) = (old.filter(is_named), self.found.contains_key(&number));
         if new.and_then(StreamRecord::assignment).is_none_or(|assignment| assignment.relocation.is_none()) {
             self.arrivals.remove(&number);
@@ -220,6 +223,11 @@ impl Replicas {
         self.overtakings.insert(overtaking.number, overtaking);
     }
 
+    pub(super) fn lost_update(&mut self, peers: &Peers, update: Box<LostUpdate>, out: &mut Outbox) {
+        peers.tell_meta_leader(&Message::LostUpdate(update.clone()), out);
+        self.lost_updates.insert(update.number, update);
+    }
+
     pub(super) fn has_overtakings(&self) -> bool {
         !self.overtakings.is_empty()
     }
@@ -275,6 +283,7 @@ impl Replicas {
         }
         self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(arrival.clone()), out));
         self.overtakings.values().for_each(|it| peers.send(leader, &Message::Overtaken(it.clone()), out));
+        self.lost_updates.values().for_each(|it| peers.send(leader, &Message::LostUpdate(it.clone()), out));
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
     }
 

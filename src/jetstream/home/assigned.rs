@@ -16,7 +16,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
-use crate::jetstream::cluster::{self, Assignment, Fence, Origin};
+use crate::jetstream::cluster::{self, Assignment, Fence, LostUpdate, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Birth;
@@ -251,17 +251,27 @@ impl Home {
         self.reconcile(context, of);
     }
 
-    /// Updates a stream that is served to the latest revision of its assignment.
+    /// Updates a stream that is served to the latest revision of its assignment, or has that updated if it is older.
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: StreamId) {
         if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
+        } else if let Some(update) = self.lost_update(of) {
+            cluster::lost_update(context.out, update);
         }
     }
 
     fn newer_config(&self, of: StreamId) -> Option<(&StreamConfig, u64)> {
         let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
-        let is_newer = entry.account.is_some() && Some(assignment.revision) > entry.revision;
-        is_newer.then_some((&assignment.config, assignment.revision))
+        let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.revision;
+        is_newer.then_some((&assignment.config, assignment.config_revision()))
+    }
+
+    /// The configuration of a stream, if that is later than the one of its assignment.
+    fn lost_update(&self, of: StreamId) -> Option<LostUpdate> {
+        let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
+        let revision =
+            entry.revision.filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
+        Some(LostUpdate { number: assignment.number, revision, config: StreamConfig::clone(&entry.config) })
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
