@@ -142,7 +142,8 @@ impl Replicas {
                 let is_unseen = self.unseen_after.is_some_and(|last| number > last)
                     && assignment.members_version == 0
                     && assignment.relocation.is_none();
-                let birth = match boots.contains(&boot) {
+                // Under a directory that was replaced, this process may have had a replica and released it.
+                let birth = match boots.contains(&boot) && self.trust != Trust::None && !was_deferred {
                     true => Birth::Fresh,
                     false if is_new && is_unseen => Birth::Delayed,
                     false => Birth::Late,

@@ -239,6 +239,34 @@ fn a_source_that_has_missed_its_deletion_takes_no_jobs() {
 }
 
 #[test]
+fn a_restored_hub_leaves_the_streams_of_an_edge_their_messages_and_limits() {
+    skip_on_peer("its edges vote");
+    let mut cluster = start(&[3]);
+    let mut caller = cluster.caller(3);
+    let streams = [("GROWN", 1, 3), ("SHRUNK", 3, 1), ("SAME", 2, 2)];
+    let updated = |name, replicas| config(name, &json!({"num_replicas": replicas}));
+    for (name, replicas, _) in streams {
+        create(&mut caller, name, &json!({"num_replicas": replicas, "max_msgs": 1}));
+    }
+    let snapshots = Vec::from_iter(HUB.map(|server| cluster.snapshot(server)));
+    HUB.for_each(|server| cluster.restart(server));
+    cluster.await_healthy();
+    for (name, _, replicas) in streams {
+        caller.expect(&format!("STREAM.UPDATE.{name}"), &updated(name, replicas));
+        wait_until("it is scaled", ELECTION, || info(&mut caller, name)["cluster"]["desired"].is_null());
+        fill(&mut caller, name, 1..=3);
+    }
+    HUB.for_each(|server| cluster.restore(server, &snapshots[server]));
+    HUB.for_each(|server| cluster.restart(server));
+    for (name, replicas, _) in streams {
+        wait_until("the metadata has the update", 2 * ELECTION, || {
+            caller.request(&format!("STREAM.CREATE.{name}"), &updated(name, replicas))["error"].is_null()
+        });
+        assert_eq!(contents(&mut caller, name), texts(1..=3), "{name}");
+    }
+}
+
+#[test]
 fn an_edge_with_another_domain_or_a_cluster_of_its_own_stays_apart() {
     skip_on_peer("it discards the metadata of the edge");
     let mut cluster = layout(&[2, 1]);
