@@ -139,6 +139,8 @@ pub(super) enum Command {
         account: String,
         name: String,
         number: u64,
+        /// As in a [`Departure`].
+        unconfirmed_since: Option<Time>,
     },
     /// In a cluster: the stream with this number goes on without this server.
     Release {
@@ -200,6 +202,8 @@ pub(super) struct Departure {
     pub(super) history: Option<History>,
     /// The directory has been current, so it is not just behind the store.
     pub(super) is_current: bool,
+    /// Since when this server has served the stream without knowing whether that still exists.
+    pub(super) unconfirmed_since: Option<Time>,
 }
 
 impl Command {

@@ -126,7 +126,8 @@ impl Replicas {
             let (history, is_current) =
                 (record.assignment().and_then(|it| it.history.clone()), self.has_been_current());
             self.deferred.extend((!is_current).then_some(number));
-            let departure = Departure { members_version, history, is_current };
+            let unconfirmed_since = context.log.unconfirmed_since();
+            let departure = Departure { members_version, history, is_current, unconfirmed_since };
             return context.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
@@ -166,7 +167,11 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                context.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number });
+                let unconfirmed_since = context.log.unconfirmed_since();
+                context.command(
+                    Some(Change::Withdrawal(number)),
+                    Command::Withdraw { account, name, number, unconfirmed_since },
+                );
             }
             (_, None) => drop(self.withdrawn.remove(&number)),
         }
@@ -180,10 +185,14 @@ impl Replicas {
     pub(super) fn trust_fully(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
         self.unseen_after.get_or_insert(directory.last_number);
         self.raise_trust(Trust::Full, context, me, directory);
+        context.log.set_unconfirmed(context.now, false);
     }
 
     /// It is not going to be soon.
     pub(super) fn cease_to_wait(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
+        if !self.numbered(me.0, directory).is_empty() {
+            context.log.set_unconfirmed(context.now, true);
+        }
         if self.trust == Trust::Awaited {
             self.raise_trust(Trust::Found, context, me, directory);
         }

@@ -7,11 +7,12 @@
 use super::forwarding::Offer;
 use super::operations::Operation;
 use super::quota::Held;
-use super::relocation::group_of;
+use super::relocation::{group_of, has_stored_since};
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::{Context, Home, Requester, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
+use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -316,9 +317,18 @@ impl Home {
     }
 
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
-    pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64) -> Pending {
+    pub(super) fn withdraw(
+        &mut self,
+        context: &mut Context<'_>,
+        number: u64,
+        unconfirmed_since: Option<Time>,
+    ) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         self.end_forwarding(context, of);
+        if has_stored_since(context, of, unconfirmed_since) {
+            self.supersede(context, of);
+            return context.store.log().pending();
+        }
         if !self.streams.contains_key(&of) {
             return self.discard(context, of);
         }

@@ -3,6 +3,7 @@
 
 use super::operations::Operation;
 use super::{Context, Home, Task, Timer};
+use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StorageType;
@@ -20,6 +21,13 @@ const NEW_GROUP_NS: i64 = 5_000_000_000;
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
     GroupId { place: key.hash, number: assignment.number }
+}
+
+/// Whether a stream has messages from a time in which it may have been deleted already. Their publishers may have meant a later stream of
+/// that name, so they are set aside and not deleted.
+pub(super) fn has_stored_since(context: &Context<'_>, of: StreamId, unconfirmed_since: Option<Time>) -> bool {
+    let last = context.store.stream(of).and_then(|stream| stream.last_time());
+    unconfirmed_since.is_some() && last >= unconfirmed_since
 }
 
 /// For a replica that is about to be deleted: afterwards a notice of the store would find no name.
@@ -151,7 +159,7 @@ impl Home {
     /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the
     /// directory back, so a replica that knows later members stays until that is current.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, departure: Departure) -> Pending {
-        let Departure { members_version, history, is_current } = departure;
+        let Departure { members_version, history, is_current, unconfirmed_since } = departure;
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         let own_version = context.groups.seat(of).map(|seat| seat.members_version);
         let is_ahead = own_version > Some(members_version);
@@ -162,7 +170,7 @@ impl Home {
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
         let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
-        if members_version == u64::MAX || has_given_all {
+        if members_version == u64::MAX && !has_stored_since(context, of, unconfirmed_since) || has_given_all {
             history.iter().for_each(|history| warn_of_dropped_tail(context, of, history));
             return self.discard(context, of);
         }

@@ -226,7 +226,9 @@ impl Home {
         let Some((account, name)) = stream else {
             return match command {
                 Command::Assign { assignment, birth, requester } => self.assign(context, assignment, birth, requester),
-                Command::Withdraw { number, .. } => self.withdraw(context, number),
+                Command::Withdraw { number, unconfirmed_since, .. } => {
+                    self.withdraw(context, number, unconfirmed_since)
+                }
                 Command::Release { number, departure, .. } => self.release(context, number, departure),
                 Command::Unlist { number, .. } => {
                     self.unlist(context, number);

@@ -267,6 +267,35 @@ fn a_restored_hub_leaves_the_streams_of_an_edge_their_messages_and_limits() {
 }
 
 #[test]
+fn a_restored_edge_keeps_what_it_has_acknowledged_in_a_deleted_stream() {
+    skip_on_peer("it sets nothing aside");
+    let mut cluster = start(&[1]);
+    let streams = ["USED", "IDLE"];
+    for name in streams {
+        create(&mut cluster.caller(3), name, &json!({"num_replicas": 1}));
+        fill(&mut cluster.caller(3), name, 1..=1);
+    }
+    // With this the edge records that the assignments before it are committed.
+    create(&mut cluster.caller(3), "LAST", &json!({"num_replicas": 1}));
+    cluster.stop(3, libc::SIGTERM);
+    let snapshot = cluster.snapshot(3);
+    cluster.restart(3);
+    cluster.await_healthy();
+    streams.iter().for_each(|name| _ = cluster.caller(3).request(&format!("STREAM.DELETE.{name}"), &Value::Null));
+    create(&mut cluster.caller(3), "USED", &json!({"num_replicas": 1}));
+    cluster.kill(0);
+    cluster.restore(3, &snapshot);
+    cluster.restart(3);
+    fill(&mut cluster.caller(3), "USED", 2..=3);
+    cluster.kill(3);
+    [0, 3].into_iter().for_each(|server| cluster.restart(server));
+    cluster[3].await_stderr("Its copy here is set aside");
+    cluster.await_healthy();
+    let warnings = cluster[3].get_json("/healthz")["warnings"].to_string();
+    assert_eq!(streams.map(|name| warnings.contains(name)), [true, false], "{warnings}");
+}
+
+#[test]
 fn an_edge_with_another_domain_or_a_cluster_of_its_own_stays_apart() {
     skip_on_peer("it discards the metadata of the edge");
     let mut cluster = layout(&[2, 1]);
