@@ -139,8 +139,7 @@ pub(super) enum Command {
         account: String,
         name: String,
         number: u64,
-        /// As in a [`Departure`].
-        unconfirmed_since: Option<Time>,
+        absence: Absence,
     },
     /// In a cluster: the stream with this number goes on without this server.
     Release {
@@ -202,8 +201,18 @@ pub(super) struct Departure {
     pub(super) history: Option<History>,
     /// The directory has been current, so it is not just behind the store.
     pub(super) is_current: bool,
-    /// Since when this server has served the stream without knowing whether that still exists.
+    pub(super) absence: Absence,
+}
+
+/// From when on this server may have served a stream after its deletion.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Absence {
+    /// When the client was told of the deletion, if that was before this server heard of it.
+    pub(super) deleted_at: Option<Time>,
+    /// It has started without its cluster at this time. If its volume was restored, the deletion may be much older.
     pub(super) unconfirmed_since: Option<Time>,
+    /// It was offline at the deletion, and too few others were to commit anything with it.
+    pub(super) was_in_minority: bool,
 }
 
 impl Command {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Assignment;
 use super::definitions::Usage;
 use super::succession::Phase;
+use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 
@@ -100,7 +101,16 @@ pub(super) enum StreamRecord {
         boots: Vec<u64>,
     },
     /// Kept until all its servers have confirmed the deletion, or there are [too many](Directory::spare_tombstone).
-    Tombstone { account: String, name: String, servers: Vec<ServerId> },
+    Tombstone {
+        account: String,
+        name: String,
+        servers: Vec<ServerId>,
+        /// Those that were offline at the deletion. They may have gone on serving the stream.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        absent: Vec<ServerId>,
+        /// Leat 0.1.0 does not tell.
+        deleted_at: Option<Time>,
+    },
 }
 
 impl StreamRecord {
@@ -293,7 +303,13 @@ mod tests {
 
     #[test]
     fn the_oldest_tombstone_is_spared_only_at_the_limit() {
-        let tombstone = StreamRecord::Tombstone { account: "A".into(), name: "S".into(), servers: Vec::new() };
+        let tombstone = StreamRecord::Tombstone {
+            account: "A".into(),
+            name: "S".into(),
+            servers: Vec::new(),
+            absent: Vec::new(),
+            deleted_at: None,
+        };
         let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
         (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));
         assert_eq!(directory.spare_tombstone(|_| false), Some(1));

@@ -298,7 +298,9 @@ impl Session<'_, '_> {
             self.record(spare, None);
         }
         self.delete_definitions(number);
-        self.record(number, Some(StreamRecord::Tombstone { account, name, servers }));
+        let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
+        let deleted_at = Some(self.context.now.time());
+        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at }));
     }
 
     /// Deletes streams of an account that the catalog has forgotten.

@@ -28,7 +28,7 @@ const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
 /// How long a deletion waits for a server that seems to be online.
-const DELETE_NS: i64 = 1_500_000_000;
+pub(super) const DELETE_NS: i64 = 1_500_000_000;
 
 /// Pending requests. Further requests are refused.
 const REQUESTS_MAX: usize = 200_000;

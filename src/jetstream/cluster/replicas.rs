@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
+use super::pending_requests::DELETE_NS;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
-use crate::jetstream::catalog::{CATALOG, Command, Departure};
+use crate::jetstream::catalog::{Absence, CATALOG, Command, Departure};
 use crate::jetstream::home::Requester;
 use crate::jetstream::reply_address;
 use crate::jetstream::uncommitted::Change;
@@ -41,6 +42,21 @@ struct Asked {
 /// Whether the number of an audited request, or of a list, is that of another server's question.
 pub(in crate::jetstream) fn is_question(number: u64) -> bool {
     number & QUESTION != 0
+}
+
+fn absence(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Absence {
+    let answered_at = match record {
+        StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
+        StreamRecord::Tombstone { deleted_at, .. } => deleted_at.map(|at| at.saturating_add(DELETE_NS)),
+        StreamRecord::Assigned { .. } => None,
+    };
+    let was_in_minority = matches!(record, StreamRecord::Tombstone { servers, absent, .. }
+        if absent.contains(&me) && 2 * absent.len() <= servers.len());
+    Absence {
+        was_in_minority,
+        deleted_at: answered_at.filter(|at| *at < context.now.time()),
+        unconfirmed_since: context.log.unconfirmed_since(),
+    }
 }
 
 /// How far the directory is believed since the start.
@@ -126,8 +142,8 @@ impl Replicas {
             let (history, is_current) =
                 (record.assignment().and_then(|it| it.history.clone()), self.has_been_current());
             self.deferred.extend((!is_current).then_some(number));
-            let unconfirmed_since = context.log.unconfirmed_since();
-            let departure = Departure { members_version, history, is_current, unconfirmed_since };
+            let absence = absence(context, me, record);
+            let departure = Departure { members_version, history, is_current, absence };
             return context.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
@@ -167,11 +183,8 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                let unconfirmed_since = context.log.unconfirmed_since();
-                context.command(
-                    Some(Change::Withdrawal(number)),
-                    Command::Withdraw { account, name, number, unconfirmed_since },
-                );
+                let absence = absence(context, me, record);
+                context.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number, absence });
             }
             (_, None) => drop(self.withdrawn.remove(&number)),
         }

@@ -226,9 +226,7 @@ impl Home {
         let Some((account, name)) = stream else {
             return match command {
                 Command::Assign { assignment, birth, requester } => self.assign(context, assignment, birth, requester),
-                Command::Withdraw { number, unconfirmed_since, .. } => {
-                    self.withdraw(context, number, unconfirmed_since)
-                }
+                Command::Withdraw { number, absence, .. } => self.withdraw(context, number, absence),
                 Command::Release { number, departure, .. } => self.release(context, number, departure),
                 Command::Unlist { number, .. } => {
                     self.unlist(context, number);

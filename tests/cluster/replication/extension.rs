@@ -289,10 +289,37 @@ fn a_restored_edge_keeps_what_it_has_acknowledged_in_a_deleted_stream() {
     fill(&mut cluster.caller(3), "USED", 2..=3);
     cluster.kill(3);
     [0, 3].into_iter().for_each(|server| cluster.restart(server));
-    cluster[3].await_stderr("Its copy here is set aside");
+    assert_only_used_is_set_aside(&cluster);
+}
+
+#[test]
+fn an_edge_that_is_cut_off_keeps_what_it_has_acknowledged_after_a_deletion() {
+    skip_on_peer("it sets nothing aside");
+    let mut cluster = start(&[1]);
+    let mut at_edge = cluster.caller(3);
+    for name in ["USED", "IDLE"] {
+        create(&mut at_edge, name, &json!({"num_replicas": 1}));
+        fill(&mut at_edge, name, 1..=1);
+    }
+    cluster.kill(0);
+    for name in ["USED", "IDLE"] {
+        cluster.caller(1).request(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    }
+    wait_until("the hub misses the edge", ELECTION, || {
+        let pages = [1, 2].map(|server| cluster[server].get_json("/jsz"));
+        let mut replicas = pages.iter().filter_map(|page| page["meta_cluster"]["replicas"].as_array()).flatten();
+        replicas.any(|it| it["name"] == "n3" && it["offline"] == true)
+    });
+    fill(&mut at_edge, "USED", 2..=3);
+    cluster.restart(0);
+    assert_only_used_is_set_aside(&cluster);
+}
+
+fn assert_only_used_is_set_aside(cluster: &Cluster) {
     cluster.await_healthy();
+    cluster[3].await_stderr("Its copy here is set aside");
     let warnings = cluster[3].get_json("/healthz")["warnings"].to_string();
-    assert_eq!(streams.map(|name| warnings.contains(name)), [true, false], "{warnings}");
+    assert_eq!(["USED", "IDLE"].map(|name| warnings.contains(name)), [true, false], "{warnings}");
 }
 
 #[test]

@@ -131,8 +131,14 @@ impl Copier {
     /// Ends with its stream. Only the origin's cluster can repeat the deletions, which are sent when `after` is committed.
     pub(crate) fn end(&mut self, after: Pending, out: &mut Vec<Action>) {
         for name in self.suspend(out).consumers {
-            let subject = self.requests.delete(&name).subject.into_bytes();
-            out.push(Action::Tell { subject, headers: format!("NATS/1.0\r\n{COPY_DELETED}: 1\r\n\r\n"), after });
+            let mut request = self.requests.delete(&name);
+            request.headers = format!("NATS/1.0\r\n{COPY_DELETED}: 1\r\n\r\n");
+            // What a replica tells waits for its group, which confirms nothing more.
+            out.push(if after.is_none() {
+                Action::Ask { request, reply: String::new() }
+            } else {
+                Action::Tell { subject: request.subject.into_bytes(), headers: request.headers, after }
+            });
         }
     }
 
