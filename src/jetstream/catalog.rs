@@ -211,8 +211,6 @@ pub(super) struct Absence {
     pub(super) deleted_at: Option<Time>,
     /// It has started without its cluster at this time. If its volume was restored, the deletion may be much older.
     pub(super) unconfirmed_since: Option<Time>,
-    /// It was offline at the deletion, and too few others were to commit anything with it.
-    pub(super) was_in_minority: bool,
 }
 
 impl Command {

@@ -489,7 +489,7 @@ impl Cluster {
         } else if let Some(peer) = self.peers.remove(id) {
             self.calendar.retain(|server| server != id);
             usage::forget(&context.server.accounts, &peer);
-            self.pending_requests.server_lost(context, &self.peers, id);
+            self.pending_requests.server_lost(context, &self.peers);
             self.handovers.leader_lost(context, &self.directory, &self.peers, &peer);
             peer.leads.iter().for_each(|number| self.pulls.resigned(context.now.tick(), id, *number));
             self.leaders_changed(peer.leads);

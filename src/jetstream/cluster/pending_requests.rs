@@ -164,7 +164,10 @@ impl PendingRequests {
         let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, request.record.clone());
         self.by_stream.insert((request.number, ticket));
         self.deadlines.insert((deadline, ticket));
-        let awaited: Vec<_> = unconfirmed.into_iter().filter(|server| peers.is_online(*server)).collect();
+        // A server that a tombstone does not call absent takes the deadline for the time of the answer, even if its link is lost.
+        let was_online =
+            |server: &ServerId| matches!(&*record, StreamRecord::Tombstone { absent, .. } if !absent.contains(server));
+        let awaited: Vec<_> = unconfirmed.into_iter().filter(|it| peers.is_online(*it) || was_online(it)).collect();
         let is_awaiting = !awaited.is_empty();
         self.running.insert(ticket, Running { request, deadline, awaited });
         match record.assignment() {
@@ -245,12 +248,11 @@ impl PendingRequests {
     }
 
     /// The link to a server has gone down.
-    pub(super) fn server_lost(&mut self, context: &mut MetaContext<'_>, peers: &Peers, server: ServerId) {
+    pub(super) fn server_lost(&mut self, context: &mut MetaContext<'_>, peers: &Peers) {
         for ticket in self.running.keys().copied().collect::<Vec<_>>() {
             let assignment = self.running.get(&ticket).and_then(|running| running.request.record.assignment());
-            match assignment.and_then(|assignment| unreachable(peers, assignment)) {
-                Some(error) => self.give_up(context, ticket, &error),
-                None => self.cease_to_await(context, ticket, server),
+            if let Some(error) = assignment.and_then(|assignment| unreachable(peers, assignment)) {
+                self.give_up(context, ticket, &error);
             }
         }
     }

@@ -50,10 +50,7 @@ fn absence(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Ab
         StreamRecord::Tombstone { deleted_at, .. } => deleted_at.map(|at| at.saturating_add(DELETE_NS)),
         StreamRecord::Assigned { .. } => None,
     };
-    let was_in_minority = matches!(record, StreamRecord::Tombstone { servers, absent, .. }
-        if absent.contains(&me) && 2 * absent.len() <= servers.len());
     Absence {
-        was_in_minority,
         deleted_at: answered_at.filter(|at| *at < context.now.time()),
         unconfirmed_since: context.log.unconfirmed_since(),
     }

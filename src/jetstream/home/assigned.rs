@@ -7,7 +7,7 @@
 use super::forwarding::Offer;
 use super::operations::Operation;
 use super::quota::Held;
-use super::relocation::group_of;
+use super::relocation::{group_of, has_stored_in};
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::{Context, Home, Requester, StreamEntry, Task, Timer, Widenings};
@@ -56,6 +56,14 @@ impl Assigned {
             inherited: Pending::NONE,
             offer: None,
         }
+    }
+
+    /// The configuration of its stream, if that is later than the one of the assignment.
+    fn lost_update(&self, entry: &StreamEntry) -> Option<LostUpdate> {
+        let assignment = self.assignment.as_ref()?;
+        let revision =
+            entry.revision.filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
+        Some(LostUpdate { number: assignment.number, revision, config: StreamConfig::clone(&entry.config) })
     }
 }
 
@@ -256,7 +264,7 @@ impl Home {
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: StreamId) {
         if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
-        } else if let Some(update) = self.lost_update(of) {
+        } else if let Some(update) = self.assigned.get(&of).and_then(|it| it.lost_update(&self.streams[&of])) {
             cluster::lost_update(context.out, update);
         }
     }
@@ -265,14 +273,6 @@ impl Home {
         let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
         let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.revision;
         is_newer.then_some((&assignment.config, assignment.config_revision()))
-    }
-
-    /// The configuration of a stream, if that is later than the one of its assignment.
-    fn lost_update(&self, of: StreamId) -> Option<LostUpdate> {
-        let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
-        let revision =
-            entry.revision.filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
-        Some(LostUpdate { number: assignment.number, revision, config: StreamConfig::clone(&entry.config) })
     }
 
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
@@ -320,7 +320,7 @@ impl Home {
     pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64, absence: Absence) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         self.end_forwarding(context, of);
-        if self.has_stored_in(context, of, absence) {
+        if has_stored_in(&context.store, &self.positions, of, absence) {
             self.end_sourcing(context, of, Pending::NONE);
             self.supersede(context, of);
             return context.store.log().pending();

@@ -60,6 +60,11 @@ impl Notes {
         store.value(set, &key_of(prefix, name))
     }
 
+    /// The same, also at a follower.
+    pub(super) fn get_anywhere<'a>(&self, store: &'a Store, of: StreamId, name: &[u8]) -> Option<&'a [u8]> {
+        self.get(store, of, name).or_else(|| store.committed_value(of, &key_of(self.kind(), name)))
+    }
+
     /// The notes of a stream: names and values.
     pub(super) fn of_stream<'a>(
         &self,

@@ -8,6 +8,7 @@
 //! | `P` and the key of the origin, eight bytes | [`Position`] |
 //! | `C` and the key | names of consumers, each followed by a line feed |
 //! | `O` and the key | `name` and `external` of the source as JSON: where its consumers are, once the configuration lacks it |
+//! | `T` and the key | of a mirror that acknowledges: a time by which it has made all its copies, eight bytes |
 //! | `$JS.S.` and eight hexadecimal digits | the [`Position`] that an earlier Leat has written; replaced at the first start |
 
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::notes::Notes;
+use crate::base::clock::Time;
 use crate::jetstream::api::config::origins::StreamSource;
 use crate::storage::log::StreamId;
 use crate::storage::store::{Store, Values};
@@ -24,6 +26,9 @@ use crate::storage::store::{Store, Values};
 const POSITION: u8 = b'P';
 const CONSUMERS: u8 = b'C';
 const ORIGIN: u8 = b'O';
+const COPIED_BY: u8 = b'T';
+/// That time is noted so far ahead, and so no more often than this.
+const COPIED_BY_NS: i64 = 100_000_000;
 
 /// Where the copy of an origin goes on.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
@@ -120,6 +125,18 @@ impl Positions {
         self.0.write(context, of, &name(POSITION, key), Some(&position.encode_to_vec()));
     }
 
+    /// By when a mirror has last taken a message off its origin. The messages have the origin's times.
+    pub(super) fn copied_by(&self, store: &Store, of: StreamId, key: u64) -> Option<Time> {
+        self.0.get_anywhere(store, of, &name(COPIED_BY, key))?.try_into().ok().map(Time::from_le_bytes)
+    }
+
+    pub(super) fn note_copy(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
+        let now = context.now.time();
+        if self.copied_by(&context.store, of, key) < Some(now) {
+            self.0.write(context, of, &name(COPIED_BY, key), Some(&(now + COPIED_BY_NS).to_le_bytes()));
+        }
+    }
+
     /// `None` if no copier of this version has worked on that origin.
     pub(super) fn consumers(&self, store: &Store, of: StreamId, key: u64) -> Option<Vec<String>> {
         let names = String::from_utf8_lossy(self.0.get(store, of, &name(CONSUMERS, key))?);
@@ -150,7 +167,7 @@ impl Positions {
 
     /// Removes the notes of an origin that is retired.
     pub(super) fn forget(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
-        for kind in [ORIGIN, CONSUMERS, POSITION] {
+        for kind in [ORIGIN, CONSUMERS, POSITION, COPIED_BY] {
             self.0.write(context, of, &name(kind, key), None);
         }
     }

@@ -2,6 +2,7 @@
 //! group, and a server that is needed no longer deletes its replica.
 
 use super::operations::Operation;
+use super::positions::Positions;
 use super::sourcing::keys_of;
 use super::{Context, Home, Task, Timer};
 use crate::base::server_id::ServerId;
@@ -13,6 +14,7 @@ use crate::jetstream::records::KnownStream;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::{GroupId, History, Members};
 use crate::storage::shared::describe_superseded;
+use crate::storage::store::Store;
 
 /// The longest wait of a plain stream for its pause and its requests, before it becomes a replica.
 const DRAIN_TIMEOUT_NS: i64 = 1_000_000_000;
@@ -22,6 +24,17 @@ const NEW_GROUP_NS: i64 = 5_000_000_000;
 pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupId {
     let key = place_key(&context.server.options, &assignment.account, assignment.config.name.as_bytes());
     GroupId { place: key.hash, number: assignment.number }
+}
+
+/// Whether a stream may have stored messages after its deletion. Their publishers may have meant a later stream of that name, and a
+/// work queue has no other copy of them, so they are set aside.
+pub(super) fn has_stored_in(store: &Store, positions: &Positions, of: StreamId, absence: Absence) -> bool {
+    let Some(since) = absence.deleted_at.into_iter().chain(absence.unconfirmed_since).min() else { return false };
+    let last = match store.stream_meta(of).and_then(KnownStream::decode).filter(|it| it.config.mirror.is_some()) {
+        Some(mirror) => positions.copied_by(store, of, keys_of(&mirror.config)[0]),
+        None => store.stream(of).and_then(|stream| stream.last_time()),
+    };
+    last >= Some(since)
 }
 
 /// For a replica that is about to be deleted: afterwards a notice of the store would find no name.
@@ -164,7 +177,8 @@ impl Home {
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
         let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
-        if members_version == u64::MAX && !self.has_stored_in(context, of, absence) || has_given_all {
+        if members_version == u64::MAX && !has_stored_in(&context.store, &self.positions, of, absence) || has_given_all
+        {
             history.iter().for_each(|history| warn_of_dropped_tail(context, of, history));
             return self.discard(context, of);
         }
@@ -172,20 +186,6 @@ impl Home {
             self.supersede(context, of);
         }
         Pending::NONE
-    }
-
-    /// Whether a stream may have stored messages after its deletion. Their publishers may have meant a later stream of that name, and a
-    /// work queue has no other copy of them, so they are set aside.
-    pub(super) fn has_stored_in(&self, context: &Context<'_>, of: StreamId, absence: Absence) -> bool {
-        let Some(since) = absence.deleted_at.into_iter().chain(absence.unconfirmed_since).min() else { return false };
-        let config = context.store.stream_meta(of).and_then(KnownStream::decode).map(|known| known.config);
-        let Some((config, mirror)) = config.as_ref().and_then(|it| Some((it, it.mirror.as_ref()?))) else {
-            return context.store.stream(of).and_then(|stream| stream.last_time()) >= Some(since);
-        };
-        // A mirror has the times of its origin. That loses nothing by it, unless the mirror acknowledges.
-        let position = self.positions.get(&context.store, of, keys_of(config)[0]);
-        !absence.was_in_minority
-            && (mirror.consumer.is_some() || position.is_some_and(|it| it.consumer_created.is_some()))
     }
 
     /// Confirms the members of a replica if its voters are those of the assignment. Other voters may be a majority beside

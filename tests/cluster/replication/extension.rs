@@ -305,14 +305,33 @@ fn an_edge_that_is_cut_off_keeps_what_it_has_acknowledged_after_a_deletion() {
     for name in ["USED", "IDLE"] {
         cluster.caller(1).request(&format!("STREAM.DELETE.{name}"), &Value::Null);
     }
-    wait_until("the hub misses the edge", ELECTION, || {
-        let pages = [1, 2].map(|server| cluster[server].get_json("/jsz"));
-        let mut replicas = pages.iter().filter_map(|page| page["meta_cluster"]["replicas"].as_array()).flatten();
-        replicas.any(|it| it["name"] == "n3" && it["offline"] == true)
-    });
     fill(&mut at_edge, "USED", 2..=3);
     cluster.restart(0);
     assert_only_used_is_set_aside(&cluster);
+}
+
+#[test]
+fn all_replicas_keep_the_jobs_that_a_mirror_has_taken_after_its_deletion() {
+    skip_on_peer("it sets nothing aside");
+    let mut cluster = start(&[2]);
+    let mut at_edge = cluster.caller(3);
+    for (queue, mirror) in [("Q", "USED"), ("R", "IDLE")] {
+        create(&mut at_edge, queue, &json!({"num_replicas": 1, "retention": "workqueue"}));
+        create(&mut at_edge, mirror, &json!({"num_replicas": 2, "subjects": [], "mirror": {"name": queue}}));
+    }
+    cluster.make_leader("USED", 4);
+    cluster.kill(0);
+    for name in ["USED", "IDLE"] {
+        cluster.caller(1).request(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    }
+    // With the second, the follower hears that the first is committed.
+    for job in 1..=2 {
+        fill(&mut at_edge, "Q", job..=job);
+        wait_until("it is copied", ELECTION, || contents(&mut at_edge, "Q").is_empty());
+    }
+    cluster.restart(0);
+    assert_only_used_is_set_aside(&cluster);
+    cluster[4].await_stderr("Its copy here is set aside");
 }
 
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
