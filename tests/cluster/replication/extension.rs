@@ -11,7 +11,7 @@ use super::{
 };
 use crate::support::cluster::{Cluster, ELECTION, preferring};
 use crate::support::js_api::error_of;
-use crate::support::{free_port, skip_on_peer, wait_until};
+use crate::support::{free_port, skip_on_peer, wait_for, wait_until};
 
 const HUB: Range<usize> = 0..3;
 
@@ -335,9 +335,10 @@ fn all_replicas_keep_the_jobs_that_a_mirror_has_taken_after_its_deletion() {
 }
 
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
-    cluster.await_healthy();
-    cluster[3].await_stderr("Its copy here is set aside");
-    let warnings = cluster[3].get_json("/healthz")["warnings"].to_string();
+    let warnings = wait_for("the edge has caught up, and warns", ELECTION, || {
+        let health = cluster[3].get("/healthz").json();
+        (health["status"] == "ok" && health["warnings"].is_array()).then(|| health["warnings"].to_string())
+    });
     assert_eq!(["USED", "IDLE"].map(|name| warnings.contains(name)), [true, false], "{warnings}");
 }
 
