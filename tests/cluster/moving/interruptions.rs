@@ -86,15 +86,15 @@ fn a_kill_between_the_last_renames_is_made_up_for() {
 
 #[test]
 fn what_nats_server_stores_between_two_attempts_is_imported() {
-    let (volume, _) = large_volume();
+    let (volume, mut expected) = large_volume();
     // Until a kill comes in time.
     while !volume.join(".import").exists() {
         remove_store(&volume);
         drop(start_until(&volume, &[], "Imported $G > B"));
     }
-    let expected = volume.with_nats_server(|server| {
+    expected[0] = volume.with_nats_server(|server| {
         api(server).store("A", 1);
-        STREAMS.map(|name| seen(&mut api(server), name))
+        seen(&mut api(server), "A")
     });
     has_all(&volume, &expected);
 }
