@@ -139,7 +139,8 @@ pub(super) enum Command {
         account: String,
         name: String,
         number: u64,
-        absence: Absence,
+        /// From when on this server may have served it after its deletion.
+        absent_since: Option<Time>,
     },
     /// In a cluster: the stream with this number goes on without this server.
     Release {
@@ -201,16 +202,8 @@ pub(super) struct Departure {
     pub(super) history: Option<History>,
     /// The directory has been current, so it is not just behind the store.
     pub(super) is_current: bool,
-    pub(super) absence: Absence,
-}
-
-/// From when on this server may have served a stream after its deletion.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Absence {
-    /// When the client was told of the deletion, if that was before this server heard of it.
-    pub(super) deleted_at: Option<Time>,
-    /// It has started without its cluster at this time. If its volume was restored, the deletion may be much older.
-    pub(super) unconfirmed_since: Option<Time>,
+    /// As in [`Command::Withdraw`].
+    pub(super) absent_since: Option<Time>,
 }
 
 impl Command {

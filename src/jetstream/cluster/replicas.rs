@@ -8,10 +8,10 @@ use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question}
 use super::peers::Peers;
 use super::pending_requests::DELETE_NS;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
-use crate::base::clock::Tick;
+use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
-use crate::jetstream::catalog::{Absence, CATALOG, Command, Departure};
+use crate::jetstream::catalog::{CATALOG, Command, Departure};
 use crate::jetstream::home::Requester;
 use crate::jetstream::reply_address;
 use crate::jetstream::uncommitted::Change;
@@ -44,16 +44,15 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
     number & QUESTION != 0
 }
 
-fn absence(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Absence {
+/// When the client was told of a deletion, if that was before this server heard of it; or when the server started without its
+/// cluster, since a restored volume may be older than any tombstone.
+fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
     let answered_at = match record {
         StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
         StreamRecord::Tombstone { deleted_at, .. } => deleted_at.map(|at| at.saturating_add(DELETE_NS)),
         StreamRecord::Assigned { .. } => None,
     };
-    Absence {
-        deleted_at: answered_at.filter(|at| *at < context.now.time()),
-        unconfirmed_since: context.log.unconfirmed_since(),
-    }
+    answered_at.filter(|at| *at < context.now.time()).into_iter().chain(context.log.unconfirmed_since()).min()
 }
 
 /// How far the directory is believed since the start.
@@ -139,8 +138,8 @@ impl Replicas {
             let (history, is_current) =
                 (record.assignment().and_then(|it| it.history.clone()), self.has_been_current());
             self.deferred.extend((!is_current).then_some(number));
-            let absence = absence(context, me, record);
-            let departure = Departure { members_version, history, is_current, absence };
+            let absent_since = absent_since(context, me, record);
+            let departure = Departure { members_version, history, is_current, absent_since };
             return context.command(None, Command::Release { account, name, number, departure });
         }
         match (old, new.filter(is_named)) {
@@ -180,8 +179,11 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                let absence = absence(context, me, record);
-                context.command(Some(Change::Withdrawal(number)), Command::Withdraw { account, name, number, absence });
+                let absent_since = absent_since(context, me, record);
+                context.command(
+                    Some(Change::Withdrawal(number)),
+                    Command::Withdraw { account, name, number, absent_since },
+                );
             }
             (_, None) => drop(self.withdrawn.remove(&number)),
         }

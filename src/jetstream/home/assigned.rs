@@ -7,16 +7,16 @@
 use super::forwarding::Offer;
 use super::operations::Operation;
 use super::quota::Held;
-use super::relocation::{group_of, has_stored_in};
+use super::relocation::{group_of, has_stored_since};
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::{Context, Home, Requester, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
+use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
-use crate::jetstream::catalog::Absence;
 use crate::jetstream::cluster::{self, Assignment, Fence, LostUpdate, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
@@ -317,10 +317,10 @@ impl Home {
     }
 
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
-    pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64, absence: Absence) -> Pending {
+    pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64, absent_since: Option<Time>) -> Pending {
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         self.end_forwarding(context, of);
-        if has_stored_in(&context.store, &self.positions, of, absence) {
+        if has_stored_since(&context.store, &self.positions, of, absent_since) {
             self.end_sourcing(context, of, Pending::NONE);
             self.supersede(context, of);
             return context.store.log().pending();

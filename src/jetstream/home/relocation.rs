@@ -5,10 +5,11 @@ use super::operations::Operation;
 use super::positions::Positions;
 use super::sourcing::keys_of;
 use super::{Context, Home, Task, Timer};
+use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StorageType;
-use crate::jetstream::catalog::{Absence, Departure, place_key};
+use crate::jetstream::catalog::{Departure, place_key};
 use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
 use crate::jetstream::records::KnownStream;
 use crate::storage::log::{Pending, StreamId};
@@ -28,8 +29,8 @@ pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupI
 
 /// Whether a stream may have stored messages after its deletion. Their publishers may have meant a later stream of that name, and a
 /// work queue has no other copy of them, so they are set aside.
-pub(super) fn has_stored_in(store: &Store, positions: &Positions, of: StreamId, absence: Absence) -> bool {
-    let Some(since) = absence.deleted_at.into_iter().chain(absence.unconfirmed_since).min() else { return false };
+pub(super) fn has_stored_since(store: &Store, positions: &Positions, of: StreamId, absent_since: Option<Time>) -> bool {
+    let Some(since) = absent_since else { return false };
     let last = match store.stream_meta(of).and_then(KnownStream::decode).filter(|it| it.config.mirror.is_some()) {
         Some(mirror) => positions.copied_by(store, of, keys_of(&mirror.config)[0]),
         None => store.stream(of).and_then(|stream| stream.last_time()),
@@ -166,7 +167,7 @@ impl Home {
     /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the
     /// directory back, so a replica that knows later members stays until that is current.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, departure: Departure) -> Pending {
-        let Departure { members_version, history, is_current, absence } = departure;
+        let Departure { members_version, history, is_current, absent_since } = departure;
         let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
         let own_version = context.groups.seat(of).map(|seat| seat.members_version);
         let is_ahead = own_version > Some(members_version);
@@ -177,7 +178,8 @@ impl Home {
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
         let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
-        if members_version == u64::MAX && !has_stored_in(&context.store, &self.positions, of, absence) || has_given_all
+        if members_version == u64::MAX && !has_stored_since(&context.store, &self.positions, of, absent_since)
+            || has_given_all
         {
             history.iter().for_each(|history| warn_of_dropped_tail(context, of, history));
             return self.discard(context, of);

@@ -226,7 +226,7 @@ impl Home {
         let Some((account, name)) = stream else {
             return match command {
                 Command::Assign { assignment, birth, requester } => self.assign(context, assignment, birth, requester),
-                Command::Withdraw { number, absence, .. } => self.withdraw(context, number, absence),
+                Command::Withdraw { number, absent_since, .. } => self.withdraw(context, number, absent_since),
                 Command::Release { number, departure, .. } => self.release(context, number, departure),
                 Command::Unlist { number, .. } => {
                     self.unlist(context, number);
