@@ -6,6 +6,8 @@
 //! A replica keeps all its notes in its own set, which is replicated with it, also if it is in memory. There a key begins
 //! with eight bytes that tell the kind.
 
+use smallvec::SmallVec;
+
 use super::Context;
 use super::operations::Operation;
 use crate::storage::log::StreamId;
@@ -43,7 +45,7 @@ impl Notes {
 
     /// A note as a value of a replica.
     pub(super) fn for_replica(&self, name: &[u8], value: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        (key_of(self.kind(), name), value.to_vec())
+        (key_of(self.kind(), name).into_vec(), value.to_vec())
     }
 
     /// Removes the notes that a stream has or had without a group.
@@ -60,9 +62,10 @@ impl Notes {
         store.value(set, &key_of(prefix, name))
     }
 
-    /// The same, also at a follower.
-    pub(super) fn get_anywhere<'a>(&self, store: &'a Store, of: StreamId, name: &[u8]) -> Option<&'a [u8]> {
-        self.get(store, of, name).or_else(|| store.committed_value(of, &key_of(self.kind(), name)))
+    /// The same, also at a follower, which goes through its unapplied entries for it.
+    pub(super) fn latest(&self, store: &Store, of: StreamId, name: &[u8]) -> Option<Vec<u8>> {
+        let at_follower = || store.replica(of)?.latest_value(&key_of(self.kind(), name));
+        self.get(store, of, name).map(<[u8]>::to_vec).or_else(at_follower)
     }
 
     /// The notes of a stream: names and values.
@@ -126,8 +129,8 @@ impl Notes {
     }
 }
 
-fn key_of(prefix: Prefix, name: &[u8]) -> Vec<u8> {
-    [&prefix, name].concat()
+fn key_of(prefix: Prefix, name: &[u8]) -> SmallVec<[u8; 32]> {
+    prefix.iter().chain(name).copied().collect()
 }
 
 fn put(context: &mut Context<'_>, set: StreamId, key: &[u8], value: Option<&[u8]>) {

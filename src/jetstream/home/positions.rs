@@ -8,7 +8,7 @@
 //! | `P` and the key of the origin, eight bytes | [`Position`] |
 //! | `C` and the key | names of consumers, each followed by a line feed |
 //! | `O` and the key | `name` and `external` of the source as JSON: where its consumers are, once the configuration lacks it |
-//! | `T` and the key | of a mirror that acknowledges: a time by which it has made all its copies, eight bytes |
+//! | `T` | of a mirror that acknowledges, also after its promotion: a time by which it has made all its copies, eight bytes |
 //! | `$JS.S.` and eight hexadecimal digits | the [`Position`] that an earlier Leat has written; replaced at the first start |
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::storage::store::{Store, Values};
 const POSITION: u8 = b'P';
 const CONSUMERS: u8 = b'C';
 const ORIGIN: u8 = b'O';
-const COPIED_BY: u8 = b'T';
+const COPIED_BY: &[u8] = b"T";
 /// That time is noted so far ahead, and so no more often than this.
 const COPIED_BY_NS: i64 = 100_000_000;
 
@@ -126,15 +126,17 @@ impl Positions {
     }
 
     /// By when a mirror has last taken a message off its origin. The messages have the origin's times.
-    pub(super) fn copied_by(&self, store: &Store, of: StreamId, key: u64) -> Option<Time> {
-        self.0.get_anywhere(store, of, &name(COPIED_BY, key))?.try_into().ok().map(Time::from_le_bytes)
+    pub(super) fn copied_by(&self, store: &Store, of: StreamId) -> Option<Time> {
+        decode_time(&self.0.latest(store, of, COPIED_BY)?)
     }
 
-    pub(super) fn note_copy(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
+    /// That time as part of the entry of a copy, unless the last one still holds.
+    pub(super) fn time_for_entry(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<Values> {
         let now = context.now.time();
-        if self.copied_by(&context.store, of, key) < Some(now) {
-            self.0.write(context, of, &name(COPIED_BY, key), Some(&(now + COPIED_BY_NS).to_le_bytes()));
+        if self.0.get(&context.store, of, COPIED_BY).and_then(decode_time) >= Some(now) {
+            return None;
         }
+        self.0.for_entry(context, of, [(COPIED_BY, Some((now + COPIED_BY_NS).to_le_bytes()))])
     }
 
     /// `None` if no copier of this version has worked on that origin.
@@ -167,15 +169,19 @@ impl Positions {
 
     /// Removes the notes of an origin that is retired.
     pub(super) fn forget(&mut self, context: &mut Context<'_>, of: StreamId, key: u64) {
-        for kind in [ORIGIN, CONSUMERS, POSITION, COPIED_BY] {
+        for kind in [ORIGIN, CONSUMERS, POSITION] {
             self.0.write(context, of, &name(kind, key), None);
         }
     }
 
-    /// Removes the notes of a stream, but for those of the origins whose keys `keeps` accepts.
+    /// Removes the notes of all origins but those whose keys `keeps` accepts.
     pub(super) fn retain(&self, context: &mut Context<'_>, of: StreamId, keeps: impl Fn(u64) -> bool) {
-        self.0.retain(context, of, |name| parse_name(name).is_some_and(|(_, key)| keeps(key)));
+        self.0.retain(context, of, |name| name == COPIED_BY || parse_name(name).is_some_and(|(_, key)| keeps(key)));
     }
+}
+
+fn decode_time(value: &[u8]) -> Option<Time> {
+    value.try_into().ok().map(Time::from_le_bytes)
 }
 
 fn parse_name(name: &[u8]) -> Option<(u8, u64)> {

@@ -3,7 +3,6 @@
 
 use super::operations::Operation;
 use super::positions::Positions;
-use super::sourcing::keys_of;
 use super::{Context, Home, Task, Timer};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
@@ -31,11 +30,11 @@ pub(super) fn group_of(context: &Context<'_>, assignment: &Assignment) -> GroupI
 /// work queue has no other copy of them, so they are set aside.
 pub(super) fn has_stored_since(store: &Store, positions: &Positions, of: StreamId, absent_since: Option<Time>) -> bool {
     let Some(since) = absent_since else { return false };
-    let last = match store.stream_meta(of).and_then(KnownStream::decode).filter(|it| it.config.mirror.is_some()) {
-        Some(mirror) => positions.copied_by(store, of, keys_of(&mirror.config)[0]),
-        None => store.stream(of).and_then(|stream| stream.last_time()),
-    };
-    last >= Some(since)
+    // The messages of a mirror have the times of its origin.
+    let is_mirror = store.stream_meta(of).and_then(KnownStream::decode).is_some_and(|it| it.config.mirror.is_some());
+    let applied = store.stream(of).and_then(|stream| stream.last_time());
+    let stored = applied.max(store.replica(of).and_then(|replica| replica.last_unapplied_time()));
+    stored.filter(|_| !is_mirror).max(positions.copied_by(store, of)) >= Some(since)
 }
 
 /// For a replica that is about to be deleted: afterwards a notice of the store would find no name.

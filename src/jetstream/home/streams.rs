@@ -505,7 +505,7 @@ impl Home {
         entry.schedules.set_timer(&mut self.leader.timers, of, None);
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
-        self.positions.retain(context, of, |_| false);
+        self.positions.notes().retain(context, of, |_| false);
         if let Some(account) = entry.account {
             self.resubscribe(context, account, of, Some(&entry.config), None);
             if let Some(names) = self.names.get_mut(&account) {

@@ -324,14 +324,31 @@ fn all_replicas_keep_the_jobs_that_a_mirror_has_taken_after_its_deletion() {
     for name in ["USED", "IDLE"] {
         cluster.caller(1).request(&format!("STREAM.DELETE.{name}"), &Value::Null);
     }
-    // With the second, the follower hears that the first is committed.
-    for job in 1..=2 {
-        fill(&mut at_edge, "Q", job..=job);
-        wait_until("it is copied", ELECTION, || contents(&mut at_edge, "Q").is_empty());
-    }
+    fill(&mut at_edge, "Q", 1..=1);
+    wait_until("it is copied", ELECTION, || contents(&mut at_edge, "Q").is_empty());
     cluster.restart(0);
     assert_only_used_is_set_aside(&cluster);
     cluster[4].await_stderr("Its copy here is set aside");
+}
+
+#[test]
+fn a_replica_keeps_what_it_has_acknowledged_after_a_deletion_and_just_before_a_crash() {
+    skip_on_peer("it sets nothing aside");
+    let mut cluster = start(&[2]);
+    let mut at_edge = cluster.caller(3);
+    for name in ["USED", "IDLE"] {
+        create(&mut at_edge, name, &json!({"num_replicas": 2}));
+        fill(&mut at_edge, name, 1..=1);
+    }
+    cluster.kill(0);
+    for name in ["USED", "IDLE"] {
+        cluster.caller(1).request(&format!("STREAM.DELETE.{name}"), &Value::Null);
+    }
+    fill(&mut at_edge, "USED", 2..=2);
+    (3..5).for_each(|server| cluster.kill(server));
+    // Alone, it cannot learn that its last entry was committed.
+    [0, 3].into_iter().for_each(|server| cluster.restart(server));
+    assert_only_used_is_set_aside(&cluster);
 }
 
 fn assert_only_used_is_set_aside(cluster: &Cluster) {

@@ -29,7 +29,10 @@ pub(in crate::jetstream::home) enum Origin<'a> {
         subject: &'a [u8],
         next: Option<Time>,
     },
-    Mirror,
+    Mirror {
+        /// Its origin may remove the message once it is stored here.
+        acknowledges: bool,
+    },
     /// The source with this key, which is at `position` with the message.
     Source {
         key: u64,
@@ -83,7 +86,8 @@ impl Home {
         let (mut planned, mut values) = (Vec::new(), None);
         match origin {
             Origin::Source { key, position } => values = self.positions.for_entry(context, of, key, position),
-            Origin::Mirror | Origin::Gap => {}
+            Origin::Mirror { acknowledges: true } => values = self.positions.time_for_entry(context, of),
+            Origin::Mirror { acknowledges: false } | Origin::Gap => {}
             Origin::Client | Origin::Archive if !entry.config.allow_msg_schedules => {}
             Origin::Client | Origin::Archive | Origin::Schedule { .. } => {
                 planned = entry.schedules.changes_by(context.now.time(), all);

@@ -182,20 +182,18 @@ impl Home {
     ) -> Result<Pending, Objection> {
         let entry = &self.streams[&of];
         let sourcer = &entry.intake.sourcers.by_key[&key];
-        let is_acknowledging_mirror = (entry.config.mirror.as_ref())
+        let acknowledges = (entry.config.mirror.as_ref())
             .is_some_and(|it| it.consumer.is_some() || sourcer.copier.position().consumer_created.is_some());
         let mut copy = MessageCopy::new(context, of, entry, sourcer, delivery)?;
         let (position, counter, message) = (copy.position.take(), copy.counter.take(), copy.inbound());
-        let origin = position.as_ref().map_or(Origin::Mirror, |position| Origin::Source { key, position });
+        let origin =
+            position.as_ref().map_or(Origin::Mirror { acknowledges }, |position| Origin::Source { key, position });
         match self.append(context, of, Messages::One(&message), origin) {
             Ok(admitted) => {
                 if !admitted.duplicate {
                     self.note_counter(context, of, message.subject, admitted.seq, counter);
                 } else if let Some(position) = &position {
                     self.positions.set(context, of, key, position);
-                }
-                if is_acknowledging_mirror {
-                    self.positions.note_copy(context, of, key);
                 }
                 Ok(admitted.after)
             }

@@ -46,8 +46,9 @@ pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 pub(crate) use self::watch::ValueWatch;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
+use super::key_values::{self, Set};
 use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
-use crate::base::clock::{Clock, Tick};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
     Format, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId, Transaction, Urgency,
@@ -180,7 +181,24 @@ fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
 impl Replica {
     /// Whether an entry that is not applied changes one of its values.
     pub(crate) fn has_unapplied_values(&self) -> bool {
-        self.unapplied().flat_map(|entry| Body::of(&entry.data).controls()).any(|it| it.kind == Kind::Protocol)
+        self.unapplied_values().next().is_some()
+    }
+
+    /// A value as all entries leave it, also those that are not applied: they may have been committed before a crash.
+    pub(crate) fn latest_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let mut values = Set::from_iter(self.committed.values.get(key).map(|value| (key.to_vec(), value.clone())));
+        self.unapplied_values().for_each(|record| _ = key_values::apply(&mut values, record, &mut |_| ()));
+        values.remove(key)
+    }
+
+    fn unapplied_values(&self) -> impl Iterator<Item = &[u8]> {
+        let controls = self.unapplied().flat_map(|entry| Body::of(&entry.data).controls());
+        controls.filter(|it| it.kind == Kind::Protocol).map(|it| it.content)
+    }
+
+    /// The time of the last flushed message that is not applied.
+    pub(crate) fn last_unapplied_time(&self) -> Option<Time> {
+        self.unapplied_runs().map(|run| run.last_time).max()
     }
 
     fn new(config: &stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
