@@ -191,6 +191,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// The lower of the server's `max_payload` and that of an account.
+    pub(crate) fn max_payload_of(&self, account: AccountNo) -> usize {
+        self.max_payload.min(self.access.account(account).limits.max_payload.unwrap_or(usize::MAX))
+    }
+
     /// What `options` say to each of `shards` shards.
     #[must_use]
     pub fn new(options: &Options, shards: usize, access: Arc<AccessTable>, info: Arc<ServerInfo>) -> Self {

@@ -386,9 +386,7 @@ impl Shard {
         if let Some(neighbour) = &conn.neighbour {
             return neighbour.dialect.payload_max;
         }
-        let account = self.config.access.account(conn.account).limits.max_payload;
-        let limits = [account, conn.basis.limits().max_payload];
-        limits.into_iter().flatten().fold(self.config.max_payload, usize::min)
+        self.config.max_payload_of(conn.account).min(conn.basis.limits().max_payload.unwrap_or(usize::MAX))
     }
 
     fn limits(&self, slot: ConnSlot) -> Limits {

@@ -152,8 +152,7 @@ impl Shard {
         if let Some(next) = group.choose_among(is_left, &mut self.rng) {
             return self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next));
         }
-        let of_account = self.config.access.account(account).limits.max_payload;
-        let max_payload = self.config.max_payload.min(of_account.unwrap_or(usize::MAX));
+        let max_payload = self.config.max_payload_of(account);
         next_return(group, message, &onward, &mut self.rng).is_some_and(|(next, counted)| {
             let message = counted.message(message.subject, message.to);
             // A larger one would close the leafnode connections of that server.

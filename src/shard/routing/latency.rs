@@ -363,8 +363,7 @@ impl Shard {
             document.total = elapsed.saturating_add(requestor.rtt);
         }
         // A leafnode closes its connection for a message above the limit, and escapes make headers longer.
-        let of_account = self.config.access.account(*exporter).limits.max_payload;
-        let max_payload = self.config.max_payload.min(of_account.unwrap_or(usize::MAX));
+        let max_payload = self.config.max_payload_of(*exporter);
         let no_header = Fields::new();
         let fitting = [header, &no_header].into_iter().find_map(|header| {
             document.header = header;

@@ -280,7 +280,7 @@ impl Shard {
     ) -> Verdict {
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
-        let max_payload = self.config.max_payload.min(facts.limits.max_payload.unwrap_or(usize::MAX));
+        let max_payload = self.config.max_payload_of(account);
         let link = self.local.conns[slot].neighbour.as_ref();
         let is_client = link.is_none();
         let (destination, is_only) = match options {
