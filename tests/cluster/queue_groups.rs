@@ -116,7 +116,9 @@ fn a_push_delivery_passes_the_members_that_are_denied_its_stored_subject() {
 fn a_denied_message_returns_to_nats_server_and_does_not_circle() {
     skip_on_peer("it circles");
     let few = "{user: few, password: x, permissions: {subscribe: {deny: work.a}}}";
-    let users = format!("no_auth_user: all, authorization {{ users: [{{user: all, password: x}}, {few}] }}\n");
+    let users = format!(
+        "max_payload: 200, no_auth_user: all, authorization {{ users: [{{user: all, password: x}}, {few}] }}\n"
+    );
     let first = Site::start(Reference, &(cluster("", &[]) + &users));
     let second = Site::start(Leat(2), &(cluster("", &[first.route]) + &users));
     let [mut publisher, mut allowed, mut watcher] = [(); 3].map(|()| first.server.client());
@@ -131,14 +133,20 @@ fn a_denied_message_returns_to_nats_server_and_does_not_circle() {
         });
     (0..JOBS).for_each(|_| publisher.publish("work.a", "equal"));
     (0..JOBS).for_each(|_| assert_eq!(allowed.next_msg().payload, b"equal"));
+    // These have no room for a header.
+    let largest = BTreeSet::from_iter((0..JOBS).map(|job| format!("{job:200}").into_bytes()));
+    largest.iter().for_each(|job| publisher.publish("work.a", job));
+    assert_eq!(BTreeSet::from_iter((0..JOBS).map(|_| allowed.next_msg().payload)), largest);
     allowed.send("UNSUB 77\r\n");
     assert_eq!(sync(&mut denied, &mut allowed).len(), 0, "none comes twice");
 
     watcher.subscribe("work.a", "1");
     sync(&mut denied, &mut watcher);
-    publisher.publish("work.a", "for nobody");
-    // The publish, and 17 returns.
-    (0..18).for_each(|_| assert_eq!(watcher.next_msg().payload, b"for nobody"));
-    sync(&mut publisher, &mut denied);
-    assert_eq!(sync(&mut denied, &mut watcher).len(), 0);
+    for payload in [&b"for nobody"[..], &[b'x'; 200]] {
+        publisher.publish("work.a", payload);
+        // The publish, and 17 returns.
+        (0..18).for_each(|_| assert_eq!(watcher.next_msg().payload, payload));
+        sync(&mut publisher, &mut denied);
+        assert_eq!(sync(&mut denied, &mut watcher).len(), 0);
+    }
 }

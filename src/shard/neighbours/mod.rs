@@ -45,6 +45,7 @@ mod pings;
 mod received_interest;
 pub(crate) mod replies;
 pub(crate) mod rerouting;
+mod returns;
 mod sent_interest;
 
 use std::collections::BTreeMap;
@@ -59,6 +60,7 @@ use self::handover::{Event, Role, RouteAccounts};
 use self::pings::Unanswered;
 use self::received_interest::Heard;
 use self::replies::Replies;
+use self::returns::Returns;
 use self::sent_interest::Audience;
 use super::service::Purpose;
 use super::slots::ConnSlot;
@@ -76,6 +78,7 @@ pub(crate) struct Neighbours {
     audiences: AccountMap<Vec<Audience>>,
     pub(super) replies: Replies,
     pub(super) pulls: ForwardedPulls,
+    returns: Returns,
 }
 
 impl Neighbours {

@@ -1,34 +1,25 @@
 //! Queue messages that no member on this server takes, because the members have left or are denied the subject.
 //!
 //! Servers do not know the permissions of each other's members. So a denied message goes from one to the next, and names those that
-//! have refused it among its queue groups, each id after [`GROUPS_ONLY`]. nats-server drops these names, and sends a message on
-//! without end if all refuse it. So one that goes from a nats-server to a nats-server counts its [`RETURNS`] in a header, which is all
-//! that passes those unchanged. A record of contents here could not tell a message that circles from equal ones.
+//! have refused it among its queue groups, each id after [`GROUPS_ONLY`]. nats-server drops these names: see [`super::returns`].
 //!
 //! The last shard to be asked sends the message on. It learns the [`Provenance`] from a *trailer* after the groups of its ring item: a
 //! blank with the side, the origin, the prefix of the reply subject, and the refusers.
 
-use super::delivery::Recipient;
 use super::delivery::{GROUPS_ONLY, Names};
 use super::descriptor::{Holder, Provenance, Side};
+use super::returns::Returning;
 use crate::auth::AccountNo;
 use crate::shard::Shard;
 use crate::shard::links::batch::QueueNames;
 use crate::shard::routing::account::Destinations;
-use crate::shard::routing::account::remote::RemoteGroup;
-use crate::shard::routing::crossing::Owned;
 use crate::shard::routing::deliver::Publisher;
-use crate::shard::routing::traced::headers::with_field;
-use crate::wire::headers::header_value;
 use crate::wire::message::Message;
 
 /// Stands for all nats-servers among the refusers.
 const NATS_SERVERS: &[u8] = b"_groups_only_nats";
 /// As many servers are tried at most.
 const REFUSERS_MAX: usize = 256;
-const RETURNS: &str = "Leat-Queue-Returns";
-/// Beyond one for each nats-server. Members change meanwhile, and a worker may publish a job again with its headers.
-const SPARE_RETURNS: usize = 16;
 const SIDES: [(Side, &[u8]); 4] =
     [(Side::Route, b" r"), (Side::Gateway, b" g"), (Side::Spoke, b" s"), (Side::Hub, b" h")];
 
@@ -65,31 +56,6 @@ impl<'a> Provenance<'a> {
         let named = self.queues.into_iter().flatten().copied().filter(|name| is_refuser(name));
         named.take(REFUSERS_MAX).chain(self.is_routed_by_nats_server.then_some(NATS_SERVERS))
     }
-}
-
-/// The nats-server to which a refused message returns, and the message with that return counted. The first is chosen by its members,
-/// and then each has its turn.
-fn next_return<'a>(
-    group: &'a RemoteGroup,
-    message: &Message<'_>,
-    onward: &Provenance<'_>,
-    rng: &mut fastrand::Rng,
-) -> Option<(Recipient<'a>, Owned)> {
-    let count = header_value(&message.body()[..message.header_bytes], RETURNS);
-    let count = count.and_then(|text| str::from_utf8(text).ok()?.parse::<usize>().ok()).unwrap_or(0);
-    let is_reached = |holder: &Holder| holder.descriptor.is_route_to_nats_server() && onward.may_reach(holder);
-    let mut servers =
-        Vec::from_iter(group.holders().filter(|it| is_reached(it)).map(|it| &*it.descriptor.settings.server_id));
-    servers.sort_unstable();
-    if servers.is_empty() || count >= servers.len() + SPARE_RETURNS {
-        return None;
-    }
-    let has_turn =
-        |holder: &Holder| count == 0 || *holder.descriptor.settings.server_id == *servers[count % servers.len()];
-    let next = group.choose_among(|it| is_reached(it) && has_turn(it), rng)?;
-    let (body, header_bytes) =
-        with_field(message.body(), message.header_bytes, RETURNS, (count + 1).to_string().as_bytes());
-    Some((next, Owned::with_body(body, header_bytes, message.reply())))
 }
 
 impl Shard {
@@ -152,12 +118,11 @@ impl Shard {
         if let Some(next) = group.choose_among(is_left, &mut self.rng) {
             return self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next));
         }
-        let max_payload = self.config.max_payload_of(account);
-        next_return(group, message, &onward, &mut self.rng).is_some_and(|(next, counted)| {
-            let message = counted.message(message.subject, message.to);
-            // A larger one would close the leafnode connections of that server.
-            message.size() <= max_payload
-                && self.send_to_neighbours(account, publisher, &message, &onward, std::iter::once(next))
+        let returning = Returning { group, name, account, message, max_payload: self.config.max_payload_of(account) };
+        self.neighbours.returns.next(self.now, &returning, &onward, &mut self.rng).is_some_and(|(next, counted)| {
+            let counted = counted.as_ref().map(|it| it.message(message.subject, message.to));
+            let message = counted.as_ref().unwrap_or(message);
+            self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next))
         })
     }
 }
