@@ -162,6 +162,7 @@ pub(super) struct Directory {
     streams: BTreeMap<u64, Arc<StreamRecord>>,
     numbers: HashMap<StreamName, u64>,
     tombstones: BTreeSet<u64>,
+    tombstones_by_name: BTreeSet<(StreamName, u64)>,
     loads: HashMap<ServerId, Load>,
     /// How many streams with several replicas each account has, if any.
     replicating: HashMap<String, i64>,
@@ -173,7 +174,9 @@ impl Directory {
     /// Replaces or removes the record of a stream, and returns the old one.
     pub(super) fn set_stream(&mut self, number: u64, record: Option<Arc<StreamRecord>>) -> Option<Arc<StreamRecord>> {
         let old = self.streams.remove(&number);
-        self.tombstones.remove(&number);
+        if let Some(tombstone) = old.as_ref().filter(|_| self.tombstones.remove(&number)) {
+            self.tombstones_by_name.remove(&(tombstone.name(), number));
+        }
         if let Some(assignment) = old.as_deref().and_then(StreamRecord::assignment) {
             self.count(assignment, -1);
             let name = (assignment.account.clone(), assignment.config.name.clone());
@@ -197,6 +200,7 @@ impl Directory {
                 }
             } else {
                 self.tombstones.insert(number);
+                self.tombstones_by_name.insert((record.name(), number));
             }
             self.streams.insert(number, record);
         }
@@ -227,6 +231,16 @@ impl Directory {
     pub(super) fn spare_tombstone(&self, is_awaited: impl Fn(u64) -> bool) -> Option<u64> {
         let oldest = self.tombstones.first().copied();
         oldest.filter(|oldest| self.tombstones.len() >= TOMBSTONES_MAX && !is_awaited(*oldest))
+    }
+
+    /// The tombstones of the streams that had a name before the one with this number, the latest first.
+    pub(super) fn predecessors(
+        &self,
+        name: StreamName,
+        number: u64,
+    ) -> impl Iterator<Item = (u64, &Arc<StreamRecord>)> {
+        let earlier = self.tombstones_by_name.range((name.clone(), 0)..(name, number)).rev();
+        earlier.map(|(_, number)| (*number, &self.streams[number]))
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {

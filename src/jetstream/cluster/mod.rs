@@ -878,11 +878,10 @@ impl Cluster {
         if let Some(leader) = &mut self.leader {
             leader.draft.release(&context.log.store, &self.peers, context.out);
             for request in std::mem::take(&mut leader.draft.pending_requests) {
-                let unconfirmed = leader.draft.unconfirmed(request.number).collect();
-                self.pending_requests.begin(context, &self.peers, request, unconfirmed);
+                self.pending_requests.begin(context, &self.peers, &leader.draft, request);
             }
         }
-        let pending_requests = self.pending_requests.expire(context);
+        let pending_requests = self.pending_requests.advance(context, &self.peers);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
             for Part { gather, index, info } in self.pending_requests.parts.drain(..) {

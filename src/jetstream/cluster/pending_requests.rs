@@ -5,12 +5,16 @@
 //!
 //! The client's subscription to the answer travels on another route than its request, and may be later. The stream's
 //! leader waits for it, but not for long. If it does not know it by then, the meta leader sends the answer.
+//!
+//! A server that has not heard of a deletion still acknowledges publishes, and deletes those of the first [`DELETE_NS`] with the stream.
+//! So neither the deletion nor a new stream of that name is answered for before that server has confirmed, or that time is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::bridge;
 use super::directory::StreamRecord;
+use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
 use super::{Assignment, Fingerprint, MetaContext};
@@ -50,6 +54,8 @@ pub(super) enum Purpose {
     CancelMove(Requester),
     Restore(Requester),
     Delete(Requester),
+    /// The deletion of an earlier stream, for which the creation with this ticket is held.
+    Predecessor(u64),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
@@ -73,7 +79,7 @@ impl Purpose {
             | Self::CancelMove(requester)
             | Self::Restore(requester)
             | Self::Delete(requester) => Some(requester),
-            Self::Barrier { .. } | Self::Describe { .. } => None,
+            Self::Predecessor(_) | Self::Barrier { .. } | Self::Describe { .. } => None,
         }
     }
 
@@ -88,7 +94,7 @@ impl Purpose {
             Self::Barrier { update, token, is_older, .. } => {
                 Some(Question::Barrier { update: update.clone(), token: *token, is_older: *is_older })
             }
-            Self::Delete(_) => None,
+            Self::Delete(_) | Self::Predecessor(_) => None,
         }
     }
 }
@@ -108,6 +114,8 @@ struct Running {
     deadline: Tick,
     /// For a deletion, the servers that it waits for.
     awaited: Vec<ServerId>,
+    /// See [`Purpose::Predecessor`].
+    is_held: bool,
 }
 
 /// The pending requests. Those of clients go on when this server has ceased to lead.
@@ -118,6 +126,8 @@ pub(super) struct PendingRequests {
     by_stream: BTreeSet<(u64, u64)>,
     deadlines: BTreeSet<(Tick, u64)>,
     last_ticket: u64,
+    /// Tickets that are held no longer, until their leaders are asked.
+    released: Vec<u64>,
     /// For the catalog.
     pub(super) parts: Vec<Part>,
 }
@@ -131,6 +141,29 @@ pub(super) fn unreachable(peers: &Peers, assignment: &Assignment) -> Option<ApiE
         0 => Some(errors::STREAM_OFFLINE),
         online => (online <= assignment.voters().len() / 2).then_some(errors::UNAVAILABLE),
     }
+}
+
+/// The servers that a deletion waits for. One that its tombstone does not call absent takes the deadline for the time of the answer,
+/// even if its link is lost.
+fn awaited_servers(peers: &Peers, draft: &Draft, number: u64, record: &StreamRecord) -> impl Iterator<Item = ServerId> {
+    draft.unconfirmed(number).filter(move |server| {
+        matches!(record, StreamRecord::Tombstone { absent, .. } if peers.is_online(*server) || !absent.contains(server))
+    })
+}
+
+/// The deletion that a request for a new stream is held for. It may be part of an account's purge, or of another leader.
+fn awaited_predecessor(
+    context: &MetaContext<'_>,
+    peers: &Peers,
+    draft: &Draft,
+    request: &PendingRequest,
+) -> Option<(u64, Arc<StreamRecord>)> {
+    let (Purpose::Create(_) | Purpose::Restore(_)) = request.purpose else { return None };
+    let since = Some(context.now.time() - DELETE_NS);
+    (draft.directory.predecessors(request.record.name(), request.number))
+        .take_while(|(_, record)| matches!(***record, StreamRecord::Tombstone { deleted_at, .. } if deleted_at > since))
+        .find(|(number, record)| awaited_servers(peers, draft, *number, record).next().is_some())
+        .map(|(number, record)| (number, record.clone()))
 }
 
 impl PendingRequests {
@@ -147,16 +180,15 @@ impl PendingRequests {
         self.running.len() < REQUESTS_MAX
     }
 
-    /// `unconfirmed` are the servers that may still have the stream, if it is deleted.
     pub(super) fn begin(
         &mut self,
         context: &mut MetaContext<'_>,
         peers: &Peers,
+        draft: &Draft,
         request: PendingRequest,
-        unconfirmed: Vec<ServerId>,
     ) {
         let timeout = match request.purpose {
-            Purpose::Delete(_) => DELETE_NS,
+            Purpose::Delete(_) | Purpose::Predecessor(_) => DELETE_NS,
             Purpose::Describe { .. } => DESCRIBE_NS,
             _ => CHANGE_NS,
         };
@@ -164,12 +196,13 @@ impl PendingRequests {
         let (ticket, deadline, record) = (self.last_ticket, context.now.tick() + timeout, request.record.clone());
         self.by_stream.insert((request.number, ticket));
         self.deadlines.insert((deadline, ticket));
-        // A server that a tombstone does not call absent takes the deadline for the time of the answer, even if its link is lost.
-        let was_online =
-            |server: &ServerId| matches!(&*record, StreamRecord::Tombstone { absent, .. } if !absent.contains(server));
-        let awaited: Vec<_> = unconfirmed.into_iter().filter(|it| peers.is_online(*it) || was_online(it)).collect();
+        let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &record));
         let is_awaiting = !awaited.is_empty();
-        self.running.insert(ticket, Running { request, deadline, awaited });
+        let predecessor = awaited_predecessor(context, peers, draft, &request);
+        self.running.insert(ticket, Running { request, deadline, awaited, is_held: predecessor.is_some() });
+        if let Some((number, record)) = predecessor {
+            self.begin(context, peers, draft, PendingRequest { number, record, purpose: Purpose::Predecessor(ticket) });
+        }
         match record.assignment() {
             None if is_awaiting => {}
             None => self.give_up(context, ticket, &errors::UNAVAILABLE),
@@ -181,8 +214,8 @@ impl PendingRequests {
     }
 
     fn ask(&self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
-        let PendingRequest { record, purpose, .. } = &self.running[&ticket].request;
-        let Some(assignment) = record.assignment() else { return };
+        let Running { request: PendingRequest { record, purpose, .. }, is_held, .. } = &self.running[&ticket];
+        let Some(assignment) = record.assignment().filter(|_| !is_held) else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
             peers.send(
@@ -213,6 +246,9 @@ impl PendingRequests {
         let Running { request, deadline, .. } = self.running.remove(&ticket)?;
         self.by_stream.remove(&(request.number, ticket));
         self.deadlines.remove(&(deadline, ticket));
+        if let Purpose::Predecessor(held) = request.purpose {
+            self.released.push(held);
+        }
         Some(request)
     }
 
@@ -244,7 +280,13 @@ impl PendingRequests {
 
     /// A server has flushed the deletion of a stream.
     pub(super) fn withdrawn(&mut self, context: &mut MetaContext<'_>, from: ServerId, number: u64) {
-        self.tickets(number).into_iter().for_each(|ticket| self.cease_to_await(context, ticket, from));
+        for ticket in self.tickets(number) {
+            let Some(Running { request, awaited, .. }) = self.running.get_mut(&ticket) else { continue };
+            awaited.retain(|awaited| *awaited != from);
+            if awaited.is_empty() && request.record.assignment().is_none() {
+                self.give_up(context, ticket, &errors::UNAVAILABLE);
+            }
+        }
     }
 
     /// The link to a server has gone down.
@@ -254,14 +296,6 @@ impl PendingRequests {
             if let Some(error) = assignment.and_then(|assignment| unreachable(peers, assignment)) {
                 self.give_up(context, ticket, &error);
             }
-        }
-    }
-
-    fn cease_to_await(&mut self, context: &mut MetaContext<'_>, ticket: u64, server: ServerId) {
-        let Some(Running { request, awaited, .. }) = self.running.get_mut(&ticket) else { return };
-        awaited.retain(|awaited| *awaited != server);
-        if awaited.is_empty() && matches!(request.purpose, Purpose::Delete(_)) {
-            self.give_up(context, ticket, &errors::UNAVAILABLE);
         }
     }
 
@@ -331,10 +365,17 @@ impl PendingRequests {
         self.parts.clear();
     }
 
-    /// Ends those that have taken too long. Returns when the next one has.
-    pub(super) fn expire(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
+    /// Ends those that have taken too long, and goes on with those that were held. Returns the next deadline.
+    pub(super) fn advance(&mut self, context: &mut MetaContext<'_>, peers: &Peers) -> Option<Tick> {
         while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
             self.give_up(context, *ticket, &errors::UNAVAILABLE);
+        }
+        for ticket in std::mem::take(&mut self.released) {
+            let Some(running) = self.running.get_mut(&ticket) else { continue };
+            running.is_held = false;
+            let leaders =
+                self.running[&ticket].request.record.assignment().into_iter().flat_map(|it| peers.leaders(it));
+            leaders.for_each(|leader| self.ask(context, peers, leader, ticket));
         }
         self.deadlines.first().map(|(due, _)| *due)
     }

@@ -76,7 +76,7 @@ impl Cluster {
         let token = successor(last.unwrap_or(0), context.now.time().unsigned_abs());
         draft.barrier_tokens.insert(number, token);
         let purpose = Purpose::Barrier { id, update, token, is_older: false };
-        self.pending_requests.begin(context, &self.peers, PendingRequest { number, record, purpose }, Vec::new());
+        self.pending_requests.begin(context, &self.peers, draft, PendingRequest { number, record, purpose });
     }
 
     pub(in crate::jetstream) fn saw_update(&mut self, context: &mut MetaContext<'_>, update: Passed<'_>) {

@@ -351,6 +351,20 @@ fn a_replica_keeps_what_it_has_acknowledged_after_a_deletion_and_just_before_a_c
     assert_only_used_is_set_aside(&cluster);
 }
 
+#[test]
+fn a_name_is_not_given_again_while_its_deletion_waits_for_a_silent_edge() {
+    skip_on_peer("only the edge answers the deletion");
+    let mut cluster = start(&[1]);
+    create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1}));
+    let mut client = cluster[cluster.await_meta_leader()].client();
+    client.subscribe("answer.*", "1");
+    cluster.pause(3);
+    client.send("PUB $JS.API.STREAM.DELETE.S answer.deleted 0\r\n\r\n");
+    client.send("PUB $JS.API.STREAM.CREATE.S answer.created 12\r\n{\"name\":\"S\"}\r\n");
+    assert_eq!([(); 2].map(|()| client.next_msg().subject), ["answer.deleted", "answer.created"]);
+    cluster.resume(3);
+}
+
 fn assert_only_used_is_set_aside(cluster: &Cluster) {
     let warnings = wait_for("the edge has caught up, and warns", ELECTION, || {
         let health = cluster[3].get("/healthz").json();
