@@ -220,7 +220,7 @@ impl Replicas {
     /// The directory was of another history. Its streams wait for the one that takes its place, as after damage.
     pub(super) fn distrust(&mut self, context: &mut MetaContext<'_>, me: ServerId, directory: &Directory) {
         (self.found, self.trust, self.unseen_after) = (self.numbered(me, directory), Trust::None, None);
-        (self.missing, self.deferred, self.withdrawn, self.unconfirmed) = Default::default();
+        (self.missing, self.deferred, self.withdrawn, self.unconfirmed, self.lost_updates) = Default::default();
         for (number, (account, name)) in self.found.clone() {
             context.command(None, Command::Unlist { account, name, number });
         }
