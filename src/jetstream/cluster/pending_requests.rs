@@ -6,7 +6,7 @@
 //! The client's subscription to the answer travels on another route than its request, and may be later. The stream's
 //! leader waits for it, but not for long. If it does not know it by then, the meta leader sends the answer.
 //!
-//! A server that has not heard of a deletion still acknowledges publishes, and deletes those of the first [`DELETE_NS`] with the stream.
+//! A server that has not heard of a deletion still acknowledges publishes, and deletes them if it hears within [`DELETE_NS`].
 //! So neither the deletion nor a new stream of that name is answered for before that server has confirmed, or that time is over.
 
 use std::collections::{BTreeMap, BTreeSet};

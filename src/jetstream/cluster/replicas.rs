@@ -44,15 +44,16 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
     number & QUESTION != 0
 }
 
-/// When the client was told of a deletion, if that was before this server heard of it; or when the server started without its
-/// cluster, since a restored volume may be older than any tombstone.
+/// The time of a deletion that was answered before this server heard of it; or when the server started without its cluster, since a
+/// restored volume may be older than any tombstone.
 fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
-    let answered_at = match record {
-        StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
-        StreamRecord::Tombstone { deleted_at, .. } => deleted_at.map(|at| at.saturating_add(DELETE_NS)),
+    let missed = match record {
+        StreamRecord::Tombstone { absent, deleted_at, .. } => {
+            deleted_at.filter(|at| absent.contains(&me) || *at < context.now.time() - DELETE_NS)
+        }
         StreamRecord::Assigned { .. } => None,
     };
-    answered_at.filter(|at| *at < context.now.time()).into_iter().chain(context.log.unconfirmed_since()).min()
+    missed.into_iter().chain(context.log.unconfirmed_since()).min()
 }
 
 /// How far the directory is believed since the start.
