@@ -881,7 +881,7 @@ impl Cluster {
                 self.pending_requests.begin(context, &self.peers, &leader.draft, request);
             }
         }
-        let pending_requests = self.pending_requests.advance(context, &self.peers);
+        let pending_requests = self.pending_requests.advance(context, &self.peers, &self.directory);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
             for Part { gather, index, info } in self.pending_requests.parts.drain(..) {

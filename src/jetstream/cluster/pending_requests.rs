@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::bridge;
-use super::directory::StreamRecord;
+use super::directory::{Directory, StreamRecord};
 use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
@@ -366,13 +366,24 @@ impl PendingRequests {
     }
 
     /// Ends those that have taken too long, and goes on with those that were held. Returns the next deadline.
-    pub(super) fn advance(&mut self, context: &mut MetaContext<'_>, peers: &Peers) -> Option<Tick> {
+    pub(super) fn advance(
+        &mut self,
+        context: &mut MetaContext<'_>,
+        peers: &Peers,
+        directory: &Directory,
+    ) -> Option<Tick> {
         while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
             self.give_up(context, *ticket, &errors::UNAVAILABLE);
         }
         for ticket in std::mem::take(&mut self.released) {
             let Some(running) = self.running.get_mut(&ticket) else { continue };
             running.is_held = false;
+            // Another meta leader may have deleted it meanwhile.
+            let number = running.request.number;
+            if number <= directory.last_number && directory.assignment(number).is_none() {
+                self.overtaken(context, ticket);
+                continue;
+            }
             let leaders =
                 self.running[&ticket].request.record.assignment().into_iter().flat_map(|it| peers.leaders(it));
             leaders.for_each(|leader| self.ask(context, peers, leader, ticket));
