@@ -23,8 +23,10 @@ const HEADER: &str = "Leat-Queue-Returns";
 const SPARE_RETURNS: usize = 16;
 /// So many contents are counted at once. Others pass until their slot is free, so a crowd loses no message.
 const SLOTS: u64 = 4096;
-/// A message that has not come back by then has been delivered.
-const ROUND_TRIP_NS: u64 = 5_000_000_000;
+/// A message that has not come back by then has been delivered. Circling messages can fill a slow route for long.
+const ROUND_TRIP_NS: u64 = 120_000_000_000;
+/// After so long its slot may go to another.
+const SLOT_NS: u64 = 5_000_000_000;
 
 /// A message, and the group that has refused it here.
 pub(super) struct Returning<'a, 'm> {
@@ -85,8 +87,8 @@ impl Returns {
     fn count(&mut self, now: u64, content: u64, limit: usize) -> Option<usize> {
         let slot = content % SLOTS;
         let earlier = match self.slots.get(&slot).filter(|it| now < it.last_at + ROUND_TRIP_NS) {
-            Some(other) if other.content != content => return Some(0),
-            same => same.map_or(0, |it| it.returns),
+            Some(other) if other.content != content && now < other.last_at + SLOT_NS => return Some(0),
+            last => last.filter(|it| it.content == content).map_or(0, |it| it.returns),
         };
         if earlier >= limit {
             self.slots.remove(&slot);
