@@ -119,16 +119,16 @@ fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
 }
 
-/// Whether they are sure not to: one of the two is in an edge that neither dials nor is dialled for the account.
-fn is_isolated(peers: &Peers, other: ServerId, account: &str) -> bool {
-    let Some((here, there)) = peers.hello(peers.me).zip(peers.hello(other)) else { return false };
+/// Whether they are sure not to pass from one to the other. A message leaves an edge by a remote of its own server, and enters it by that
+/// of any; or it takes a leafnode connection that the edge has accepted.
+fn is_isolated(peers: &Peers, from: ServerId, to: ServerId, account: &str) -> bool {
+    let Some((from, to)) = peers.hello(from).zip(peers.hello(to)) else { return false };
     let any_beside = |server: &Hello, test: &dyn Fn(&LeafnodeLayout) -> bool| {
         peers.hellos().any(|(_, it)| it.record.cluster == server.record.cluster && test(&it.leafnodes))
     };
     let dials = |server| any_beside(server, &|it| it.remotes.contains(account));
-    [(here, there), (there, here)].into_iter().any(|(edge, far)| {
-        edge.record.is_observer && !dials(edge) && !(dials(far) && any_beside(edge, &|it| it.accepts_leafnodes))
-    })
+    let may_dial = |far, edge| dials(far) && any_beside(edge, &|it| it.accepts_leafnodes);
+    lacks_remote(from, account) && !may_dial(to, from) || to.record.is_observer && !dials(to) && !may_dial(from, to)
 }
 
 /// The reply subject by which another server reaches the sender of a request that has come here.
@@ -264,7 +264,8 @@ impl Cluster {
                 reply: reply_address::by_way_of(self.boot, passed.reply),
                 cluster: cluster.to_owned(),
                 payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                may_be_copy: !carriers(context.server, passed).all(|it| is_isolated(&self.peers, to, it)),
+                may_be_copy: !carriers(context.server, passed)
+                    .all(|it| is_isolated(&self.peers, self.peers.me, to, it)),
             };
             self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
         }
@@ -285,7 +286,7 @@ impl Cluster {
                 let [subject, reply, cluster, payload] = [&subject, &reply, cluster.as_bytes(), payload.as_bytes()];
                 let passed = Passed { account, subject, reply, path: b"", cluster, headers: b"", payload };
                 // Each side is the first to know of its own new remote.
-                let request = if may_be_copy || !is_isolated(&self.peers, from, &name) {
+                let request = if may_be_copy || !is_isolated(&self.peers, from, self.peers.me, &name) {
                     RelayMessage::PossibleCopy(passed)
                 } else {
                     RelayMessage::Request(passed)

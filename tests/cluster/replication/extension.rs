@@ -115,10 +115,26 @@ fn an_account_without_a_remote_manages_all_streams_and_keeps_its_messages_apart(
 
 #[test]
 fn equal_requests_of_two_sides_without_a_remote_are_both_carried_out() {
-    let mut cluster = layout_sharing(&[2], &["SYS"]);
+    assert_equal_purges_run(layout_sharing(&[2], &["SYS"]));
+}
+
+#[test]
+fn equal_requests_of_two_sides_are_both_carried_out_while_only_some_servers_have_the_remote() {
+    assert_equal_purges_run(layout_with_one_remote());
+}
+
+/// Of the edge, only `n3` has a remote for the account.
+fn layout_with_one_remote() -> Cluster {
+    let mut cluster = layout(&[2]);
+    let top = &mut cluster.settings(4).top;
+    *top = top.replace("account: A }", "account: A, disabled: true }");
+    cluster
+}
+
+fn assert_equal_purges_run(mut cluster: Cluster) {
     (0..5).for_each(|number| cluster.restart(number));
     cluster.await_healthy();
-    for (stream, near, far) in [("H", 1, 3), ("E", 3, 1)] {
+    for (stream, near, far) in [("H", 1, 4), ("E", 4, 1)] {
         let mut caller = cluster.caller(near);
         create(&mut caller, stream, &json!({"num_replicas": 2}));
         info(&mut cluster.caller(far), stream);
@@ -135,9 +151,7 @@ fn equal_requests_of_two_sides_without_a_remote_are_both_carried_out() {
 #[test]
 fn each_request_is_carried_out_once_while_only_some_servers_of_an_edge_have_the_remote() {
     skip_on_peer("its system account carries all requests");
-    let mut cluster = layout(&[2]);
-    let top = &mut cluster.settings(4).top;
-    *top = top.replace("account: A }", "account: A, disabled: true }");
+    let mut cluster = layout_with_one_remote();
     (0..5).for_each(|number| cluster.restart(number));
     cluster.await_healthy();
     create(&mut cluster.caller(1), "H", &json!({}));
