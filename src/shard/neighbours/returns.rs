@@ -21,12 +21,12 @@ use crate::wire::message::Message;
 const HEADER: &str = "Leat-Queue-Returns";
 /// Beyond one for each nats-server. Members change meanwhile, and a worker may publish a job again with its headers.
 const SPARE_RETURNS: usize = 16;
-/// So many contents are counted at once. Others pass until their slot is free, so a crowd loses no message.
-const SLOTS: u64 = 4096;
+/// A generation takes new contents up to this number. Others pass uncounted until the next, so a crowd loses no message.
+const CONTENTS_MAX: usize = 4096;
 /// A message that has not come back by then has been delivered. Circling messages can fill a slow route for long.
 const ROUND_TRIP_NS: u64 = 120_000_000_000;
-/// After so long its slot may go to another.
-const SLOT_NS: u64 = 5_000_000_000;
+/// A generation lasts at least so long.
+const GENERATION_NS: u64 = 5_000_000_000;
 
 /// A message, and the group that has refused it here.
 pub(super) struct Returning<'a, 'm> {
@@ -40,13 +40,15 @@ pub(super) struct Returning<'a, 'm> {
 /// The counts of messages without room for the header.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
-    slots: BTreeMap<u64, Counted>,
+    /// By the hash of their content, in two generations.
+    recent: BTreeMap<u64, Counted>,
+    older: BTreeMap<u64, Counted>,
+    rotated_at: u64,
     hasher: RandomState,
 }
 
 #[derive(Debug)]
 struct Counted {
-    content: u64,
     returns: usize,
     last_at: u64,
 }
@@ -85,16 +87,17 @@ impl Returns {
 
     /// The earlier returns of a content; `None` at the limit, after which it counts anew.
     fn count(&mut self, now: u64, content: u64, limit: usize) -> Option<usize> {
-        let slot = content % SLOTS;
-        let earlier = match self.slots.get(&slot).filter(|it| now < it.last_at + ROUND_TRIP_NS) {
-            Some(other) if other.content != content && now < other.last_at + SLOT_NS => return Some(0),
-            last => last.filter(|it| it.content == content).map_or(0, |it| it.returns),
-        };
+        let known = self.recent.remove(&content).or_else(|| self.older.remove(&content));
+        let earlier = known.filter(|it| now < it.last_at + ROUND_TRIP_NS).map_or(0, |it| it.returns);
         if earlier >= limit {
-            self.slots.remove(&slot);
             return None;
         }
-        self.slots.insert(slot, Counted { content, returns: earlier + 1, last_at: now });
+        if self.recent.len() >= CONTENTS_MAX && now >= self.rotated_at + GENERATION_NS {
+            (self.older, self.rotated_at) = (std::mem::take(&mut self.recent), now);
+        }
+        if self.recent.len() < CONTENTS_MAX || earlier > 0 {
+            self.recent.insert(content, Counted { returns: earlier + 1, last_at: now });
+        }
         Some(earlier)
     }
 }
