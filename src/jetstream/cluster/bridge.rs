@@ -119,8 +119,8 @@ fn is_apart(peers: &Peers, other: ServerId, account: &str) -> bool {
     here.record.cluster != there.record.cluster && (lacks_remote(here, account) || lacks_remote(there, account))
 }
 
-/// Whether they are sure not to pass from one to the other. A message leaves an edge by a remote of its own server, and enters it by that
-/// of any; or it takes a leafnode connection that the edge has accepted.
+/// Whether they are sure not to pass from one to the other. A message leaves an edge only by a remote of its own server, or a leafnode
+/// connection that the edge has accepted. One that is bridged to an edge may have come from there, by the remote of any server.
 fn is_isolated(peers: &Peers, from: ServerId, to: ServerId, account: &str) -> bool {
     let Some((from, to)) = peers.hello(from).zip(peers.hello(to)) else { return false };
     let any_beside = |server: &Hello, test: &dyn Fn(&LeafnodeLayout) -> bool| {

@@ -115,12 +115,12 @@ fn an_account_without_a_remote_manages_all_streams_and_keeps_its_messages_apart(
 
 #[test]
 fn equal_requests_of_two_sides_without_a_remote_are_both_carried_out() {
-    assert_equal_purges_run(layout_sharing(&[2], &["SYS"]));
+    assert_equal_purges_run(layout_sharing(&[2], &["SYS"]), &[("H", 1, 4), ("E", 4, 1)]);
 }
 
 #[test]
-fn equal_requests_of_two_sides_are_both_carried_out_while_only_some_servers_have_the_remote() {
-    assert_equal_purges_run(layout_with_one_remote());
+fn equal_requests_to_the_hub_are_both_carried_out_while_only_some_servers_have_the_remote() {
+    assert_equal_purges_run(layout_with_one_remote(), &[("H", 1, 4)]);
 }
 
 /// Of the edge, only `n3` has a remote for the account.
@@ -131,10 +131,10 @@ fn layout_with_one_remote() -> Cluster {
     cluster
 }
 
-fn assert_equal_purges_run(mut cluster: Cluster) {
+fn assert_equal_purges_run(mut cluster: Cluster, streams: &[(&str, usize, usize)]) {
     (0..5).for_each(|number| cluster.restart(number));
     cluster.await_healthy();
-    for (stream, near, far) in [("H", 1, 4), ("E", 4, 1)] {
+    for &(stream, near, far) in streams {
         let mut caller = cluster.caller(near);
         create(&mut caller, stream, &json!({"num_replicas": 2}));
         info(&mut cluster.caller(far), stream);
