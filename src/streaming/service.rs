@@ -625,7 +625,7 @@ impl Streaming {
 
     pub(crate) fn snapshot(&self, now: &Clock, logs: &[SharedLog]) -> StreamingSnapshot {
         let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
-        let clients = match (&self.clients, node.and_then(cluster::Node::replica)) {
+        let clients = match (&self.clients, node.and_then(cluster::StreamingNode::replica)) {
             (Some(clients), _) => clients.records().cloned().collect(),
             (None, Some(of)) => home::client_records(logs[0].store.committed_values(of)),
             (None, None) => Vec::new(),

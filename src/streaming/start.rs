@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use super::cluster::{Found, Identity, NODE_SHARD, Node};
+use super::cluster::{Found, Identity, NODE_SHARD, StreamingNode};
 use super::home::{Home, SharedCounters, channel_of};
 use super::records::ClientRecord;
 use super::service::{Clustered, Streaming};
@@ -49,7 +49,7 @@ pub(crate) struct Recovered {
     homes: Vec<Home>,
     clients: Vec<ClientRecord>,
     /// In a cluster: this server, and its node until a shard has that.
-    node: Option<(ServerId, Option<Node>)>,
+    node: Option<(ServerId, Option<StreamingNode>)>,
 }
 
 /// Makes the instances, one after the other.
@@ -84,7 +84,7 @@ impl Recovered {
             set_twins_aside(now, logs);
             let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)), added);
             tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
-            (ServerId::of(&identity.name), Some(Node::new(now, options, identity, Found::in_logs(logs))))
+            (ServerId::of(&identity.name), Some(StreamingNode::new(now, options, identity, Found::in_logs(logs))))
         });
         Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
     }

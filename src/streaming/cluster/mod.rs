@@ -34,7 +34,7 @@ pub(super) use self::directory::ChannelEntry;
 pub(super) use self::founding::{Found, Identity};
 pub(crate) use self::founding::{check_store, name_in_meta};
 pub(super) use self::links::ShardLinks;
-pub(super) use self::node::Node;
+pub(super) use self::node::StreamingNode;
 pub(super) use self::replicas::Replicas;
 use super::clients::FROM_SERVICE;
 use super::relay::RelayMessage;
@@ -46,7 +46,7 @@ use crate::shard::service::Outbox;
 use crate::storage::replication::Birth;
 use crate::storage::shared::{Places, SharedLog};
 
-/// The shard of the [`Node`].
+/// The shard of the [`StreamingNode`].
 pub(super) const NODE_SHARD: u16 = 0;
 
 /// The subscriptions of the node.

@@ -41,7 +41,7 @@ struct Halt {
 
 /// See the module.
 #[derive(Debug)]
-pub(in crate::streaming) struct Node {
+pub(in crate::streaming) struct StreamingNode {
     me: ServerId,
     hello: Hello,
     started: Tick,
@@ -85,7 +85,7 @@ fn clustering(options: &Options) -> &Clustering {
     options.clustering.as_ref().expect("a node has the settings of a cluster")
 }
 
-impl Node {
+impl StreamingNode {
     pub(in crate::streaming) fn new(
         now: &Clock,
         options: &Options,

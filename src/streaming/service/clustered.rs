@@ -11,7 +11,7 @@ use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, SharedLog};
 use crate::streaming::clients::{ClientManager, FROM_SERVICE};
-use crate::streaming::cluster::{Context, NODE_SHARD, Node, Notice, Replicas, ShardLinks};
+use crate::streaming::cluster::{Context, NODE_SHARD, Notice, Replicas, ShardLinks, StreamingNode};
 use crate::streaming::early_requests::{EarlyRequests, Request};
 use crate::streaming::home::{self, HomeContext};
 use crate::streaming::protocol::errors;
@@ -22,7 +22,7 @@ use crate::streaming::relay::RelayMessage;
 #[derive(Debug)]
 pub(in crate::streaming) struct Clustered {
     /// On one shard.
-    pub(super) node: Option<Node>,
+    pub(super) node: Option<StreamingNode>,
     links: ShardLinks,
     replicas: Replicas,
     /// Whether clients reach this node.
@@ -32,7 +32,12 @@ pub(in crate::streaming) struct Clustered {
 }
 
 impl Clustered {
-    pub(in crate::streaming) fn new(shard: u16, me: ServerId, node: Option<Node>, logs: &[SharedLog]) -> Box<Self> {
+    pub(in crate::streaming) fn new(
+        shard: u16,
+        me: ServerId,
+        node: Option<StreamingNode>,
+        logs: &[SharedLog],
+    ) -> Box<Self> {
         let (links, replicas) = (ShardLinks::new(shard), Replicas::new(me, logs));
         Box::new(Self { node, links, replicas, is_serving: false, waiting: EarlyRequests::for_channels() })
     }
@@ -64,7 +69,7 @@ impl Streaming {
         &mut self,
         (now, logs): (&Clock, &mut [SharedLog]),
         out: &mut Outbox,
-        work: impl FnOnce(&mut Node, &mut Context<'_>) -> T,
+        work: impl FnOnce(&mut StreamingNode, &mut Context<'_>) -> T,
     ) -> Option<T> {
         let node = self.clustered.as_mut()?.node.as_mut()?;
         let context = &mut Context { now, options: &self.options, places: &self.places, log: &mut logs[0], out };
