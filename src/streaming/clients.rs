@@ -16,7 +16,7 @@ use super::relay::{Closing, RelayMessage};
 use crate::base::clock::{Clock, Tick};
 use crate::config::streaming::{Options, StoreType};
 use crate::shard::service::{Outbox, Source};
-use crate::storage::log::Pending;
+use crate::storage::log::{Pending, SpaceClass};
 
 /// How long the holder of a client id may take to show that it is there when another one wants the id.
 const CHECK_NS: i64 = 500_000_000;
@@ -180,7 +180,7 @@ impl ClientManager {
 
     fn register(&mut self, context: &mut HomeContext<'_>, home: &mut Home, reply: &[u8], request: &ConnectRequest) {
         // Up to here clients are let in, as their acknowledgements may make room.
-        if context.options.store == StoreType::File && context.store.log().is_exhausted() {
+        if context.options.store == StoreType::File && !context.store.log().has_space_for(SpaceClass::SmallRecords) {
             return refuse(context.out, reply, errors::NO_SPACE);
         }
         let record = ClientRecord {

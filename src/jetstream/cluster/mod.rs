@@ -1236,10 +1236,12 @@ impl Cluster {
 /// Whether a disk or the memory has no room for another stream of any account.
 fn is_full(context: &MetaContext<'_>) -> bool {
     let store = &context.log.store;
-    !store.has_room_to_grow() || store.log().is_another_disk_full() || !context.server.budget.has_room_for_account(|| 0)
+    !store.has_room_to_grow()
+        || store.log().free_space().is_another_disk_full()
+        || !context.server.budget.has_room_for_account(|| 0)
 }
 
 /// See [`Hello::room_to_grow`].
 fn room_to_grow(context: &MetaContext<'_>) -> u64 {
-    context.log.store.log().shared_room_to_grow().checked_ilog2().map_or(0, |exponent| 1 << exponent)
+    context.log.store.log().free_space().shared_room_to_grow().checked_ilog2().map_or(0, |exponent| 1 << exponent)
 }

@@ -132,7 +132,7 @@ macro_rules! office {
     ($self:ident, $now:expr, $logs:expr, $out:expr) => {
         &mut Office {
             now: $now.tick(),
-            room_to_grow: $logs.first().map_or(0, |log| log.store.log().shared_room_to_grow()),
+            room_to_grow: $logs.first().map_or(0, |log| log.store.log().free_space().shared_room_to_grow()),
             server: &$self.server,
             places: &$self.places,
             uncommitted: &mut $self.uncommitted,

@@ -3,16 +3,13 @@
 //! Cleaning goes segment by segment. The counters of a segment only choose; whether a message is live is asked of its
 //! stream, exactly, when it is moved. Live messages are appended again ([`Log::moved`]); when they are flushed,
 //! the streams point to the new places, nothing points into the segment any more, and it is recycled. Segments with
-//! what the two latest checkpoints need are left alone.
-//!
-//! As a rule a segment also waits for two checkpoints that know it to be empty, so that no single damaged record makes a start
-//! miss it. A full log may have lost the room for those, as each kill wastes what it has written of one. So it relies on replay,
-//! which repeats the removals and moves, for all segments that lie before both checkpoints.
+//! what the two latest checkpoints need are left alone: see [`super::retired`].
 
 use super::durable::Pending;
 use super::format::run::{Kind, Urgency};
 use super::ids::{BLOCK_BYTES, Position, SegmentNo, Slot, StreamId};
-use super::log::{Event, Log, OpenSegment, Retired};
+use super::ledger::SpaceClass;
+use super::log::{Log, OpenSegment};
 use super::request::{Request, RequestId};
 use super::segments::Segment;
 use crate::base::clock::Clock;
@@ -26,17 +23,6 @@ pub(crate) struct Candidate {
     pub(crate) live: u64,
 }
 
-pub(super) fn is_retired(retired: &[Retired], no: SegmentNo) -> bool {
-    retired.iter().any(|retired| retired.segment == no)
-}
-
-impl Retired {
-    /// Whether no recovery from `floor` on needs it.
-    fn lies_before(&self, floor: Position) -> bool {
-        self.at.is_some_and(|at| at <= floor) && self.segment < floor.segment()
-    }
-}
-
 impl Candidate {
     fn of(no: SegmentNo, segment: &Segment) -> Self {
         Self { segment: no, live: segment.records.saturating_sub(segment.dead) }
@@ -48,16 +34,19 @@ impl Log {
     #[must_use]
     pub(crate) fn checkpoint_due(&self) -> bool {
         let total = self.segments.total_bytes();
-        let retired = self.retired_bytes();
+        let retired = self.retired.bytes(&self.segments);
         let is_much = || (retired >= total / 4 || self.needs_back(retired)) && self.checkpoints.pays_for(retired);
-        let pressed =
-            retired > 0 && (self.is_full() || self.is_losing_room() || is_much() || self.has_retired_to_erase());
+        let pressed = retired > 0
+            && (self.is_full()
+                || self.ledger().is_losing_room()
+                || is_much()
+                || self.retired.has_to_erase(&self.segments));
         self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
     }
 
     /// Whether it is full, and cleaning should retire more before the room for two checkpoints is spent.
     pub(crate) fn wants_more_retired(&self) -> bool {
-        self.is_full() && !self.checkpoints.pays_for(self.retired_bytes())
+        self.is_full() && !self.checkpoints.pays_for(self.retired.bytes(&self.segments))
     }
 
     /// Has a checkpoint begun as soon as there is room, so that no start depends on the records that are flushed now.
@@ -73,10 +62,6 @@ impl Log {
     /// Whether a segment has any part of the latest checkpoint, or of what a start would replay after that.
     pub(crate) fn is_replayed(&self, segment: SegmentNo) -> bool {
         self.checkpoints.next_floor().is_none_or(|floor| floor.segment() <= segment)
-    }
-
-    pub(super) fn has_retired_to_erase(&self) -> bool {
-        self.segments.in_use.iter().any(|(no, segment)| segment.erase && is_retired(&self.retired, *no))
     }
 
     /// Whether a checkpoint has begun and is not complete, or was abandoned and is not flushed.
@@ -109,7 +94,7 @@ impl Log {
     }
 
     /// Asks for `bytes` of the log from `position` on, fewer at the end of the segment. The answer comes as
-    /// [`Event::Read`]. `None` if the segment is not there any more.
+    /// [`Event::Read`](super::Event::Read). `None` if the segment is not there any more.
     pub(crate) fn read(&mut self, position: Position, bytes: u32, requests: &mut Vec<Request>) -> Option<RequestId> {
         let segment = self.segments.in_use.get(&position.segment())?;
         let bytes = bytes.min(segment.end.checked_sub(position.offset())?);
@@ -190,73 +175,26 @@ impl Log {
         self.segments.leave_missing_slots(empty);
     }
 
-    /// Bytes of messages that may be moved now, as that takes space before it gives any back: where messages may go,
-    /// or, when those are refused, in half of the reserve, which is used for one segment after the other. Its other
-    /// half, and the rest of the segment that is being written, is for removals and checkpoints: without two more of
-    /// these nothing that was moved gives space back.
-    #[must_use]
-    fn movable(&self) -> u64 {
-        // Large checkpoints fill segments of their own, so that some of those are always retired.
-        let is_reserve_used = self.retired.iter().any(|it| self.had_messages(it.segment));
-        // Segments that are nearly empty go on: one alone would not pay for two checkpoints.
-        let reserve = if is_reserve_used { self.segments.reserve() / 16 } else { self.segments.usable() / 2 };
-        let reserve = reserve.min(self.space_for_moves());
-        let room = if self.is_full() { 0 } else { self.room() as u64 };
-        reserve.max(room).saturating_sub(self.unflushed() as u64)
-    }
-
-    /// The same for those of one segment. If that comes back at once, they may borrow the room of checkpoints.
+    /// Bytes of messages that may be moved out of a segment now.
     pub(crate) fn movable_from(&self) -> impl Fn(SegmentNo) -> u64 + Copy {
-        let usual = self.movable();
-        let is_lent = self.is_checkpointing()
-            || self.retired.iter().any(|it| self.skips_checkpoints(it.segment) && self.had_messages(it.segment));
-        let borrowed = if is_lent { 0 } else { self.space_to_lend() };
-        move |no| if self.skips_checkpoints(no) { usual.max(borrowed) } else { usual }
+        self.ledger().movable_from()
     }
 
-    /// Whether a segment is recycled as soon as all that has emptied it is flushed. Not one with erased messages: their
-    /// subjects have to leave the checkpoints too.
-    fn skips_checkpoints(&self, no: SegmentNo) -> bool {
-        self.is_full()
-            && self.checkpoints.floor().is_some_and(|floor| no < floor.segment())
-            && !self.is_to_be_erased(no)
-    }
-
-    /// Has such segments recycled by the next flush, which also proves the records about them to a start.
+    /// Has the segments that skip checkpoints recycled by the next flush, which also proves the records about them to a start.
     pub(super) fn hurry_retired(&mut self, now: &Clock) {
-        if !self.is_full() || self.fault().is_some() {
-            return;
-        }
-        let (mut retired, mut is_any) = (std::mem::take(&mut self.retired), false);
-        for it in retired.iter_mut().filter(|it| it.at.is_some() && self.skips_checkpoints(it.segment)) {
-            let beginning = Position::new(it.segment, BLOCK_BYTES as u32);
-            is_any |= it.at.replace(beginning) != Some(beginning);
-        }
-        self.retired = retired;
-        if is_any {
+        if self.is_full() && self.fault().is_none() && self.retired.hurry(&self.segments, &self.checkpoints) {
             self.control(now, None, Kind::Mark, &[], Urgency::Now);
         }
-    }
-
-    pub(super) fn had_messages(&self, no: SegmentNo) -> bool {
-        self.segments.in_use.get(&no).is_some_and(|segment| segment.records > 0)
     }
 
     /// Whether a message in parts may be moved out of a segment. It moves as a whole, which may be far more than the
     /// segment holds. If not, the segment is left alone until there is room.
     pub(crate) fn admit_move(&mut self, from: SegmentNo, bytes: u32) -> bool {
-        let has_room = self.has_room_to_move(bytes);
+        let has_room = self.has_space_for(SpaceClass::Moves(bytes));
         if let Some(segment) = self.segments.in_use.get_mut(&from).filter(|_| !has_room) {
             segment.unmoved_bytes = bytes;
         }
         has_room
-    }
-
-    /// Whether so many bytes of messages may be appended again.
-    pub(crate) fn has_room_to_move(&self, bytes: u32) -> bool {
-        // Only half of a file counts as room.
-        let beside_checkpoint = (self.space_for_moves() / 2).saturating_sub(self.unflushed() as u64);
-        u64::from(bytes) <= self.movable().max(beside_checkpoint)
     }
 
     fn may_be_cleaned(&self) -> impl Fn(SegmentNo, &Segment) -> bool + Copy {
@@ -266,9 +204,9 @@ impl Log {
         move |no, segment| {
             segment.sealed
                 && segment.spared_at != Some(segment.dead)
-                && (segment.unmoved_bytes == 0 || self.has_room_to_move(segment.unmoved_bytes))
+                && (segment.unmoved_bytes == 0 || self.has_space_for(SpaceClass::Moves(segment.unmoved_bytes)))
                 && unfinished.is_none_or(|unfinished| no < unfinished)
-                && !is_retired(&self.retired, no)
+                && !self.retired.contains(no)
         }
     }
 
@@ -279,7 +217,7 @@ impl Log {
 
     /// Whether a segment is there and not retired.
     pub(crate) fn is_in_service(&self, no: SegmentNo) -> bool {
-        self.segments.in_use.contains_key(&no) && !is_retired(&self.retired, no)
+        self.segments.in_use.contains_key(&no) && !self.retired.contains(no)
     }
 
     /// Seals a segment if it is the open one, so that it can be cleaned.
@@ -292,7 +230,7 @@ impl Log {
     /// A segment that need not be cleaned, if it can be and its copy leaves ample room for messages.
     pub(crate) fn optional_candidate(&self, no: SegmentNo) -> Option<Candidate> {
         let segment = self.segments.in_use.get(&no).filter(|segment| self.may_be_cleaned()(no, segment))?;
-        Some(Candidate::of(no, segment)).filter(|candidate| candidate.live <= self.room() as u64 / 2)
+        Some(Candidate::of(no, segment)).filter(|candidate| candidate.live <= self.room_for_messages() as u64 / 2)
     }
 
     /// The segment whose cleaning gains most, if any is worth it and can be done.
@@ -320,50 +258,17 @@ impl Log {
     /// checkpoints that recovery may start from are later than everything appended so far: until then, replay may need
     /// to know what was removed. One that never had messages waits only until both are later than itself, also after a restart.
     pub(crate) fn retire(&mut self, segment: SegmentNo) {
-        if !is_retired(&self.retired, segment) {
+        if !self.retired.contains(segment) {
             let after = self.pending();
-            let at = if self.had_messages(segment) {
+            let at = if self.segments.had_messages(segment) {
                 self.proof().covers(after).then(|| self.tail_position())
             } else {
                 Some(Position::new(segment, BLOCK_BYTES as u32))
             };
-            self.retired.push(Retired { segment, after, at });
+            self.retired.insert(segment, after, at);
             // A reader may have held it until after the log has tidied up.
             self.note_garbage(self.segments.in_use.get(&segment).map_or(0, |segment| segment.records));
         }
-    }
-
-    /// Bytes of the segments that are recycled when another checkpoint is complete.
-    pub(super) fn freed_by_checkpoint(&self) -> u64 {
-        self.checkpoints.next_floor().map_or(0, |floor| self.bytes_of_retired(|retired| retired.lies_before(floor)))
-    }
-
-    /// Recycles retired segments that no recovery can ask for any more.
-    ///
-    /// An example of what the two conditions guard against: message 5 lies in segment 1, its removal was recorded in
-    /// segment 2, and the live messages of segment 2 have been moved to segment 3. If segment 2 were overwritten now
-    /// and the power failed, replay from a checkpoint older than the removal would find message 5 and not its removal.
-    pub(super) fn recycle_retired(&mut self, events: &mut Vec<Event>) {
-        let (proof, tail, floor) = (self.proof(), self.tail_position(), self.checkpoints.floor());
-        // First: everything appended before the segment was retired is flushed, such as the moved messages.
-        for retired in &mut self.retired {
-            if retired.at.is_none() && proof.covers(retired.after) {
-                retired.at = Some(tail);
-            }
-        }
-        // Second: both checkpoints begin behind that, and behind the segment. The older one counts, as recovery falls
-        // back to it if the newer one is damaged.
-        let Some(floor) = floor else { return };
-        let Self { retired, segments, .. } = self;
-        retired.retain(|retired @ Retired { segment, .. }| {
-            let done = retired.lies_before(floor);
-            if done {
-                assert!(*segment < tail.segment(), "{segment:?} is recycled, and the log is written up to {tail:?}");
-                segments.recycle(*segment, false);
-                events.push(Event::Recycled(*segment));
-            }
-            !done
-        });
     }
 
     /// Cleaning has found that it cannot empty this segment now; it is left alone until more of it has died.

@@ -10,6 +10,11 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use super::ledger::footprint;
+
+/// A follower lets checkpoints grow by so many bytes beyond the room for that.
+const OVERDRAFT_BYTES: usize = 64 << 10;
+
 /// With so many free bytes the logs are not asked for their surplus.
 const PLENTY_BYTES: u64 = 4 << 30;
 
@@ -34,13 +39,7 @@ pub struct FreeSpace {
 /// Bytes of a log's own files beyond the room that it keeps for checkpoints; negative if it counts on free space for those.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(super) struct Surplus(AtomicI64);
-
-impl Surplus {
-    pub(super) fn set(&self, bytes: i64) {
-        self.0.store(bytes, Relaxed);
-    }
-}
+struct Surplus(AtomicI64);
 
 impl Default for FreeSpace {
     /// Unlimited, until a log tells better.
@@ -63,15 +62,22 @@ impl FreeSpace {
         }
     }
 
-    /// Makes the place where a log tells its surplus.
-    pub(super) fn join(&self) -> Arc<Surplus> {
-        let surplus = Arc::default();
-        self.surpluses.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&surplus));
-        surplus
+    /// Bytes of the largest record that all logs of the store have room to grow by.
+    #[must_use]
+    pub(crate) fn shared_room_to_grow(&self) -> u64 {
+        let space = self.least_space_to_grow().min(self.least_space_to_grow_elsewhere());
+        // The record itself, and its part of two checkpoints.
+        2 * space / footprint(2 * 3)
+    }
+
+    /// Whether a log on another file system has no room to grow.
+    #[must_use]
+    pub(crate) fn is_another_disk_full(&self) -> bool {
+        self.least_space_to_grow_elsewhere() == 0
     }
 
     /// Bytes that the log with the least surplus has beyond the room for its checkpoints, up to [`PLENTY_BYTES`].
-    pub(super) fn least_space_to_grow(&self) -> u64 {
+    fn least_space_to_grow(&self) -> u64 {
         let free = self.bytes.load(SeqCst);
         if free >= PLENTY_BYTES {
             return PLENTY_BYTES;
@@ -82,7 +88,7 @@ impl FreeSpace {
     }
 
     /// The same on the other file systems.
-    pub(super) fn least_space_to_grow_elsewhere(&self) -> u64 {
+    fn least_space_to_grow_elsewhere(&self) -> u64 {
         let others = self.others.get().into_iter().flatten().filter_map(Weak::upgrade);
         others.map(|other| other.least_space_to_grow()).fold(PLENTY_BYTES, u64::min)
     }
@@ -108,19 +114,77 @@ impl FreeSpace {
     pub(crate) fn shortfall(&self) -> u64 {
         (self.volume() / PARTS_OF_VOLUME).max(SCARCE_BYTES).saturating_sub(self.bytes.load(SeqCst))
     }
+}
 
-    /// Whether there are other claims than one of so many bytes.
-    pub(super) fn is_claimed_beyond(&self, own: u64) -> bool {
-        self.claimed.load(SeqCst) > own
+/// What one log has of the free space. `assured` never exceeds `room`.
+#[derive(Debug, Default)]
+pub(super) struct Claim {
+    /// Most unflushed bytes: messages that would exceed it are refused.
+    room: usize,
+    /// As much of that as has its files already, or is claimed.
+    assured: usize,
+    free_space: Arc<FreeSpace>,
+    surplus: Arc<Surplus>,
+    /// Bytes of `free_space` that are claimed for what is not flushed.
+    claimed: u64,
+    /// Bytes that [`Claim::overdraw`] has let in since there was last room for them.
+    overdraft: usize,
+}
+
+impl Claim {
+    pub(super) fn new(room: usize) -> Self {
+        Self { room, ..Self::default() }
     }
 
-    /// Replaces a log's claim, and returns the bytes that the other logs leave it. Of two logs that claim at the same
+    /// Joins the other logs of a file system.
+    pub(super) fn join(&mut self, free_space: Arc<FreeSpace>) {
+        assert_eq!(self.claimed, 0, "a claim cannot move");
+        self.surplus = Arc::default();
+        free_space.surpluses.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&self.surplus));
+        self.free_space = free_space;
+    }
+
+    pub(super) fn free_space(&self) -> &Arc<FreeSpace> {
+        &self.free_space
+    }
+
+    pub(super) fn room(&self) -> usize {
+        self.room
+    }
+
+    /// Whether so many unflushed bytes are sure to find space.
+    #[inline]
+    pub(super) fn covers(&self, unflushed: usize) -> bool {
+        unflushed <= self.assured
+    }
+
+    /// Whether other logs have claims.
+    pub(super) fn is_contended(&self) -> bool {
+        self.free_space.claimed.load(SeqCst) > self.claimed
+    }
+
+    /// Replaces the claim, and returns the bytes that the other logs leave this one. Of two logs that claim at the same
     /// time, at least one sees the claim of the other.
-    pub(super) fn claim(&self, before: u64, now: u64) -> u64 {
-        let all = match now.wrapping_sub(before) {
-            0 => self.claimed.load(SeqCst),
-            change => self.claimed.fetch_add(change, SeqCst),
+    pub(super) fn replace(&mut self, bytes: u64) -> u64 {
+        let before = std::mem::replace(&mut self.claimed, bytes);
+        let all = match bytes.wrapping_sub(before) {
+            0 => self.free_space.claimed.load(SeqCst),
+            change => self.free_space.claimed.fetch_add(change, SeqCst),
         };
-        self.bytes.load(SeqCst).saturating_sub(all - before)
+        self.free_space.bytes.load(SeqCst).saturating_sub(all - before)
+    }
+
+    /// The log has found this `room`. Its files and its claim are for `backed` bytes.
+    pub(super) fn settle(&mut self, room: usize, backed: usize, surplus: i64) {
+        (self.room, self.assured) = (room, room.min(backed));
+        self.surplus.0.store(surplus, Relaxed);
+    }
+
+    /// Whether checkpoints may grow by so much: beyond their room only by [`OVERDRAFT_BYTES`] in all.
+    pub(super) fn overdraw(&mut self, growth: usize, has_room: bool) -> bool {
+        let overdraft = if has_room { 0 } else { self.overdraft + growth };
+        let is_admitted = overdraft <= OVERDRAFT_BYTES;
+        self.overdraft = if is_admitted { overdraft } else { self.overdraft };
+        is_admitted
     }
 }

@@ -125,11 +125,13 @@ pub(crate) mod format;
 mod free_space;
 pub(crate) mod ids;
 pub mod index;
+mod ledger;
 #[expect(clippy::module_inception, reason = "the log of the module's name")]
 pub(crate) mod log;
 pub(crate) mod message;
 pub mod recovery;
 pub(crate) mod request;
+mod retired;
 pub mod segments;
 
 pub(crate) use self::checkpoint::Cutter;
@@ -151,6 +153,7 @@ pub use aligned::AlignedBuf;
 pub use durable::{Durable, Pending, Waiting};
 pub use free_space::FreeSpace;
 pub use ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId, Time};
+pub(crate) use ledger::SpaceClass;
 pub use log::{COMMIT_BOUNDS_US, Event, Log, OpenSegment, Options, RecordBytes, Refused, Written};
 pub(crate) use log::{Control, Entry};
 pub use message::Message;

@@ -215,6 +215,20 @@ impl Segments {
         self.sizes.max.min(bytes).max(self.sizes.min)
     }
 
+    /// Whether messages are refused for want of space.
+    pub(super) fn is_full(&self) -> bool {
+        self.wanted || self.out_of_space && self.more_wanted()
+    }
+
+    pub(super) fn had_messages(&self, no: SegmentNo) -> bool {
+        self.in_use.get(&no).is_some_and(|segment| segment.records > 0)
+    }
+
+    /// Whether the file of a segment is to be overwritten.
+    pub(super) fn is_to_be_erased(&self, no: SegmentNo) -> bool {
+        self.in_use.get(&no).is_some_and(|it| it.erase || self.gathered.contains(&no))
+    }
+
     /// Whether the smallest file fits into the free space.
     pub(super) fn has_free_space(&self) -> bool {
         self.free >= u64::from(self.sizes.min)

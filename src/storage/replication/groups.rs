@@ -16,7 +16,7 @@ use super::{Birth, Elections, Event, GroupId, Seat, Status, StepDownError, Trans
 use crate::base::clock::{Clock, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::storage::log::{LogId, Pending, StreamId};
+use crate::storage::log::{LogId, Pending, SpaceClass, StreamId};
 use crate::storage::store::{Next, Proposal, Set, Store};
 use crate::storage::stream;
 
@@ -628,7 +628,7 @@ impl Groups {
         let fitness = match store.is_full_for_entries() {
             _ if self.common.is_stalled || self.is_leaving => Fitness::Unfit,
             _ if self.common.exhausted_until.is_some() => Fitness::Exhausted,
-            true if store.log().has_ample_room_to_grow() => Fitness::Full,
+            true if store.log().has_space_for(SpaceClass::GrowthWithMargin) => Fitness::Full,
             true => Fitness::Exhausted,
             false => Fitness::Fit,
         };

@@ -10,7 +10,7 @@ use super::{Access, Store, StreamSlot, Wake, encode_meta};
 use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Cutter, Kind, Log, Pending, StreamId, Urgency};
+use crate::storage::log::{Cutter, Kind, Log, Pending, SpaceClass, StreamId, Urgency};
 use crate::storage::stream::{Remainder, Stream};
 
 /// Bytes of snapshots that are appended in a row. More come when the disk has begun to take them: what is published meanwhile
@@ -70,7 +70,7 @@ impl Stopping {
     /// batches may fit into a small segment. It goes no further than the files that are ready: another program may have
     /// filled the disk since the log last heard of its free space, and what is appended cannot be taken back.
     fn hurries_checkpoint(self, log: &Log) -> bool {
-        self != Self::No && log.can_spare_checkpoint() && log.has_files_for_unflushed()
+        self != Self::No && log.has_space_for(SpaceClass::HurriedCheckpoint)
     }
 }
 
@@ -91,7 +91,7 @@ impl Store {
             let is_last = self.stopping == Stopping::Checkpoint;
             // Whoever stops a damaged store may be about to put a file back. A new checkpoint would give up those of its
             // messages that no stream counts now.
-            let is_skipped = is_last && (self.was_damaged || !self.log.can_spare_checkpoint());
+            let is_skipped = is_last && (self.was_damaged || !self.log.has_space_for(SpaceClass::OptionalCheckpoint));
             if is_skipped || !self.has_space_for_checkpoint(now) {
                 // The next start reads more of the log.
                 self.stopping = if is_last { Stopping::Mark } else { self.stopping };
@@ -108,7 +108,7 @@ impl Store {
             snapshots.slice_bytes = 0;
             let own = snapshots.current.as_ref().map_or(0, |current| current.cutter.bytes_left());
             let left = self.log.snapshot_bytes_left().max(own as u64);
-            if !self.log.has_space_for_snapshots(left) {
+            if !self.log.has_space_for(SpaceClass::Snapshots(left)) {
                 if let Some(slot) = snapshots.current.as_ref().and_then(|current| self.streams.get_mut(&current.of)) {
                     slot.stream.abandon_snapshot();
                 }
@@ -243,9 +243,7 @@ impl Store {
 
     /// Whether the next checkpoint fits. If not, deletes may have made it smaller: that is looked at from time to time.
     fn has_space_for_checkpoint(&mut self, now: &Clock) -> bool {
-        let fits = |Self { log, .. }: &Self| {
-            log.has_space_for_snapshots(log.snapshot_bytes_left()) && log.can_afford_checkpoint()
-        };
+        let fits = |Self { log, .. }: &Self| log.has_space_for(SpaceClass::Checkpoint);
         if !fits(self) && self.log.checkpoint_may_have_shrunk() && now.tick() >= self.next_measurement {
             let bytes = self.measure_checkpoint();
             self.next_measurement = now.tick() + MEASUREMENT_PAUSE_NS.max(bytes as i64 * MEASUREMENT_PAUSE_NS_PER_BYTE);

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::work;
 use crate::storage::consumer::progress::Progress;
-use crate::storage::log::{Kind, Urgency};
+use crate::storage::log::{Kind, SpaceClass, Urgency};
 
 impl Store {
     /// Creates a consumer that begins at `origin` (see [`consumer::Start`]). `meta` is the protocol's own.
@@ -339,6 +339,6 @@ impl Store {
             let is_on_disk = self.consumer(key).is_some_and(|consumer| !consumer.config().memory);
             !slot.stream.config().is_memory() && (is_on_disk || removes)
         };
-        !self.log.is_exhausted() || !self.slot(key.stream).is_some_and(records)
+        self.log.has_space_for(SpaceClass::SmallRecords) || !self.slot(key.stream).is_some_and(records)
     }
 }

@@ -87,8 +87,8 @@ use crate::base::work::WorkQueue;
 use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
 use crate::storage::log::format::varint;
 use crate::storage::log::{
-    DiskFault, Durable, FreeSpace, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, StoreId,
-    StreamId,
+    DiskFault, Durable, FreeSpace, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, SpaceClass,
+    StoreId, StreamId,
 };
 use crate::storage::stream::{self, Draft, MemorySupply, Refused, Stream};
 use checkpoint::{Snapshots, Stopping};
@@ -451,7 +451,7 @@ impl Store {
     /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.
     #[must_use]
     pub(crate) fn has_room_to_grow(&self) -> bool {
-        self.log.has_room_to_grow()
+        self.log.has_space_for(SpaceClass::GROWTH)
     }
 
     /// Tells how many bytes are free on the file system.

@@ -9,7 +9,7 @@ use super::memory::MemoryMessages;
 use super::reads::cache::DecodedRun;
 use super::replica::{Leadership, Replicas};
 use crate::base::clock::Clock;
-use crate::storage::log::{self, Control, Kind, Log, Message, Pending, SegmentNo, StreamId};
+use crate::storage::log::{self, Control, Kind, Log, Message, Pending, SegmentNo, SpaceClass, StreamId};
 use crate::storage::stream::{Entry, Full, Marked, Observer, RecordBytes, Recorder};
 
 /// Takes the entries of one stream.
@@ -48,14 +48,14 @@ impl Recorder for StreamRecorder<'_> {
     fn has_room_beside_reserve(&self, bytes: usize) -> bool {
         match &self.destination {
             Destination::Group(leader, ..) if leader.has_full_followers => false,
-            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_room_beside_reserve(bytes),
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_space_for(SpaceClass::Messages(bytes)),
             Destination::Memory(..) | Destination::Group(.., None) | Destination::Nowhere => true,
         }
     }
 
     fn has_room_for_removals(&self, bytes: usize) -> bool {
         match &self.destination {
-            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_room_for_removals(bytes),
+            Destination::Log(log) | Destination::Group(.., Some(log)) => log.has_space_for(SpaceClass::Removals(bytes)),
             Destination::Memory(..) | Destination::Group(.., None) | Destination::Nowhere => true,
         }
     }

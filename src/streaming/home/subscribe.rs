@@ -12,7 +12,7 @@ use crate::base::clock::{Clock, Time};
 use crate::base::compact::First as _;
 use crate::shard::service::Outbox;
 use crate::storage::consumer::{self, OnReturn, Origin, RedeliveryOrder, RestartDeadline, Sharing, Terms};
-use crate::storage::log::{Pending, StreamId};
+use crate::storage::log::{Pending, SpaceClass, StreamId};
 use crate::storage::store::{ConsumerKey, Store};
 use crate::streaming::protocol::errors;
 use crate::streaming::protocol::pb::{StartPosition, SubscriptionRequest, SubscriptionResponse};
@@ -132,7 +132,11 @@ impl Home {
         if !resumes && limits.max_subs > 0 && online + offline + waiting >= limits.max_subs {
             return refused(&request, errors::TOO_MANY_SUBSCRIPTIONS.to_owned());
         }
-        let has_room = if resumes { !context.store.log().is_exhausted() } else { context.store.has_room_to_grow() };
+        let has_room = if resumes {
+            context.store.log().has_space_for(SpaceClass::SmallRecords)
+        } else {
+            context.store.has_room_to_grow()
+        };
         if !has_room && !self.is_memory {
             return refused(&request, errors::NO_SPACE.to_owned());
         }

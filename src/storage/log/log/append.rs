@@ -14,11 +14,8 @@ use crate::storage::log::format::builder::{RECORD_BYTES_MAX, RUN_BYTES};
 use crate::storage::log::format::codec::Compressor;
 use crate::storage::log::format::fragment::{fragments, needs_fragments};
 use crate::storage::log::format::run::{Kind, RunEntry, Transaction, TransactionPart, Urgency};
-use crate::storage::log::ids::{BLOCK_BYTES, Position, StreamId};
+use crate::storage::log::ids::{Position, StreamId};
 use crate::storage::log::message::Message;
-
-/// A log claims so much more space than it needs, so that not each message has to.
-const CLAIM_AHEAD_BYTES: usize = 256 << 10;
 
 /// The bytes that each message of an entry takes in the log.
 pub type RecordBytes = SmallVec<[u32; 2]>;
@@ -70,23 +67,6 @@ impl Log {
     #[inline]
     pub(crate) fn reserve(&mut self, messages: &[Message<'_>]) -> Result<(), Refused> {
         self.reserve_bytes(messages.iter().map(body_bytes).sum())
-    }
-
-    /// As [`Log::reserve`], for messages of so many bytes.
-    #[inline]
-    pub(crate) fn reserve_bytes(&mut self, bytes: usize) -> Result<(), Refused> {
-        // What is appended may be padded, and its index and the end of the segment take something too.
-        let wanted = self.closed_bytes + self.open.bytes_with(bytes) + 4 * BLOCK_BYTES;
-        if wanted <= self.assured {
-            return Ok(());
-        }
-        self.claim_room(wanted + CLAIM_AHEAD_BYTES);
-        if wanted <= self.assured {
-            return Ok(());
-        }
-        self.measure_room();
-        self.segments.wanted = true;
-        Err(Refused::Full)
     }
 
     /// Appends records that count together or not at all, also after a crash: they lie in one batch, or are one

@@ -8,7 +8,6 @@ use super::{BATCH_BYTES, Event, Log, RETRY_NS};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::aligned::{AlignedBuf, Pool};
 use crate::storage::log::checkpoint::chunks;
-use crate::storage::log::clean::is_retired;
 use crate::storage::log::durable::{Durable, Pending};
 use crate::storage::log::format::batch::{Head, Next, place_again};
 use crate::storage::log::format::builder::{BatchBuilder, Sealed};
@@ -360,9 +359,10 @@ impl Log {
         // What a start has to replay takes its time by the plain size.
         self.checkpoints.flushed(written + saved, &runs);
         self.note_activity(now, written, &runs);
-        self.recycle_retired(events);
+        let tail = self.tail_position();
+        self.retired.recycle(&mut self.segments, self.proven, tail, self.checkpoints.floor(), events);
         let segments = || {
-            let in_use = self.segments.in_use.iter().filter(|(no, _)| !is_retired(&self.retired, **no));
+            let in_use = self.segments.in_use.iter().filter(|(no, _)| !self.retired.contains(**no));
             let missing = self.segments.missing.iter().map(|no| (*no, 0));
             (in_use.map(|(no, segment)| (*no, segment.records)).chain(missing).collect(), self.segments.unerased())
         };

@@ -47,7 +47,7 @@ impl Log {
 
     /// Whether the file of a segment is to be overwritten.
     pub(crate) fn is_to_be_erased(&self, segment: SegmentNo) -> bool {
-        self.segments.in_use.get(&segment).is_some_and(|it| it.erase || self.segments.gathered.contains(&segment))
+        self.segments.is_to_be_erased(segment)
     }
 
     /// When [`Log::begin_erasing`] is to be called.

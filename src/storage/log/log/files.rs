@@ -58,7 +58,7 @@ impl Log {
     /// Whether another file would take space that other logs have claimed. A log that has no file left takes it all the
     /// same, or logs could wait for each other.
     fn yields_space(&self) -> bool {
-        let is_claimed = self.free_space.is_claimed_beyond(self.claimed) && !self.segments.has_free_space();
+        let is_claimed = self.claim.is_contended() && !self.segments.has_free_space();
         is_claimed && self.segments.spares() > 0 && !self.segments.has_untried()
     }
 

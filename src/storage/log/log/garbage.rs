@@ -19,10 +19,10 @@
 //! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
 //! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
 
+use super::Log;
 use super::idle::GAIN_BYTES;
-use super::{Log, Retired};
 use crate::base::clock::Clock;
-use crate::storage::log::clean::{Candidate, is_retired};
+use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::run::{Kind, Urgency};
 use crate::storage::log::ids::SegmentNo;
 use crate::storage::log::segments::Segment;
@@ -86,8 +86,8 @@ impl Log {
     /// Tells the other logs what its files take, and keeps new ones in proportion to volume and quota.
     pub(super) fn measure_usage(&mut self) {
         let own = self.segments.total_bytes();
-        self.usage.all = self.free_space.set_used(std::mem::replace(&mut self.usage.own, own), own);
-        self.usage.volume = self.free_space.volume().min(self.options.bytes_max);
+        self.usage.all = self.claim.free_space().set_used(std::mem::replace(&mut self.usage.own, own), own);
+        self.usage.volume = self.claim.free_space().volume().min(self.options.bytes_max);
         self.segments.set_largest(self.usage.volume.min(self.options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
     }
 
@@ -171,7 +171,7 @@ impl Log {
 
     /// Tells whether a sealed segment is worth cleaning for its space, as things are now.
     pub(in crate::storage::log) fn worth_cleaning(&self) -> impl Fn(SegmentNo, &Segment) -> bool {
-        let (parts, is_emptying) = (self.parts(self.retired_bytes()), self.emptying());
+        let (parts, is_emptying) = (self.parts(self.retired.bytes(&self.segments)), self.emptying());
         // Later segments hold what tidying up has written: it would not end if it took those too.
         let scattered_upto = self.idleness.tidies_upto().filter(|_| self.dead_bytes() > TOLERATED_BYTES);
         move |no, segment| {
@@ -202,19 +202,7 @@ impl Log {
 
     /// Bytes of removed messages in segments that are not retired.
     fn dead_bytes(&self) -> u64 {
-        let segments = self.segments.in_use.iter().filter(|(no, _)| !is_retired(&self.retired, **no));
+        let segments = self.segments.in_use.iter().filter(|(no, _)| !self.retired.contains(**no));
         segments.map(|(_, segment)| segment.dead.min(segment.records)).sum()
-    }
-
-    /// Bytes of the files that the next two checkpoints let go of. A checkpoint that begins before the last records
-    /// about a segment are flushed does nothing for it.
-    pub(in crate::storage::log) fn retired_bytes(&self) -> u64 {
-        self.bytes_of_retired(|retired| retired.at.is_some())
-    }
-
-    pub(in crate::storage::log) fn bytes_of_retired(&self, counts: impl Fn(&Retired) -> bool) -> u64 {
-        let retired = self.retired.iter().filter(|retired| counts(retired));
-        let retired = retired.filter_map(|retired| self.segments.in_use.get(&retired.segment));
-        retired.map(|segment| u64::from(segment.bytes)).sum()
     }
 }

@@ -134,7 +134,7 @@ impl Log {
             self.idleness.tidying = begins.then_some(Tidying { newest: self.tail.segment, step: Step::Shrink });
             return begins || was_busy;
         };
-        let is_unflushed = self.is_sealing() || self.retired.iter().any(|retired| retired.at.is_none());
+        let is_unflushed = self.is_sealing() || self.retired.awaits_flush();
         if is_cleaning || is_unflushed || self.is_checkpointing() || self.fault.is_some() {
             return false;
         }
@@ -153,7 +153,9 @@ impl Log {
                 Some(Step::Checkpoint(CHECKPOINTS_MAX))
             }
             // Two of the checkpoints among the garbage are only replaced, and the gain is to be worth another.
-            Step::Checkpoint(left @ 1..) if self.retired_bytes() >= 3 * self.checkpoints.size() + GAIN_BYTES => {
+            Step::Checkpoint(left @ 1..)
+                if self.retired.bytes(&self.segments) >= 3 * self.checkpoints.size() + GAIN_BYTES =>
+            {
                 Some(Step::AwaitCheckpoint(left - 1))
             }
             // It would have begun by now if there were space for it.

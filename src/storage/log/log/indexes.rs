@@ -1,7 +1,6 @@
 //! What the [indexes of segments](crate::storage::log::index) need of the log. The store decides on them.
 
 use super::Log;
-use crate::storage::log::clean::is_retired;
 use crate::storage::log::ids::{SegmentNo, Slot};
 use crate::storage::log::index::{Header, Source};
 use crate::storage::log::request::{IndexTask, Request, RequestId};
@@ -16,7 +15,7 @@ impl Log {
 
     /// What an index of a segment is built from; `None` if the segment is about to go.
     pub(crate) fn index_source(&self, no: SegmentNo) -> Option<Source> {
-        let segment = self.segments.in_use.get(&no).filter(|it| !it.erase && !is_retired(&self.retired, no))?;
+        let segment = self.segments.in_use.get(&no).filter(|it| !it.erase && !self.retired.contains(no))?;
         let (store_tag, end, is_sealed) = (self.store.tag(), segment.end, segment.sealed);
         Some(Source { log: self.id, store_tag, segment: no, end, is_sealed, batches: Vec::new() })
     }
@@ -28,10 +27,5 @@ impl Log {
     /// The index files have so many bytes together. They count against the log's limit.
     pub(crate) fn set_index_bytes(&mut self, bytes: u64) {
         self.segments.index_bytes = bytes;
-    }
-
-    /// Bytes of messages that are sure to find space.
-    pub(crate) fn room_for_messages(&self) -> usize {
-        self.room
     }
 }

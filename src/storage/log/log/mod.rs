@@ -23,7 +23,7 @@
 //! in the segment that is being written, in files that are ready, and in the space known to be free; else they are
 //! refused ([`Refused::Full`]). The [reserved segments](super::segments::RESERVED_SEGMENTS) are for everything else.
 //! When a file can be made ready again, because space has come back or a segment was recycled, messages are taken
-//! again. Checkpoints may be larger than the reserve: `space.rs` tells how they find room. `garbage.rs` tells which
+//! again. Checkpoints may be larger than the reserve: [`super::ledger`] tells how they find room. `garbage.rs` tells which
 //! segments are worth cleaning, and `idle.rs` how a log gives files back when little is written.
 
 mod append;
@@ -59,9 +59,10 @@ use super::format::batch::{Expect, Next};
 use super::format::builder::BatchBuilder;
 use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
-use super::free_space::{FreeSpace, Surplus};
+use super::free_space::{Claim, FreeSpace};
 use super::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
 use super::request::{DiskFault, Outcome, Request, RequestId};
+use super::retired::RetiredSegments;
 use super::segments::{Segments, Sizes};
 use crate::base::clock::{Clock, Tick};
 
@@ -184,20 +185,10 @@ pub struct Log {
     noting: Option<(RequestId, SegmentNo)>,
     /// Earliest time of the next attempt to write the note, after one has failed.
     note_at: Option<Tick>,
-    /// Most unflushed bytes: messages that would exceed it are refused.
-    room: usize,
-    /// As much of that as has its files already, or is claimed.
-    assured: usize,
-    free_space: Arc<FreeSpace>,
-    surplus: Arc<Surplus>,
-    /// Bytes of `free_space` that are claimed for what is not flushed.
-    claimed: u64,
-    /// Bytes that [`Log::admit_growth`] has let in since there was last room for them.
-    overdraft: usize,
+    claim: Claim,
     refusing: bool,
     pub(super) checkpoints: Checkpoints,
-    /// Segments that nothing points into any more, until both checkpoints know it.
-    pub(super) retired: Vec<Retired>,
+    pub(super) retired: RetiredSegments,
     next_request: u64,
     removing: Vec<(RequestId, Slot)>,
     builders: Vec<BatchBuilder>,
@@ -223,16 +214,6 @@ pub struct OpenSegment {
     pub end: u32,
     /// Bytes of records of messages that are probably live.
     pub live: u64,
-}
-
-/// A segment that nothing points into any more.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Retired {
-    pub(super) segment: SegmentNo,
-    /// Everything that was appended before it was retired.
-    pub(super) after: Pending,
-    /// Where the log was flushed to when that was flushed.
-    pub(super) at: Option<Position>,
 }
 
 /// What a log is made from: nothing, or what recovery has found.
@@ -314,15 +295,10 @@ impl Log {
             noted: from.noted,
             noting: None,
             note_at: None,
-            room,
-            assured: 0,
-            free_space: Arc::default(),
-            surplus: Arc::default(),
-            claimed: 0,
-            overdraft: 0,
+            claim: Claim::new(room),
             refusing: false,
             checkpoints: from.checkpoints,
-            retired: Vec::new(),
+            retired: RetiredSegments::default(),
             next_request: 0,
             removing: Vec::new(),
             builders: Vec::new(),
@@ -360,7 +336,7 @@ impl Log {
     /// Whether messages are refused for want of space.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.segments.wanted || self.segments.out_of_space && self.segments.more_wanted()
+        self.segments.is_full()
     }
 
     /// Whether messages are refused, if that has changed since this was asked the last time.
@@ -374,7 +350,7 @@ impl Log {
     #[must_use]
     pub(crate) fn has_room(&self) -> bool {
         // A commit is coming whenever this says no: the open batch alone is smaller, and a wait for cleaning ends with one.
-        let most = (self.room / 4).min(self.unflushed_within_quota()).max(2 * BATCH_BYTES);
+        let most = (self.claim.room() / 4).min(self.unflushed_within_quota()).max(2 * BATCH_BYTES);
         self.unflushed() < self.options.unflushed_max.min(most) && !self.awaits_cleaning()
     }
 
@@ -382,27 +358,21 @@ impl Log {
         self.closed_bytes + self.open.bytes()
     }
 
-    /// What is not flushed may be as large as this before messages are refused.
-    pub(super) fn room(&self) -> usize {
-        self.room
-    }
-
     /// Tells how many bytes are free on the file system.
     pub(crate) fn set_free_space(&mut self, bytes: u64) {
-        self.free_space.set(bytes);
+        self.free_space().set(bytes);
         self.measure_room();
     }
 
     /// That of its file system.
     pub(crate) fn free_space(&self) -> &Arc<FreeSpace> {
-        &self.free_space
+        self.claim.free_space()
     }
 
     /// Joins the other logs of its file system, before anything is appended.
     pub(crate) fn share_free_space(&mut self, free_space: Arc<FreeSpace>) {
-        assert_eq!(self.claimed, 0, "a claim cannot move");
         self.usage = Usage::default();
-        (self.surplus, self.free_space) = (free_space.join(), free_space);
+        self.claim.join(free_space);
     }
 
     /// Bytes of all files of the log.

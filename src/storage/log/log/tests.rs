@@ -144,6 +144,8 @@ fn a_log_makes_no_spare_files_of_what_another_has_claimed() {
 #[test]
 fn an_idle_log_claims_nothing() {
     let mut log = Log::create(LogId(0), StoreId([7; 16]), Options::default());
+    let mut other = Claim::default();
+    other.join(Arc::clone(log.free_space()));
     log.set_free_space(0);
-    assert_eq!((fill(&mut log), log.free_space.is_claimed_beyond(0)), (0, false));
+    assert_eq!((fill(&mut log), other.is_contended()), (0, false));
 }

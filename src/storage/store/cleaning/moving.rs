@@ -9,7 +9,7 @@ use super::{Phase, Work};
 use crate::base::clock::Clock;
 use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{self, Batch, Kind, Message, RUN_BYTES, Run, SegmentNo, StreamId, records};
+use crate::storage::log::{self, Batch, Kind, Message, RUN_BYTES, Run, SegmentNo, SpaceClass, StreamId, records};
 use crate::storage::store::format_state::FormatState;
 use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::store::{Store, Wake};
@@ -225,7 +225,7 @@ impl Store {
     /// Whether any of these messages is being erased, and is needed until its removal is committed and accounted for. A
     /// copy of that would not be overwritten. A disk without room for accounts cannot wait: cleaning has to free that.
     fn may_hold_erased(&mut self, segment: SegmentNo, of: StreamId, messages: &[Message<'_>]) -> bool {
-        let is_erased = self.log.is_to_be_erased(segment) && self.log.removal_room() > 0;
+        let is_erased = self.log.is_to_be_erased(segment) && self.log.has_space_for(SpaceClass::RemovalStep);
         let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
         if slot.is_follower() {
             return messages.iter().any(|message| !slot.stream.is_live(message.seq));

@@ -17,7 +17,9 @@ use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
 use crate::base::work::WorkMeter;
 use crate::storage::branches::{Branch, reach};
-use crate::storage::log::{BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Position, RequestId, SegmentNo, StreamId};
+use crate::storage::log::{
+    BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Position, RequestId, SegmentNo, SpaceClass, StreamId,
+};
 use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
 
 /// After a read that failed it is tried again so much later.
@@ -551,7 +553,7 @@ impl Store {
 
     /// Whether a stream may not settle before space comes back, which may be never.
     pub(super) fn is_stalled(&self, of: StreamId) -> bool {
-        self.paused.contains(&of) && self.log.removal_room() == 0
+        self.paused.contains(&of) && !self.log.has_space_for(SpaceClass::RemovalStep)
     }
 
     /// Lets a stream make decisions of its own, which may store markers.

@@ -17,7 +17,7 @@ use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Replicas, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Durable, Kind, Message, Pending, RIDE_ALONG_NS, StreamId, Urgency};
+use crate::storage::log::{Durable, Kind, Message, Pending, RIDE_ALONG_NS, SpaceClass, StreamId, Urgency};
 use crate::storage::store::key_values::Set;
 use crate::storage::store::{ConsumerKey, Store, StreamSlot, Wake};
 use crate::storage::stream::Draft;
@@ -319,7 +319,7 @@ impl Store {
         let leader = self.streams.get(&of).and_then(|slot| slot.leader());
         // The log does not know of entries before the group appends them.
         let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
-        self.log.has_room_to_grow_by((proposed + bytes) as u64, bytes.saturating_sub(former) as u64)
+        self.log.has_space_for(SpaceClass::Growth { record: proposed + bytes, growth: bytes.saturating_sub(former) })
             && leader.is_none_or(|leader| !leader.has_exhausted_followers)
     }
 

@@ -51,7 +51,7 @@ use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
-    Format, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId, Transaction, Urgency,
+    Format, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, SpaceClass, StreamId, Transaction, Urgency,
 };
 use crate::storage::rules::{Rule, broken};
 use crate::storage::stream::{self, Durability, Stream};
@@ -506,7 +506,10 @@ impl Store {
         let body = Body::of(&entry.data);
         if self.log.reserve_bytes(bytes).is_err() {
             self.replicas.lacking_bytes = self.replicas.lacking_bytes.max(bytes.min(LACKING_BYTES_MAX));
-            if body.count > 0 || self.log.is_exhausted() || !self.log.has_room_for_removals(bytes) {
+            if body.count > 0
+                || !self.log.has_space_for(SpaceClass::SmallRecords)
+                || !self.log.has_space_for(SpaceClass::Removals(bytes))
+            {
                 return Err(Lack::Space);
             }
         }

@@ -18,7 +18,7 @@ use super::applying::UNREACHABLE_INDEX;
 use super::entry::{Body, BodyBuilder};
 use crate::base::clock::Clock;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{Message, PlacedRun, Position, StreamId, fragments, needs_fragments};
+use crate::storage::log::{Message, PlacedRun, Position, SpaceClass, StreamId, fragments, needs_fragments};
 use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::reads::{Fetched, Pattern};
 use crate::storage::store::{Notice, Store, Wake};
@@ -248,7 +248,9 @@ impl Store {
         let Some(body) = Body::parse(data).filter(Body::is_sound) else { return false };
         let is_wanted = |seq| damage.wanted.contains(seq) && !damage.arriving.contains(seq) && stream.is_needed(seq);
         let messages = Vec::from_iter(body.messages().map(|record| record.message).filter(|it| is_wanted(it.seq)));
-        if messages.is_empty() || !self.log.has_room_to_move(u32::try_from(data.len()).unwrap_or(u32::MAX)) {
+        if messages.is_empty()
+            || !self.log.has_space_for(SpaceClass::Moves(u32::try_from(data.len()).unwrap_or(u32::MAX)))
+        {
             return false;
         }
         // Between the messages of a moved run there must be none that is needed and lies elsewhere.

@@ -27,7 +27,7 @@ use super::entry::{Body, BodyBuilder, EntryId, Summary};
 use super::{Committed, Replica, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
-use crate::storage::log::{Kind, Message, Pending, StreamId, Urgency};
+use crate::storage::log::{Kind, Message, Pending, SpaceClass, StreamId, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
 use crate::storage::stream::{
@@ -386,7 +386,7 @@ impl Store {
         require(is_recorded, Unfinished::Later)?;
         let forgotten = self.replica_mut(of).forget_overtaken_messages(at);
         self.replicas.unapplied_bytes -= if is_memory { 0 } else { forgotten };
-        require(is_memory || self.log.has_room_for_removals(item.len()), Unfinished::Later)?;
+        require(is_memory || self.log.has_space_for(SpaceClass::Removals(item.len())), Unfinished::Later)?;
         if !is_receiving {
             self.replica_mut(of).role = Role::Receiver;
             let slot = self.streams.get_mut(&of).expect("a group has its replica");
@@ -452,7 +452,10 @@ impl Store {
     /// Appends the record of an item that takes the place of `former` bytes in checkpoints.
     fn record_item(&mut self, now: &Clock, of: StreamId, record: &[u8], former: usize) -> Result<(), Unfinished> {
         if !self.streams[&of].stream.config().is_memory() {
-            require(self.log.has_room() && self.log.has_room_for_state(record.len(), former), Unfinished::Later)?;
+            require(
+                self.log.has_room() && self.log.has_space_for(SpaceClass::State { bytes: record.len(), former }),
+                Unfinished::Later,
+            )?;
             self.log.expect_growth(record.len() - former);
             self.log.control(now, Some(of), Kind::RaftMark, record, Urgency::Now);
         }
@@ -474,9 +477,9 @@ impl Store {
         }
         let is_memory = slot.stream.config().is_memory();
         let slot = self.streams.get_mut(&of).expect("a group has its replica");
-        if !is_memory && !self.log.has_room_for_state(item.len(), 0) {
+        if !is_memory && !self.log.has_space_for(SpaceClass::State { bytes: item.len(), former: 0 }) {
             let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer(ids).len());
-            require(self.log.has_room_for_state(item.len(), former), Unfinished::Later)?;
+            require(self.log.has_space_for(SpaceClass::State { bytes: item.len(), former }), Unfinished::Later)?;
         }
         let unapplied_bytes = slot.unapplied_bytes();
         let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
