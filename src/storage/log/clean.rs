@@ -35,13 +35,15 @@ impl Log {
     pub(crate) fn checkpoint_due(&self) -> bool {
         let total = self.segments.total_bytes();
         let retired = self.retired.bytes(&self.segments);
-        let is_much = || (retired >= total / 4 || self.needs_back(retired)) && self.checkpoints.pays_for(retired);
+        let is_much =
+            || (retired >= total / 4 || self.garbage().needs_back(retired)) && self.checkpoints.pays_for(retired);
         let pressed = retired > 0
             && (self.is_full()
                 || self.ledger().is_losing_room()
                 || is_much()
                 || self.retired.has_to_erase(&self.segments));
-        self.checkpoints.due(total / 8) || (pressed || self.awaits_checkpoint()) && self.checkpoints.may_begin()
+        self.checkpoints.due(total / 8)
+            || (pressed || self.idleness.awaits_checkpoint()) && self.checkpoints.may_begin()
     }
 
     /// Whether it is full, and cleaning should retire more before the room for two checkpoints is spent.
@@ -67,14 +69,14 @@ impl Log {
     /// Whether a checkpoint has begun and is not complete, or was abandoned and is not flushed.
     #[must_use]
     pub fn is_checkpointing(&self) -> bool {
-        self.checkpoints.is_busy(&self.proof())
+        self.checkpoints.is_busy(&self.commits.proof())
     }
 
     /// Begins a checkpoint, to which every stream and every other id with control records adds its snapshot.
     pub(crate) fn begin_checkpoint(&mut self) {
-        let (floor, next) = self.walk_from();
+        let (floor, next) = self.commits.walk_from();
         self.checkpoints.begin(floor, next);
-        self.note_checkpoint();
+        self.idleness.note_checkpoint();
     }
 
     /// Appends a chunk of a snapshot, see [`Cutter`]. The first one comes at once, since its place
@@ -99,7 +101,7 @@ impl Log {
         let segment = self.segments.in_use.get(&position.segment())?;
         let bytes = bytes.min(segment.end.checked_sub(position.offset())?);
         let slot = segment.slot;
-        let id = self.request_id();
+        let id = self.request_ids.issue();
         requests.push(Request::Read { id, slot, offset: position.offset(), bytes });
         Some(id)
     }
@@ -107,7 +109,7 @@ impl Log {
     /// Asks for the head of some other file than that of a segment, as [`Log::read`]. `None` if there is no other.
     pub(crate) fn read_other(&mut self, than: SegmentNo, requests: &mut Vec<Request>) -> Option<RequestId> {
         let slot = self.segments.other(than)?;
-        let id = self.request_id();
+        let id = self.request_ids.issue();
         requests.push(Request::Read { id, slot, offset: 0, bytes: BLOCK_BYTES as u32 });
         Some(id)
     }
@@ -139,7 +141,7 @@ impl Log {
 
     /// Asks for a format of the store. The answer is for whoever asks, not for [`Log::completed`].
     pub(crate) fn raise_format(&mut self, to: super::Format, requests: &mut Vec<Request>) -> RequestId {
-        let id = self.request_id();
+        let id = self.request_ids.issue();
         requests.push(Request::RaiseFormat { id, to });
         id
     }
@@ -150,7 +152,7 @@ impl Log {
             segment.dead += record_bytes;
             segment.dying += record_bytes;
             segment.unmoved_bytes = 0;
-            self.note_garbage(record_bytes);
+            self.idleness.removed(record_bytes);
         }
     }
 
@@ -200,7 +202,7 @@ impl Log {
     fn may_be_cleaned(&self) -> impl Fn(SegmentNo, &Segment) -> bool + Copy {
         // Transactions that are flushed in part keep their segments: streams learn of the messages in them only when
         // the last part is flushed, and would call them dead until then.
-        let unfinished = self.unfinished_from();
+        let unfinished = self.commits.unfinished_from();
         move |no, segment| {
             segment.sealed
                 && segment.spared_at != Some(segment.dead)
@@ -222,7 +224,7 @@ impl Log {
 
     /// Seals a segment if it is the open one, so that it can be cleaned.
     pub(crate) fn seal_to_clean(&mut self, now: &Clock, no: SegmentNo) {
-        if self.tail_position().segment() == no && self.segments.in_use.get(&no).is_some_and(|it| !it.sealed) {
+        if self.commits.tail_position().segment() == no && self.segments.in_use.get(&no).is_some_and(|it| !it.sealed) {
             self.seal(now);
         }
     }
@@ -248,7 +250,8 @@ impl Log {
         if let Some((no, segment)) = to_erase {
             return Some(Candidate::of(*no, segment));
         }
-        let is_worthwhile = self.worth_cleaning();
+        let garbage = self.garbage();
+        let is_worthwhile = garbage.worth_cleaning();
         let worthwhile = sealed.filter(|(no, segment)| is_worthwhile(**no, segment));
         let (no, segment) = worthwhile.max_by_key(|(_, segment)| segment.reclaimable())?;
         Some(Candidate::of(*no, segment))
@@ -261,13 +264,13 @@ impl Log {
         if !self.retired.contains(segment) {
             let after = self.pending();
             let at = if self.segments.had_messages(segment) {
-                self.proof().covers(after).then(|| self.tail_position())
+                self.commits.proof().covers(after).then(|| self.commits.tail_position())
             } else {
                 Some(Position::new(segment, BLOCK_BYTES as u32))
             };
             self.retired.insert(segment, after, at);
             // A reader may have held it until after the log has tidied up.
-            self.note_garbage(self.segments.in_use.get(&segment).map_or(0, |segment| segment.records));
+            self.idleness.removed(self.segments.in_use.get(&segment).map_or(0, |segment| segment.records));
         }
     }
 

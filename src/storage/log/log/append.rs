@@ -1,11 +1,7 @@
 //! Appending: messages and control records go into the open batch.
 
-use std::mem;
-use std::num::NonZeroU64;
-
 use smallvec::SmallVec;
 
-use super::commit::{Body, ClosedBatch};
 use super::{Log, Refused};
 use crate::base::clock::Clock;
 use crate::storage::log::checkpoint::CHUNK_BYTES;
@@ -52,14 +48,6 @@ pub(crate) struct Moved<'a> {
 }
 
 impl Log {
-    fn new_transaction(&mut self) -> Transaction {
-        // Every opening of a log has an epoch of its own.
-        self.transactions += 1;
-        let number = u64::from(self.tail.next.epoch) << 40 | self.transactions;
-        debug_assert!(self.transactions < 1 << 40, "transactions of one epoch must not have the numbers of the next");
-        Transaction(NonZeroU64::new(number).expect("transactions are counted from one"))
-    }
-
     /// Whether the next entry may hold these messages: they do not get what is reserved for everything else.
     ///
     /// # Errors
@@ -79,10 +67,10 @@ impl Log {
             return self.transaction(now, entry, record_bytes).1;
         }
         if let [message] = messages {
-            record_bytes.push(self.open.message(stream, first_live, message));
+            record_bytes.push(self.batches.open().message(stream, first_live, message));
         }
         for Control { of, kind, content } in controls {
-            self.open.control(Some(*of), *kind, content);
+            self.batches.open().control(Some(*of), *kind, content);
         }
         self.appended(now, urgency)
     }
@@ -102,14 +90,14 @@ impl Log {
 
     /// What is appended next begins another batch.
     pub(crate) fn end_batch(&mut self) {
-        if !self.open.is_empty() {
-            self.close_open();
+        if !self.batches.open().is_empty() {
+            self.batches.close_open(&mut self.encoder, &self.commits, &self.segments);
         }
     }
 
     /// Whether a commit is on its way, so that nothing else is written now.
     pub(crate) fn is_writing(&self) -> bool {
-        self.commit.is_some()
+        self.commits.is_writing()
     }
 
     /// Messages come last, so that the run which completes the transaction is one that streams are told the place of.
@@ -120,7 +108,7 @@ impl Log {
         record_bytes: &mut RecordBytes,
     ) -> (Transaction, Pending) {
         let Entry { stream, first_live, messages, controls, urgency } = *entry;
-        let transaction = self.new_transaction();
+        let transaction = self.commits.new_transaction();
         let shares = || {
             controls.iter().flat_map(|control| control.content.chunks(CHUNK_BYTES).map(move |share| (control, share)))
         };
@@ -131,20 +119,20 @@ impl Log {
         };
         let mut pending = self.pending();
         for (control, share) in shares() {
-            self.open.control_part(control.of, control.kind, next_part(), share);
+            self.batches.open().control_part(control.of, control.kind, next_part(), share);
             pending = self.appended(now, urgency);
         }
         for message in messages {
             let bytes = if needs_fragments(message) {
                 // A run holds parts of one message only.
-                self.open.end_run(stream);
+                self.batches.open().end_run(stream);
                 let unmoved = Moved { stream, births: &[], first_live };
                 let (after, bytes) = self.fragments(now, unmoved, next_part(), message, None);
-                self.open.end_run(stream);
+                self.batches.open().end_run(stream);
                 pending = after;
                 bytes
             } else {
-                let bytes = self.open.part(stream, first_live, next_part(), message);
+                let bytes = self.batches.open().part(stream, first_live, next_part(), message);
                 pending = self.appended(now, urgency);
                 bytes
             };
@@ -167,24 +155,24 @@ impl Log {
         if let [message] = messages
             && needs_fragments(message)
         {
-            let part = TransactionPart { transaction: self.new_transaction(), commits: true };
+            let part = TransactionPart { transaction: self.commits.new_transaction(), commits: true };
             return (self.fragments(now, moved, part, message, compressor).0, 1);
         }
-        self.open.end_run(stream);
+        self.batches.open().end_run(stream);
         let mut taken = 0;
-        while taken < messages.len() && !self.open.is_run_full() {
-            self.open.moved(stream, births[0], first_live, &messages[taken]);
+        while taken < messages.len() && !self.batches.open().is_run_full() {
+            self.batches.open().moved(stream, births[0], first_live, &messages[taken]);
             taken += 1;
         }
         if let Some(compressor) = compressor {
-            self.open.compress_run(compressor);
+            self.batches.open().compress_run(compressor);
         }
         (self.appended(now, Urgency::RideAlong), taken)
     }
 
     /// As [`Log::moved`], for a run of which all is needed: `stored` is its content on disk.
     pub(crate) fn moved_whole(&mut self, now: &Clock, moved: Moved<'_>, entry: &RunEntry, stored: &[u8]) -> Pending {
-        self.open.moved_whole(moved.births[0], moved.first_live, entry, stored);
+        self.batches.open().moved_whole(moved.births[0], moved.first_live, entry, stored);
         self.appended(now, Urgency::RideAlong)
     }
 
@@ -201,9 +189,9 @@ impl Log {
         let (mut pending, mut bytes) = (self.pending(), 0);
         for (index, fragment) in fragments(message).enumerate() {
             let birth = births.get(index).copied();
-            bytes += self.open.fragment(stream, first_live, birth, part, &fragment);
+            bytes += self.batches.open().fragment(stream, first_live, birth, part, &fragment);
             if let Some(compressor) = &mut compressor {
-                self.open.compress_run(compressor);
+                self.batches.open().compress_run(compressor);
             }
             pending = self.appended(now, urgency);
         }
@@ -221,7 +209,7 @@ impl Log {
         urgency: Urgency,
     ) -> Pending {
         let Some(of) = stream.filter(|_| content.len() > RECORD_BYTES_MAX) else {
-            self.open.control(stream, kind, content);
+            self.batches.open().control(stream, kind, content);
             return self.appended(now, urgency);
         };
         let entry =
@@ -231,30 +219,15 @@ impl Log {
 
     /// Somebody waits for `pending`: records that would ride along with a later commit get one of their own.
     pub(crate) fn expedite(&mut self, pending: Pending) {
-        if let Some((_, urgency)) = self.open_since.as_mut().filter(|_| pending == self.open_pending) {
-            *urgency = Urgency::Now;
-        }
+        self.batches.expedite(pending);
     }
 
     fn appended(&mut self, now: &Clock, urgency: Urgency) -> Pending {
-        let (since, so_far) = self.open_since.unwrap_or((now.tick(), urgency));
-        self.open_since = Some((since, so_far.max(urgency)));
-        let pending = self.open_pending;
-        if self.open.bytes() >= self.open_bytes_max {
-            self.close_open();
+        let (pending, is_full) = self.batches.appended(now, urgency);
+        if is_full {
+            self.batches.close_open(&mut self.encoder, &self.commits, &self.segments);
         }
         pending
-    }
-
-    pub(super) fn close_open(&mut self) {
-        let builder = mem::replace(&mut self.open, self.builders.pop().unwrap_or_default());
-        self.closed_bytes += builder.bytes();
-        let body =
-            if self.commit.is_some() { Body::Encoded(self.encode_early(builder)) } else { Body::Filled(builder) };
-        self.closed.push_back(ClosedBatch { body, pending: Some(self.open_pending) });
-        self.open_pending = self.open_pending.next();
-        self.open_since = None;
-        self.open_bytes_max = self.next_batch_bytes();
     }
 }
 

@@ -1,21 +1,23 @@
 //! Commits: closed batches are encoded behind the end of the log, written and flushed together.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BATCH_BYTES, Event, Log, RETRY_NS};
+use super::batches::{Batches, ClosedBatch};
+use super::encode::{Body, EncodedBatch, Encoder};
+use super::{BATCH_BYTES, Event, RETRY_NS};
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::aligned::{AlignedBuf, Pool};
-use crate::storage::log::checkpoint::chunks;
+use crate::storage::log::checkpoint::Checkpoints;
 use crate::storage::log::durable::{Durable, Pending};
-use crate::storage::log::format::batch::{Head, Next, place_again};
-use crate::storage::log::format::builder::{BatchBuilder, Sealed};
-use crate::storage::log::format::run::{ENTRY_BYTES, Kind, PlacedRun, TransactionPart, Urgency};
-use crate::storage::log::format::segment::{Seal, SegmentHead};
+use crate::storage::log::format::batch::Next;
+use crate::storage::log::format::run::{ENTRY_BYTES, Kind, PlacedRun, Transaction, TransactionPart};
+use crate::storage::log::format::segment::Footer;
 use crate::storage::log::ids::{BLOCK_BYTES, BatchNo, Position, SegmentNo};
-use crate::storage::log::request::{DiskFault, Request, RequestId};
-use crate::storage::log::segments::Segment;
+use crate::storage::log::request::{DiskFault, Request, RequestId, RequestIds};
+use crate::storage::log::segments::{Segment, Segments};
 
 /// One commit takes so many bytes at most: while it is on its way nothing else is acknowledged.
 const COMMIT_BYTES: usize = 8 << 20;
@@ -27,74 +29,23 @@ const SEAL_ROOM: usize = BLOCK_BYTES;
 const LAST_RECORD_ROOM: usize = 80 << 10;
 /// And is at least so large: an entry of a stream's index must not reach across a batch that ends within a transaction.
 pub(crate) const FILLING_BYTES_MIN: usize = 64 << 10;
-/// Builders kept for the next commits.
-const KEPT_BUILDERS: usize = 16;
 
-/// A written batch for readers in memory. Its buffer goes back to the log, unless that has rested since.
-struct Image(Arc<AlignedBuf>, Weak<Pool>);
-
-impl Drop for Image {
-    fn drop(&mut self) {
-        if let Some((buffer, pool)) = Arc::get_mut(&mut self.0).zip(self.1.upgrade()) {
-            pool.put(std::mem::take(buffer));
-        }
-    }
-}
-
-impl AsRef<[u8]> for Image {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-/// A batch that is closed but not flushed.
-#[derive(Debug)]
-pub(super) struct ClosedBatch {
-    pub(super) body: Body,
-    /// What was appended to it; `None` for batches of the log's own.
-    pub(super) pending: Option<Pending>,
-}
-
-#[derive(Debug)]
-pub(super) enum Body {
-    /// Not encoded yet.
-    Filled(BatchBuilder),
-    /// Encoded for a place where writing it has failed, or for none yet.
-    Encoded(EncodedBatch),
-}
-
-/// A batch as it is written.
-#[derive(Debug)]
-pub(super) struct EncodedBatch {
-    pub(super) image: Arc<AlignedBuf>,
-    pub(super) position: Position,
-    /// Number, checksum chain and epoch of this batch.
-    pub(super) this: Next,
-    pub(super) runs: Vec<PlacedRun>,
-    pub(super) parts: Vec<(usize, TransactionPart)>,
-}
-
-impl ClosedBatch {
-    pub(super) fn bytes(&self) -> usize {
-        match &self.body {
-            Body::Filled(builder) => builder.bytes(),
-            Body::Encoded(batch) => batch.image.len(),
-        }
-    }
-}
+/// An idle log tells on disk how far it is flushed after this time, so that later damage to the last batch cannot pass
+/// for a torn tail.
+const MARK_NS: i64 = 100_000_000;
 
 /// A commit in flight.
 #[derive(Debug)]
-pub(super) struct Commit {
-    pub(super) id: RequestId,
+struct Commit {
+    id: RequestId,
     began: Tick,
-    pub(super) batches: Vec<(EncodedBatch, Option<Pending>)>,
+    batches: Vec<(EncodedBatch, Option<Pending>)>,
     /// It begins a segment.
-    pub(super) fresh: bool,
+    fresh: bool,
     /// It ends a segment.
-    pub(super) seals: bool,
+    seals: bool,
     /// End of the log once this is flushed.
-    pub(super) after: Tail,
+    after: Tail,
 }
 
 impl Commit {
@@ -132,36 +83,166 @@ pub(super) struct Tail {
     pub(super) next: Next,
 }
 
-impl Log {
+/// What a commit has written; see [`Event::Flushed`].
+pub(super) struct Flushed {
+    pub(super) runs: Vec<PlacedRun>,
+    pub(super) parts: Vec<(usize, TransactionPart)>,
+    pub(super) batches: Vec<(Position, Bytes)>,
+    pub(super) bytes: u64,
+    pub(super) took_ns: i64,
+}
+
+/// The end of a log, and the commit that advances it. At most one is in flight, it follows `tail` without a gap, and only its
+/// flush moves `tail` and `proven`, both forward.
+#[derive(Debug)]
+pub(in crate::storage::log) struct Commits {
+    commit: Option<Commit>,
+    /// End of everything that is flushed.
+    tail: Tail,
+    proven: Durable,
+    /// Whether a later batch on disk says that the last commit was flushed.
+    marked: bool,
+    last_commit: Tick,
+    /// No segment is open for writing: at the beginning, after a seal and after a fault. The next commit begins one.
+    between_segments: bool,
+    /// The next commit to this segment is its last.
+    to_seal: Option<SegmentNo>,
+    footer: Footer,
+    fault: Option<DiskFault>,
+    /// Earliest time of the next commit, after a fresh segment has failed.
+    retry_at: Option<Tick>,
+    /// Transactions begun since the log was opened.
+    transactions: u64,
+    /// Transactions of which only a part is flushed, and the batch in which each begins.
+    unfinished: BTreeMap<Transaction, (Position, Next)>,
+}
+
+impl Commits {
+    pub(super) fn new(tail: Tail, between_segments: bool, footer: Footer) -> Self {
+        Self {
+            commit: None,
+            tail,
+            proven: Durable::proven(Pending::NONE),
+            // Recovery has found the end by itself; from now on the disk says so.
+            marked: tail.next.batch == BatchNo(1),
+            last_commit: Tick::MIN,
+            between_segments,
+            to_seal: None,
+            footer,
+            fault: None,
+            retry_at: None,
+            transactions: 0,
+            unfinished: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn tail(&self) -> &Tail {
+        &self.tail
+    }
+
+    /// Where everything is proven to.
+    pub(in crate::storage::log) fn tail_position(&self) -> Position {
+        Position::new(self.tail.segment, self.tail.end)
+    }
+
+    pub(in crate::storage::log) fn proof(&self) -> Durable {
+        self.proven
+    }
+
+    /// Where the first batch will be that is not flushed, or anything after it; or where a transaction begins that is
+    /// flushed in part only, as snapshots do not know its places either.
+    pub(in crate::storage::log) fn walk_from(&self) -> (Position, Next) {
+        let tail = Position::new(self.tail.segment.max(SegmentNo(1)), self.tail.end.max(BLOCK_BYTES as u32));
+        let unfinished = self.unfinished.values().copied();
+        unfinished
+            .chain([(tail, self.tail.next)])
+            .min_by_key(|(position, _)| *position)
+            .unwrap_or((tail, self.tail.next))
+    }
+
+    /// The first segment that holds a part of a transaction that is not complete.
+    pub(in crate::storage::log) fn unfinished_from(&self) -> Option<SegmentNo> {
+        self.unfinished.values().map(|(position, _)| position.segment()).min()
+    }
+
+    pub(super) fn new_transaction(&mut self) -> Transaction {
+        // Every opening of a log has an epoch of its own.
+        self.transactions += 1;
+        let number = u64::from(self.tail.next.epoch) << 40 | self.transactions;
+        debug_assert!(self.transactions < 1 << 40, "transactions of one epoch must not have the numbers of the next");
+        Transaction(NonZeroU64::new(number).expect("transactions are counted from one"))
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.commit.is_some()
+    }
+
+    pub(super) fn is_in_flight(&self, id: RequestId) -> bool {
+        self.commit.as_ref().is_some_and(|commit| commit.id == id)
+    }
+
+    /// What covers the records in flight.
+    pub(super) fn pending(&self) -> Option<Pending> {
+        self.commit.as_ref()?.batches.iter().rev().find_map(|(_, pending)| *pending)
+    }
+
+    /// The segment that is being written, and the offset at which unflushed bytes begin.
+    #[inline]
+    pub(super) fn unflushed_from(&self) -> Option<(SegmentNo, u32)> {
+        let fresh = self.commit.as_ref().filter(|commit| commit.fresh).map(|commit| commit.after.segment);
+        let open = fresh.map_or((self.tail.segment, self.tail.end), |no| (no, BLOCK_BYTES as u32));
+        (!self.between_segments).then_some(open)
+    }
+
+    /// Whether the next commit has a file to go to.
+    pub(super) fn has_file(&self, segments: &Segments) -> bool {
+        !self.between_segments || segments.spares() > 0
+    }
+
+    /// When an idle log writes that the last commit was flushed; `None` if the disk says so already.
+    pub(super) fn mark_due(&self) -> Option<Tick> {
+        (!self.marked).then(|| self.last_commit + MARK_NS)
+    }
+
+    /// When the next commit is to start, if the open batch is due at `open`.
+    pub(super) fn deadline(&self, segments: &Segments, open: Option<Tick>) -> Option<Tick> {
+        let due = open.or_else(|| self.mark_due()).filter(|_| self.commit.is_none() && self.has_file(segments));
+        due.max(self.retry_at)
+    }
+
+    /// Whether no commit is in flight, and the wait after a failure is over.
+    pub(super) fn may_start(&mut self, now: &Clock) -> bool {
+        self.retry_at.take_if(|at| now.tick() >= *at);
+        self.retry_at.is_none() && self.commit.is_none()
+    }
+
+    pub(super) fn seal_with_next(&mut self) {
+        self.to_seal = Some(self.tail.segment);
+    }
+
     /// The segment that is being written, unless its first commit is still on its way.
-    pub(super) fn open_segment(&self) -> Option<&Segment> {
-        self.segments.in_use.get(&self.tail.segment).filter(|segment| !segment.sealed)
+    pub(super) fn open_segment<'a>(&self, segments: &'a Segments) -> Option<&'a Segment> {
+        segments.in_use.get(&self.tail.segment).filter(|segment| !segment.sealed)
     }
 
     /// When the commit that is on its way has begun.
-    pub(crate) fn writing_since(&self) -> Option<Tick> {
+    pub(super) fn writing_since(&self) -> Option<Tick> {
         self.commit.as_ref().map(|commit| commit.began)
     }
 
-    /// Has a commit end the open segment, however much room it has left.
-    pub(in crate::storage::log) fn seal(&mut self, now: &Clock) {
-        self.to_seal = Some(self.tail.segment);
-        self.control(now, None, Kind::Mark, &[], Urgency::Now);
-    }
-
-    pub(super) fn is_sealing(&self) -> bool {
-        self.to_seal == Some(self.tail.segment) && self.open_segment().is_some()
+    pub(super) fn is_sealing(&self, segments: &Segments) -> bool {
+        self.to_seal == Some(self.tail.segment) && self.open_segment(segments).is_some()
     }
 
     /// The size at which the batch behind the closed ones fits the rest of the segment that it will lie in. Batches
     /// of the full size would leave up to half of a small segment unused.
-    pub(super) fn next_batch_bytes(&self) -> usize {
+    pub(super) fn next_batch_bytes(&self, segments: &Segments, closed: impl Iterator<Item = usize>) -> usize {
         let (after, has_ended) =
             self.commit.as_ref().map_or((self.tail, self.between_segments), |commit| (commit.after, commit.seals));
-        let segment = self.segments.in_use.get(&after.segment).filter(|_| !has_ended);
+        let segment = segments.in_use.get(&after.segment).filter(|_| !has_ended);
         let mut rest = segment.map_or(0, |segment| segment.bytes.saturating_sub(after.end) as usize);
-        let mut files = self.segments.spare_sizes();
-        for need in self.closed.iter().map(ClosedBatch::bytes) {
+        let mut files = segments.spare_sizes();
+        for need in closed {
             if need + SEAL_ROOM > rest {
                 let Some(bytes) = files.next() else { return BATCH_BYTES };
                 rest = bytes as usize - BLOCK_BYTES;
@@ -178,40 +259,50 @@ impl Log {
     ///
     /// `self.tail` stays at the end that the last flush has proven; `after` runs ahead of it. If the commit fails, the
     /// next one starts from the same tail, in a fresh segment.
-    pub(super) fn start_commit(&mut self, now: &Clock, requests: &mut Vec<Request>) {
+    pub(super) fn start(
+        &mut self,
+        now: &Clock,
+        batches: &mut Batches,
+        encoder: &mut Encoder,
+        segments: &mut Segments,
+        checkpoint: Option<Position>,
+        ids: &mut RequestIds,
+    ) -> Option<Request> {
+        assert!(self.commit.is_none(), "one commit at a time");
         let fresh = self.between_segments;
         let mut after = self.tail;
         let mut data = Vec::new();
         if fresh {
             // Without a file that is ready the batches stay closed. The next turn after one has become ready tries
             // again.
-            let Some((no, spare)) = self.segments.begin() else { return };
+            let (no, spare) = segments.begin()?;
             self.between_segments = false;
             self.footer.clear();
             // Head and first batches are one write. If a power cut keeps the head alone, recovery finds a segment
             // without batches, takes its file for spare, and ends the log in the segment before.
-            data.push(Arc::new(self.segment_head(now, no, spare.bytes)));
+            data.push(Arc::new(encoder.segment_head(now, no, spare.bytes, &self.tail)));
             (after.segment, after.end) = (no, BLOCK_BYTES as u32);
         }
         let offset = if fresh { 0 } else { after.end };
-        let segment = self.segments.in_use.get(&after.segment).expect("the segment that is written is in use");
+        let segment = segments.in_use.get(&after.segment).expect("the segment that is written is in use");
         let (slot, size, erase) = (segment.slot, segment.bytes, segment.erase);
-        let id = self.request_id();
+        let id = ids.issue();
         // Segments with erased messages end early, so that cleaning can move the rest and overwrite the file.
         let seals = !fresh && (erase || self.to_seal == Some(after.segment));
         let mut commit = Commit { id, began: now.tick(), batches: Vec::new(), fresh, seals, after };
         let mut bytes = 0;
-        while let Some(closed) = self.closed.pop_front() {
+        while let Some(closed) = batches.pop_front() {
             let need = closed.bytes();
             // The last block stays free for the seal. Batches that do not fit open the next segment, with the next
             // commit.
             if after.end as usize + need + SEAL_ROOM > size as usize {
-                self.closed.push_front(closed);
+                batches.push_front(closed);
                 commit.seals = true;
                 break;
             }
             bytes += need;
-            let batch = self.encode(now, closed.body, &mut after);
+            let batch = encoder.encode(now, closed.body, &self.tail, &mut after, checkpoint);
+            batch.runs.iter().for_each(|run| self.footer.add(run));
             assert!(batch.image.len() == need, "a batch has {} bytes, expected {need}", batch.image.len());
             data.push(Arc::clone(&batch.image));
             commit.batches.push((batch, closed.pending));
@@ -220,108 +311,27 @@ impl Log {
             }
         }
         if commit.seals {
-            let seal = Body::Filled(self.seal_batch((size - after.end) as usize));
-            let batch = self.encode(now, seal, &mut after);
+            let seal = Body::Filled(encoder.seal_batch(&self.footer, (size - after.end) as usize));
+            let batch = encoder.encode(now, seal, &self.tail, &mut after, checkpoint);
             data.push(Arc::clone(&batch.image));
             commit.batches.push((batch, None));
         }
         commit.after = after;
         commit.assert_follows(&self.tail);
-        requests.push(Request::Commit { id, slot, offset, data });
         self.commit = Some(commit);
+        Some(Request::Commit { id, slot, offset, data })
     }
 
-    fn segment_head(&self, now: &Clock, no: SegmentNo, bytes: u32) -> AlignedBuf {
-        let mut block = AlignedBuf::new();
-        let head = SegmentHead {
-            log: self.id,
-            store: self.store,
-            segment: no,
-            bytes: bytes.into(),
-            first: self.tail.next,
-            previous: (self.tail.segment.0 != 0).then_some((self.tail.segment, self.tail.end)),
-            created: now.time(),
-        };
-        head.encode(&mut block);
-        block
-    }
-
-    /// The batch that ends a segment, with the footer if there is room for it.
-    fn seal_batch(&mut self, room: usize) -> BatchBuilder {
-        let mut builder = self.builders.pop().unwrap_or_default();
-        for record in self.footer.records() {
-            builder.control(None, Kind::Seal, &record);
-        }
-        if builder.bytes() > room {
-            builder = BatchBuilder::default();
-            builder.control(None, Kind::Seal, &Seal::Footer(Vec::new()).encode());
-        }
-        builder
-    }
-
-    /// While another commit is on its way there is time for what needs no place yet: gathering and summing up.
-    pub(super) fn encode_early(&mut self, builder: BatchBuilder) -> EncodedBatch {
-        let this = Next { batch: BatchNo(1), chain: 0, epoch: self.tail.next.epoch };
-        let position = Position::new(SegmentNo(1), BLOCK_BYTES as u32);
-        let head = Head {
-            log: self.id,
-            store_tag: self.store.tag(),
-            position,
-            batch: this.batch,
-            flushed_upto: BatchNo(0),
-            time: 0,
-            checkpoint: None,
-            chain: this.chain,
-            epoch: this.epoch,
-        };
-        let (image, sealed) = self.lay_out(builder, &head);
-        EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }
-    }
-
-    fn encode(&mut self, now: &Clock, body: Body, after: &mut Tail) -> EncodedBatch {
-        let position = Position::new(after.segment, after.end);
-        let head = Head {
-            log: self.id,
-            store_tag: self.store.tag(),
-            position,
-            batch: after.next.batch,
-            // Batches of this commit do not prove each other. A power cut may keep the second and lose the first: that
-            // is a torn tail, and would be reported as damage if the second said that the first had been flushed.
-            flushed_upto: BatchNo(self.tail.next.batch.0 - 1),
-            time: now.time(),
-            checkpoint: self.checkpoints.latest(),
-            chain: after.next.chain,
-            epoch: after.next.epoch,
-        };
-        let (batch, head_crc) = match body {
-            Body::Filled(builder) => {
-                let (image, sealed) = self.lay_out(builder, &head);
-                let this = after.next;
-                (EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }, sealed.head_crc)
-            }
-            Body::Encoded(mut batch) => {
-                let head_crc = place_again(&head, &mut Arc::make_mut(&mut batch.image)[..]);
-                (batch.position, batch.this) = (position, after.next);
-                batch.runs.iter_mut().for_each(|run| run.position = position);
-                (batch, head_crc)
-            }
-        };
-        batch.runs.iter().for_each(|run| self.footer.add(run));
-        after.end += batch.image.len() as u32;
-        after.next = Next { batch: after.next.batch.next(), chain: head_crc, epoch: after.next.epoch };
-        batch
-    }
-
-    fn lay_out(&mut self, mut builder: BatchBuilder, head: &Head) -> (Arc<AlignedBuf>, Sealed) {
-        let mut image = self.buffers.take_for(builder.bytes());
-        let sealed = builder.seal(head, &mut image);
-        if self.builders.len() < KEPT_BUILDERS {
-            self.builders.push(builder);
-        }
-        (Arc::new(image), sealed)
-    }
-
-    pub(super) fn commit_flushed(&mut self, now: &Clock, commit: Commit, events: &mut Vec<Event>) {
+    /// The commit in flight is on disk.
+    pub(super) fn flushed(
+        &mut self,
+        now: &Clock,
+        unflushed: &mut Batches,
+        encoder: &Encoder,
+        segments: &mut Segments,
+        checkpoints: &mut Checkpoints,
+    ) -> Flushed {
+        let commit = self.commit.take().expect("a commit is in flight");
         commit.assert_follows(&self.tail);
         self.tail = commit.after;
         self.last_commit = now.tick();
@@ -333,8 +343,8 @@ impl Log {
             if let Some(pending) = pending {
                 assert!(!self.proven.covers(pending), "{pending:?} is flushed, and so was {:?} before", self.proven);
                 self.proven = Durable::proven(pending);
-                self.closed_bytes -= batch.image.len();
-                self.checkpoints.ended_at(pending, batch.position);
+                unflushed.flushed(batch.image.len());
+                checkpoints.ended_at(pending, batch.position);
             }
             written += batch.image.len() as u64;
             for (_, part) in &batch.parts {
@@ -346,53 +356,110 @@ impl Log {
             }
             parts.extend(batch.parts.into_iter().map(|(index, part)| (runs.len() + index, part)));
             runs.extend(batch.runs);
-            batches.push((batch.position, Bytes::from_owner(Image(batch.image, Arc::downgrade(&self.buffers)))));
+            batches.push((batch.position, encoder.share(batch.image)));
         }
-        let segment = self.segments.in_use.get_mut(&self.tail.segment).expect("the segment that is written is in use");
+        let segment = segments.in_use.get_mut(&self.tail.segment).expect("the segment that is written is in use");
         let records = runs.iter().filter(|run| run.kind == Kind::Messages).map(|run| u64::from(run.content_bytes));
         segment.records += records.sum::<u64>();
         segment.moved_entries += (runs.iter().filter(|run| run.moved_from.is_some()).count() * ENTRY_BYTES) as u64;
         segment.end = self.tail.end;
         segment.sealed = commit.seals;
-        self.commit_bytes = (7 * self.commit_bytes + written) / 8;
-        let saved = self.count_written(written, &runs, now.tick() - commit.began);
-        // What a start has to replay takes its time by the plain size.
-        self.checkpoints.flushed(written + saved, &runs);
-        self.note_activity(now, written, &runs);
-        let tail = self.tail_position();
-        self.retired.recycle(&mut self.segments, self.proven, tail, self.checkpoints.floor(), events);
-        let segments = || {
-            let in_use = self.segments.in_use.iter().filter(|(no, _)| !self.retired.contains(**no));
-            let missing = self.segments.missing.iter().map(|no| (*no, 0));
-            (in_use.map(|(no, segment)| (*no, segment.records)).chain(missing).collect(), self.segments.unerased())
-        };
-        if let Some(end) = self.checkpoints.end(&self.proven, self.next_stream_id, segments) {
-            let append = |chunk: Vec<u8>| self.control(now, None, Kind::CheckpointEnd, &chunk, Urgency::Now);
-            let pending = chunks(end).map(append).collect::<Vec<_>>();
-            self.checkpoints.end_appended(&pending);
-        }
-        events.push(Event::Flushed { proof: self.proven, runs, parts, batches });
-        if self.fault.take().is_some() {
-            events.push(Event::Healed);
-        }
+        Flushed { runs, parts, batches, bytes: written, took_ns: now.tick() - commit.began }
     }
 
-    pub(super) fn commit_failed(&mut self, now: &Clock, commit: Commit, fault: DiskFault, events: &mut Vec<Event>) {
+    /// The commit in flight has failed: its segment ends, and its batches are written again.
+    pub(super) fn failed(&mut self, now: &Clock, batches: &mut Batches, segments: &mut Segments) {
+        let commit = self.commit.take().expect("a commit is in flight");
         let no = commit.after.segment;
         if commit.fresh {
             // Nothing in it was ever proven.
-            self.segments.recycle(no, true);
+            segments.recycle(no, true);
             self.retry_at = Some(now.tick() + RETRY_NS);
         } else {
-            let segment = self.segments.in_use.get_mut(&no).expect("the segment that is written is in use");
+            let segment = segments.in_use.get_mut(&no).expect("the segment that is written is in use");
             segment.sealed = true;
         }
         self.between_segments = true;
         for (batch, pending) in commit.batches.into_iter().rev() {
             if pending.is_some() {
-                self.closed.push_front(ClosedBatch { body: Body::Encoded(batch), pending });
+                batches.push_front(ClosedBatch { body: Body::Encoded(batch), pending });
             }
         }
-        self.faulted(fault, events);
+    }
+
+    pub(super) fn fault(&self) -> Option<DiskFault> {
+        self.fault
+    }
+
+    /// Reports the beginning and the end of a fault.
+    pub(super) fn set_fault(&mut self, fault: Option<DiskFault>, events: &mut Vec<Event>) {
+        if std::mem::replace(&mut self.fault, fault).is_some() != fault.is_some() {
+            events.push(fault.map_or(Event::Healed, Event::Faulted));
+        }
+    }
+}
+
+/// Impossible states end the process: going on would acknowledge what is not on disk.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::log::{Log, LogId, Options, Outcome, StoreId, StreamId, Urgency};
+
+    /// A log whose first commit is being written, and the request for that.
+    fn committing() -> (Log, Clock, RequestId) {
+        let clock = Clock::at(1);
+        let mut log = Log::create(LogId(0), StoreId([7; 16]), Options::default());
+        log.control(&clock, StreamId::new(1), Kind::Consumer, b"record", Urgency::Now);
+        loop {
+            let mut requests = Vec::new();
+            log.end_turn(&clock, &mut requests);
+            assert!(!requests.is_empty(), "the log asks for files until it can commit");
+            for request in requests {
+                if let Request::Commit { id, .. } = request {
+                    return (log, clock, id);
+                }
+                log.completed(&clock, request.id(), Outcome::Done, &mut Vec::new());
+            }
+        }
+    }
+
+    #[test]
+    fn a_flushed_commit_is_proven() {
+        let (mut log, clock, id) = committing();
+        let pending = log.pending();
+        let mut events = Vec::new();
+        log.completed(&clock, id, Outcome::Done, &mut events);
+        assert!(matches!(&events[..], [Event::Flushed { proof, .. }] if proof.covers(pending)), "{events:?}");
+    }
+
+    #[test]
+    #[should_panic(expected = "which proves no flush")]
+    fn a_commit_that_is_answered_like_a_read_proves_nothing() {
+        let (mut log, clock, id) = committing();
+        log.completed(&clock, id, Outcome::Read(Bytes::new()), &mut Vec::new());
+    }
+
+    #[test]
+    #[should_panic(expected = "expected BatchNo(1)")]
+    fn batches_have_no_gaps() {
+        let (mut log, clock, id) = committing();
+        log.commits.commit.as_mut().unwrap().batches[0].0.this.batch = BatchNo(2);
+        log.completed(&clock, id, Outcome::Done, &mut Vec::new());
+    }
+
+    #[test]
+    #[should_panic(expected = "a batch lies at 1:8192, expected at 1:4096")]
+    fn batches_lie_one_behind_the_other() {
+        let (mut log, clock, id) = committing();
+        log.commits.commit.as_mut().unwrap().batches[0].0.position = Position::new(SegmentNo(1), 8192);
+        log.completed(&clock, id, Outcome::Done, &mut Vec::new());
+    }
+
+    #[test]
+    #[should_panic(expected = "is flushed, and so was")]
+    fn a_proof_never_goes_back() {
+        let (mut log, clock, id) = committing();
+        log.commits.proven = Durable::of_nth(2);
+        log.completed(&clock, id, Outcome::Done, &mut Vec::new());
     }
 }

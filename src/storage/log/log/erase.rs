@@ -62,7 +62,7 @@ impl Log {
         for no in std::mem::take(&mut self.segments.gathered) {
             self.segments.in_use.get_mut(&no).expect("a segment that is recycled is gathered no longer").erase = true;
         }
-        if self.open_segment().is_some_and(|segment| segment.erase) {
+        if self.commits.open_segment(&self.segments).is_some_and(|segment| segment.erase) {
             self.seal(now);
         }
     }

@@ -19,13 +19,15 @@
 //! A busy log leaves a segment alone whose messages are being removed one after the other, as by the limit of a stream.
 //! It is about to be empty, and copies of its messages would be garbage among new ones for as long as those live.
 
-use super::Log;
-use super::idle::GAIN_BYTES;
+use super::idle::{GAIN_BYTES, Idleness};
+use super::{Log, Options};
 use crate::base::clock::Clock;
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::run::{Kind, Urgency};
+use crate::storage::log::free_space::FreeSpace;
 use crate::storage::log::ids::SegmentNo;
-use crate::storage::log::segments::Segment;
+use crate::storage::log::retired::RetiredSegments;
+use crate::storage::log::segments::{Segment, Segments};
 
 /// One part in so many of what is written in a segment has to be garbage.
 const PARTS: u64 = 2;
@@ -80,81 +82,66 @@ impl Usage {
         self.credit = (self.credit + (CREDIT_PER_BYTE + 1) * of_users).saturating_sub(all).min(CREDIT_MAX);
         self.allowance = (self.allowance - of_users as i64).max(-ALLOWANCE_MAX);
     }
+
+    /// Tells the other logs what its files take, and keeps new ones in proportion to volume and quota.
+    pub(super) fn measure(&mut self, segments: &mut Segments, free_space: &FreeSpace, options: &Options) {
+        let own = segments.total_bytes();
+        self.all = free_space.set_used(std::mem::replace(&mut self.own, own), own);
+        self.volume = free_space.volume().min(options.bytes_max);
+        segments.set_largest(self.volume.min(options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
+    }
+
+    /// Users may write three quarters of the gain, so that the files shrink.
+    fn cleaned(&mut self, bytes: u64, gain: u64) {
+        self.allowance = (self.allowance + (gain / 4 * 3) as i64).min(ALLOWANCE_MAX);
+        self.waited += if self.awaits_cleaning { bytes } else { 0 };
+        if self.waited >= WAIT_BYTES_MAX {
+            self.allowance = ALLOWANCE_AFTER_WAIT.max(self.allowance);
+        }
+    }
+
+    /// Decides whether publishers wait, and returns whether a wait has ended.
+    fn pace(&mut self, quota: u64, may_wait: bool) -> bool {
+        if self.all / 3 <= quota / 2 {
+            self.allowance = 0;
+        }
+        let waits = may_wait && self.allowance < 0;
+        let has_ended = std::mem::replace(&mut self.awaits_cleaning, waits) && !waits;
+        if has_ended {
+            self.waited = 0;
+        }
+        has_ended
+    }
 }
 
-impl Log {
-    /// Tells the other logs what its files take, and keeps new ones in proportion to volume and quota.
-    pub(super) fn measure_usage(&mut self) {
-        let own = self.segments.total_bytes();
-        self.usage.all = self.claim.free_space().set_used(std::mem::replace(&mut self.usage.own, own), own);
-        self.usage.volume = self.claim.free_space().volume().min(self.options.bytes_max);
-        self.segments.set_largest(self.usage.volume.min(self.options.quota.saturating_mul(2)) / FILES_PER_VOLUME);
-    }
+/// Judges the segments of a log as it is at one moment.
+pub(in crate::storage::log) struct Garbage<'a> {
+    segments: &'a Segments,
+    retired: &'a RetiredSegments,
+    usage: &'a Usage,
+    idleness: &'a Idleness,
+    quota: u64,
+}
 
-    /// Takes effect with the next turn.
-    pub(crate) fn set_quota(&mut self, bytes: u64) {
-        self.options.quota = bytes;
-    }
-
+impl Garbage<'_> {
     /// One part in how many of a segment has to be garbage, if `coming` bytes of files are about to be recycled.
     fn parts(&self, coming: u64) -> u64 {
-        let Usage { all, volume, credit, .. } = self.usage;
+        let Usage { all, volume, credit, .. } = *self.usage;
         let is_eager = credit > 0;
-        if self.is_full() || is_eager && self.segments.room().saturating_add(coming) < volume / PARTS_OF_VOLUME {
+        if self.segments.is_full() || is_eager && self.segments.room().saturating_add(coming) < volume / PARTS_OF_VOLUME
+        {
             PARTS_WHEN_FULL
-        } else if is_eager && all.saturating_sub(coming) > self.options.quota {
+        } else if is_eager && all.saturating_sub(coming) > self.quota {
             PARTS_BEYOND_QUOTA
         } else {
             PARTS
         }
     }
 
-    /// Whether the log is full or about to be, or beyond the quota: cleaning is in a hurry.
-    pub(crate) fn is_short_of_space(&self) -> bool {
-        self.parts(0) > PARTS
-    }
-
-    /// Cleaning has emptied a segment. Users may write three quarters of the gain, so that the files shrink.
-    pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
-        let bytes = u64::from(self.segment_end(segment).unwrap_or(0));
-        self.written.cleaned_segments += 1;
-        self.written.reclaimed += bytes.saturating_sub(live);
-        let Usage { allowance, awaits_cleaning, waited, .. } = &mut self.usage;
-        *allowance = (*allowance + (bytes.saturating_sub(live) / 4 * 3) as i64).min(ALLOWANCE_MAX);
-        *waited += if *awaits_cleaning { bytes } else { 0 };
-        if *waited >= WAIT_BYTES_MAX {
-            *allowance = ALLOWANCE_AFTER_WAIT.max(*allowance);
-        }
-    }
-
-    /// Decides whether publishers wait for cleaning. They do only while it `is_reclaiming`: nothing else ends their wait.
-    pub(crate) fn pace_publishers(&mut self, now: &Clock, is_reclaiming: bool) {
-        if self.usage.all / 3 <= self.options.quota / 2 {
-            self.usage.allowance = 0;
-        }
-        // A full log refuses them instead.
-        let waits = is_reclaiming && self.usage.allowance < 0 && !self.is_full();
-        if std::mem::replace(&mut self.usage.awaits_cleaning, waits) && !waits {
-            self.usage.waited = 0;
-            // Whoever waits for room looks again after a flush.
-            self.control(now, None, Kind::Mark, &[], Urgency::Now);
-        }
-    }
-
-    /// Whether publishers wait for cleaning.
-    pub(crate) fn awaits_cleaning(&self) -> bool {
-        self.usage.awaits_cleaning
-    }
-
-    /// Most unflushed bytes that are in proportion to the quota.
-    pub(super) fn unflushed_within_quota(&self) -> usize {
-        usize::try_from(self.options.quota / PARTS_OF_VOLUME).unwrap_or(usize::MAX)
-    }
-
     /// Whether so many bytes of retired files are worth hurrying checkpoints for. Those are garbage among the messages
     /// afterwards: two for each segment would take more of a small volume than they give back.
     pub(in crate::storage::log) fn needs_back(&self, retired: u64) -> bool {
-        self.is_short_of_space() && retired >= self.segments.room().min(self.options.quota / PARTS_OF_VOLUME)
+        self.parts(0) > PARTS && retired >= self.segments.room().min(self.quota / PARTS_OF_VOLUME)
     }
 
     /// Tells whether a segment is about to be empty: it has had a quarter of the latest removals.
@@ -163,7 +150,7 @@ impl Log {
         // A few messages that outlive the others are moved at once.
         let has_many = move |segment: &Segment| live(segment) * 64 > u64::from(segment.end);
         let dying = self.segments.in_use.values().filter(|segment| has_many(segment)).map(|segment| segment.dying);
-        let all = (!self.is_full()).then(|| dying.sum::<u64>());
+        let all = (!self.segments.is_full()).then(|| dying.sum::<u64>());
         move |segment| {
             has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= live(segment))
         }
@@ -171,7 +158,7 @@ impl Log {
 
     /// Tells whether a sealed segment is worth cleaning for its space, as things are now.
     pub(in crate::storage::log) fn worth_cleaning(&self) -> impl Fn(SegmentNo, &Segment) -> bool {
-        let (parts, is_emptying) = (self.parts(self.retired.bytes(&self.segments)), self.emptying());
+        let (parts, is_emptying) = (self.parts(self.retired.bytes(self.segments)), self.emptying());
         // Later segments hold what tidying up has written: it would not end if it took those too.
         let scattered_upto = self.idleness.tidies_upto().filter(|_| self.dead_bytes() > TOLERATED_BYTES);
         move |no, segment| {
@@ -185,10 +172,8 @@ impl Log {
     }
 
     /// Whether an idle log seals its open segment, so that cleaning takes it.
-    pub(super) fn is_worth_sealing(&self) -> bool {
-        let Some(segment) = self.open_segment() else { return false };
-        segment.reclaimable() >= GAIN_BYTES && self.worth_cleaning()(self.tail.segment, segment)
-            || self.is_oversized(segment)
+    pub(super) fn is_worth_sealing(&self, no: SegmentNo, segment: &Segment) -> bool {
+        segment.reclaimable() >= GAIN_BYTES && self.worth_cleaning()(no, segment) || self.is_oversized(segment)
     }
 
     /// Whether the messages of a segment would take much less space in the small files of a log that tidies up.
@@ -204,5 +189,48 @@ impl Log {
     fn dead_bytes(&self) -> u64 {
         let segments = self.segments.in_use.iter().filter(|(no, _)| !self.retired.contains(**no));
         segments.map(|(_, segment)| segment.dead.min(segment.records)).sum()
+    }
+}
+
+impl Log {
+    pub(in crate::storage::log) fn garbage(&self) -> Garbage<'_> {
+        let Self { segments, retired, usage, idleness, .. } = self;
+        Garbage { segments, retired, usage, idleness, quota: self.options.quota }
+    }
+
+    /// Takes effect with the next turn.
+    pub(crate) fn set_quota(&mut self, bytes: u64) {
+        self.options.quota = bytes;
+    }
+
+    /// Whether the log is full or about to be, or beyond the quota: cleaning is in a hurry.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.garbage().parts(0) > PARTS
+    }
+
+    /// Cleaning has emptied a segment.
+    pub(crate) fn note_cleaned(&mut self, Candidate { segment, live }: Candidate) {
+        let bytes = u64::from(self.segment_end(segment).unwrap_or(0));
+        self.statistics.count_cleaned(bytes.saturating_sub(live));
+        self.usage.cleaned(bytes, bytes.saturating_sub(live));
+    }
+
+    /// Decides whether publishers wait for cleaning. They do only while it `is_reclaiming`: nothing else ends their wait.
+    pub(crate) fn pace_publishers(&mut self, now: &Clock, is_reclaiming: bool) {
+        // A full log refuses them instead.
+        if self.usage.pace(self.options.quota, is_reclaiming && !self.is_full()) {
+            // Whoever waits for room looks again after a flush.
+            self.control(now, None, Kind::Mark, &[], Urgency::Now);
+        }
+    }
+
+    /// Whether publishers wait for cleaning.
+    pub(crate) fn awaits_cleaning(&self) -> bool {
+        self.usage.awaits_cleaning
+    }
+
+    /// Most unflushed bytes that are in proportion to the quota.
+    pub(super) fn unflushed_within_quota(&self) -> usize {
+        usize::try_from(self.options.quota / PARTS_OF_VOLUME).unwrap_or(usize::MAX)
     }
 }

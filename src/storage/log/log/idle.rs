@@ -13,8 +13,9 @@
 
 use super::Log;
 use crate::base::clock::{Clock, Tick};
-use crate::storage::log::format::run::{Kind, PlacedRun};
-use crate::storage::log::ids::{BLOCK_BYTES, SegmentNo};
+use crate::storage::log::ids::SegmentNo;
+use crate::storage::log::retired::RetiredSegments;
+use crate::storage::log::segments::Segments;
 
 /// A log is busy while its users write [`BUSY_BYTES`] within this time, and for as long afterwards. So a heartbeat does
 /// not keep it from tidying up.
@@ -31,7 +32,7 @@ const CHECKPOINTS_MAX: u8 = 4;
 
 /// Whether a log is busy, and how far it is with tidying up.
 #[derive(Debug, Default)]
-pub(super) struct Idleness {
+pub(in crate::storage::log) struct Idleness {
     /// The end of a period of [`IDLE_NS`], and the bytes that users have written in it.
     period: Option<(Tick, u64)>,
     busy_until: Option<Tick>,
@@ -63,7 +64,8 @@ enum Step {
 }
 
 impl Idleness {
-    pub(super) fn removed(&mut self, bytes: u64) {
+    /// So many bytes of messages are needed no longer.
+    pub(in crate::storage::log) fn removed(&mut self, bytes: u64) {
         self.removed = self.removed.saturating_add(bytes);
     }
 
@@ -75,18 +77,80 @@ impl Idleness {
     pub(super) fn tidies_upto(&self) -> Option<SegmentNo> {
         self.tidying.map(|tidying| tidying.newest)
     }
-}
 
-/// Bytes of a commit that users have caused: neither cleaning nor a checkpoint.
-fn bytes_of_users(runs: &[PlacedRun]) -> u64 {
-    let of_users = runs.iter().filter(|run| run.kind != Kind::Snapshot && run.moved_from.is_none());
-    of_users.map(|run| u64::from(run.content_bytes)).sum::<u64>().next_multiple_of(BLOCK_BYTES as u64)
+    /// Takes note of a commit of so many bytes of users, and so many in all.
+    pub(super) fn wrote(&mut self, now: &Clock, of_users: u64, written: u64, segments: &mut Segments) {
+        self.written += written;
+        let (end, bytes) = self.period.filter(|(end, _)| now.tick() < *end).unwrap_or((now.tick() + IDLE_NS, 0));
+        self.period = Some((end, bytes + of_users));
+        if bytes + of_users >= BUSY_BYTES {
+            (self.period, self.busy_until, self.tidying) = (None, Some(now.tick() + IDLE_NS), None);
+        }
+        let is_shrinking = self.tidying.is_some_and(|tidying| tidying.step != Step::Shrink);
+        if self.is_busy() || self.written >= SMALL_FILES_BYTES && !is_shrinking {
+            segments.small_bytes = None;
+        }
+    }
+
+    fn has_to_tidy_up(&self, checkpoint_bytes: u64) -> bool {
+        self.written.saturating_add(self.removed) >= CHURN_BYTES.max(checkpoint_bytes)
+    }
+
+    /// Begins to tidy up if it is time. Returns whether it has, or the log has just become idle.
+    fn begin(&mut self, now: &Clock, newest: SegmentNo, checkpoint_bytes: u64) -> bool {
+        let was_busy = self.busy_until.take_if(|until| now.tick() >= *until).is_some();
+        let begins = !self.is_busy() && self.has_to_tidy_up(checkpoint_bytes);
+        self.tidying = begins.then_some(Tidying { newest, step: Step::Shrink });
+        begins || was_busy
+    }
+
+    /// Returns the step that is taken, unless that has to wait. Sealing is left to the caller.
+    fn advance(&mut self, segments: &mut Segments, retired: &RetiredSegments, checkpoint_bytes: u64) -> Option<Step> {
+        debug_assert!(!self.is_busy(), "a busy log gives up tidying");
+        let Tidying { newest, step } = self.tidying?;
+        let next = match step {
+            Step::Shrink => {
+                segments.shrink();
+                Some(Step::Seal)
+            }
+            Step::Seal | Step::AwaitFiles(_) if segments.is_shrinking() => return None,
+            Step::AwaitFiles(left) => Some(Step::Checkpoint(left)),
+            Step::Checkpoint(left) if segments.is_shrinking() => Some(Step::AwaitFiles(left)),
+            Step::Seal => Some(Step::Checkpoint(CHECKPOINTS_MAX)),
+            // Two of the checkpoints among the garbage are only replaced, and the gain is to be worth another.
+            Step::Checkpoint(left @ 1..) if retired.bytes(segments) >= 3 * checkpoint_bytes + GAIN_BYTES => {
+                Some(Step::AwaitCheckpoint(left - 1))
+            }
+            // It would have begun by now if there were space for it.
+            Step::Checkpoint(_) | Step::AwaitCheckpoint(_) => {
+                segments.shrink();
+                (self.written, self.removed) = (0, 0);
+                None
+            }
+        };
+        self.tidying = next.map(|step| Tidying { newest, step });
+        Some(step)
+    }
+
+    /// Whether tidying up asks for a checkpoint.
+    pub(in crate::storage::log) fn awaits_checkpoint(&self) -> bool {
+        matches!(self.tidying, Some(Tidying { step: Step::AwaitCheckpoint(_), .. }))
+    }
+
+    /// A checkpoint has begun.
+    pub(in crate::storage::log) fn note_checkpoint(&mut self) {
+        if let Some(Tidying { step, .. }) = &mut self.tidying
+            && let Step::AwaitCheckpoint(left) = *step
+        {
+            *step = Step::Checkpoint(left);
+        }
+    }
 }
 
 impl Log {
     /// A log that was just opened may have any amount of garbage.
     pub(crate) fn tidy_up_soon(&mut self) {
-        self.idleness.removed = u64::MAX;
+        self.idleness.removed(u64::MAX);
     }
 
     /// Whether users write much, or have done so lately.
@@ -96,90 +160,30 @@ impl Log {
 
     /// Whether it is idle and tidies up.
     pub(crate) fn is_tidying_up(&self) -> bool {
-        self.idleness.tidying.is_some()
-    }
-
-    /// Takes note of a commit of so many bytes, with these runs.
-    pub(super) fn note_activity(&mut self, now: &Clock, written: u64, runs: &[PlacedRun]) {
-        let idleness = &mut self.idleness;
-        idleness.written += written;
-        let of_users = bytes_of_users(runs);
-        self.usage.wrote(of_users, written);
-        let (end, bytes) = idleness.period.filter(|(end, _)| now.tick() < *end).unwrap_or((now.tick() + IDLE_NS, 0));
-        idleness.period = Some((end, bytes + of_users));
-        if bytes + of_users >= BUSY_BYTES {
-            (idleness.period, idleness.busy_until, idleness.tidying) = (None, Some(now.tick() + IDLE_NS), None);
-        }
-        let is_shrinking = idleness.tidying.is_some_and(|tidying| tidying.step != Step::Shrink);
-        if idleness.is_busy() || idleness.written >= SMALL_FILES_BYTES && !is_shrinking {
-            self.segments.small_bytes = None;
-        }
-    }
-
-    fn has_to_tidy_up(&self) -> bool {
-        self.idleness.written.saturating_add(self.idleness.removed) >= CHURN_BYTES.max(self.checkpoints.size())
+        self.idleness.tidies_upto().is_some()
     }
 
     /// When the log will be idle, if it has anything to do then.
     pub(crate) fn idle_at(&self) -> Option<Tick> {
-        self.idleness.busy_until.filter(|_| self.has_to_tidy_up())
+        self.idleness.busy_until.filter(|_| self.idleness.has_to_tidy_up(self.checkpoints.size()))
     }
 
     /// Takes the next step of tidying up, if the log is idle and the last one has had its effect. Returns whether
     /// cleaning and checkpoints have to look again for that.
     pub(crate) fn tidy_up(&mut self, now: &Clock, is_cleaning: bool) -> bool {
-        let was_busy = self.idleness.busy_until.take_if(|until| now.tick() >= *until).is_some();
-        let Some(Tidying { newest, step }) = self.idleness.tidying else {
-            let begins = !self.idleness.is_busy() && self.has_to_tidy_up();
-            self.idleness.tidying = begins.then_some(Tidying { newest: self.tail.segment, step: Step::Shrink });
-            return begins || was_busy;
-        };
-        let is_unflushed = self.is_sealing() || self.retired.awaits_flush();
-        if is_cleaning || is_unflushed || self.is_checkpointing() || self.fault.is_some() {
+        let newest = self.commits.tail().segment;
+        if !self.is_tidying_up() {
+            return self.idleness.begin(now, newest, self.checkpoints.size());
+        }
+        let is_unflushed = self.commits.is_sealing(&self.segments) || self.retired.awaits_flush();
+        if is_cleaning || is_unflushed || self.is_checkpointing() || self.fault().is_some() {
             return false;
         }
-        let next = match step {
-            Step::Shrink => {
-                self.segments.shrink();
-                Some(Step::Seal)
-            }
-            Step::Seal | Step::AwaitFiles(_) if self.segments.is_shrinking() => return false,
-            Step::AwaitFiles(left) => Some(Step::Checkpoint(left)),
-            Step::Checkpoint(left) if self.segments.is_shrinking() => Some(Step::AwaitFiles(left)),
-            Step::Seal => {
-                if self.is_worth_sealing() {
-                    self.seal(now);
-                }
-                Some(Step::Checkpoint(CHECKPOINTS_MAX))
-            }
-            // Two of the checkpoints among the garbage are only replaced, and the gain is to be worth another.
-            Step::Checkpoint(left @ 1..)
-                if self.retired.bytes(&self.segments) >= 3 * self.checkpoints.size() + GAIN_BYTES =>
-            {
-                Some(Step::AwaitCheckpoint(left - 1))
-            }
-            // It would have begun by now if there were space for it.
-            Step::Checkpoint(_) | Step::AwaitCheckpoint(_) => {
-                self.segments.shrink();
-                (self.idleness.written, self.idleness.removed) = (0, 0);
-                None
-            }
-        };
-        self.idleness.tidying = next.map(|step| Tidying { newest, step });
-        true
-    }
-
-    /// Whether tidying up asks for a checkpoint.
-    pub(in crate::storage::log) fn awaits_checkpoint(&self) -> bool {
-        matches!(self.idleness.tidying, Some(Tidying { step: Step::AwaitCheckpoint(_), .. }))
-    }
-
-    /// A checkpoint has begun.
-    pub(in crate::storage::log) fn note_checkpoint(&mut self) {
-        if let Some(Tidying { step, .. }) = &mut self.idleness.tidying
-            && let Step::AwaitCheckpoint(left) = *step
-        {
-            *step = Step::Checkpoint(left);
+        let step = self.idleness.advance(&mut self.segments, &self.retired, self.checkpoints.size());
+        let is_worth_sealing = |segment| self.garbage().is_worth_sealing(newest, segment);
+        if step == Some(Step::Seal) && self.commits.open_segment(&self.segments).is_some_and(is_worth_sealing) {
+            self.seal(now);
         }
+        step.is_some()
     }
 }

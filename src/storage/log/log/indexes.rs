@@ -8,7 +8,7 @@ use crate::storage::log::request::{IndexTask, Request, RequestId};
 impl Log {
     /// Asks for something to be done with the index file of a slot. The outcome is not for the log.
     pub(crate) fn ask_index(&mut self, slot: Slot, task: IndexTask, requests: &mut Vec<Request>) -> RequestId {
-        let id = self.request_id();
+        let id = self.request_ids.issue();
         requests.push(Request::Index { id, slot, task });
         id
     }

@@ -27,7 +27,9 @@
 //! segments are worth cleaning, and `idle.rs` how a log gives files back when little is written.
 
 mod append;
+mod batches;
 mod commit;
+mod encode;
 mod erase;
 mod files;
 mod garbage;
@@ -38,7 +40,6 @@ mod space;
 mod tests;
 mod written;
 
-use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -46,22 +47,24 @@ use bytes::Bytes;
 
 pub use self::append::RecordBytes;
 pub(crate) use self::append::{Control, Entry, Moved};
+use self::batches::{Batches, ClosedBatch};
 pub(crate) use self::commit::FILLING_BYTES_MIN;
-use self::commit::{Body, ClosedBatch, Commit, Tail};
+use self::commit::{Commits, Flushed, Tail};
+use self::encode::{Body, Encoder};
 use self::erase::Erasures;
+use self::files::{FilePreparer, NoteWriter};
 use self::garbage::Usage;
 use self::idle::Idleness;
 pub use self::written::{COMMIT_BOUNDS_US, Written};
-use super::aligned::Pool;
-use super::checkpoint::Checkpoints;
+use self::written::{WriteStatistics, bytes_of_users};
+use super::checkpoint::{Checkpoints, chunks};
 use super::durable::{Durable, Pending};
 use super::format::batch::{Expect, Next};
-use super::format::builder::BatchBuilder;
-use super::format::run::{PlacedRun, RIDE_ALONG_NS, Transaction, TransactionPart, Urgency};
+use super::format::run::{Kind, PlacedRun, TransactionPart, Urgency};
 use super::format::segment::{Footer, StoreId};
 use super::free_space::{Claim, FreeSpace};
-use super::ids::{BLOCK_BYTES, BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
-use super::request::{DiskFault, Outcome, Request, RequestId};
+use super::ids::{BatchNo, LogId, Position, SegmentNo, Slot, StreamId};
+use super::request::{DiskFault, Outcome, Request, RequestId, RequestIds};
 use super::retired::RetiredSegments;
 use super::segments::{Segments, Sizes};
 use crate::base::clock::{Clock, Tick};
@@ -96,9 +99,6 @@ impl Default for Options {
 
 /// A batch is closed when it has this size, or fills its segment, and the next one opened.
 pub(crate) const BATCH_BYTES: usize = 512 << 10;
-/// An idle log tells on disk how far it is flushed after this time, so that later damage to the last batch cannot pass
-/// for a torn tail.
-const MARK_NS: i64 = 100_000_000;
 /// What has failed in a fresh segment, or beside the segments, is tried again after this time.
 const RETRY_NS: i64 = 1_000_000_000;
 
@@ -138,67 +138,29 @@ pub enum Event {
     Healed,
 }
 
-/// One log.
+/// One log. It passes each event through its parts, which own the state.
 #[derive(Debug)]
 pub struct Log {
     id: LogId,
     store: StoreId,
     options: Options,
-    pub(super) open: BatchBuilder,
-    /// Covers the open batch.
-    open_pending: Pending,
-    /// When the open batch was begun, and how urgent it is.
-    open_since: Option<(Tick, Urgency)>,
-    /// The open batch is closed when it has this size.
-    open_bytes_max: usize,
-    closed: VecDeque<ClosedBatch>,
-    /// Bytes in `closed` and the commit in flight.
-    closed_bytes: usize,
-    commit: Option<Commit>,
-    /// End of everything that is flushed.
-    tail: Tail,
-    proven: Durable,
-    /// Whether a later batch on disk says that the last commit was flushed.
-    marked: bool,
-    last_commit: Tick,
-    /// A moving average of commits.
-    commit_bytes: u64,
-    written: Written,
-    publishing_ns: i64,
+    batches: Batches,
+    encoder: Encoder,
+    pub(super) commits: Commits,
+    statistics: WriteStatistics,
     pub(super) segments: Segments,
-    /// No segment is open for writing: at the beginning, after a seal and after a fault. The next commit begins one.
-    between_segments: bool,
-    /// The next commit to this segment is its last.
-    to_seal: Option<SegmentNo>,
-    usage: Usage,
-    idleness: Idleness,
-    erasures: Erasures,
-    footer: Footer,
-    fault: Option<DiskFault>,
-    /// Earliest time of the next commit, after a fresh segment has failed.
-    retry_at: Option<Tick>,
-    /// Earliest time of the next attempt to make a file ready, after one has failed.
-    prepare_at: Option<Tick>,
-    /// The segment that the note on disk names.
-    noted: SegmentNo,
-    /// The note that is being written, and the segment that it names.
-    noting: Option<(RequestId, SegmentNo)>,
-    /// Earliest time of the next attempt to write the note, after one has failed.
-    note_at: Option<Tick>,
-    claim: Claim,
-    refusing: bool,
-    pub(super) checkpoints: Checkpoints,
     pub(super) retired: RetiredSegments,
-    next_request: u64,
-    removing: Vec<(RequestId, Slot)>,
-    builders: Vec<BatchBuilder>,
-    /// Of written batches that no reader has in memory any more.
-    buffers: Arc<Pool>,
+    pub(super) checkpoints: Checkpoints,
+    usage: Usage,
+    pub(super) idleness: Idleness,
+    erasures: Erasures,
+    note: NoteWriter,
+    preparer: FilePreparer,
+    claim: Claim,
+    /// What [`Log::space_changed`] has last seen.
+    refusing: bool,
+    pub(super) request_ids: RequestIds,
     next_stream_id: u64,
-    /// Transactions begun since the log was opened.
-    transactions: u64,
-    /// Transactions of which only a part is flushed, and the batch in which each begins.
-    unfinished: BTreeMap<Transaction, (Position, Next)>,
 }
 
 /// A segment of an open log, as [`Log::segments`] tells it.
@@ -267,45 +229,22 @@ impl Log {
             id,
             store,
             options,
-            open: BatchBuilder::default(),
-            open_pending: Pending::FIRST,
-            open_since: None,
-            open_bytes_max: BATCH_BYTES,
-            closed: VecDeque::new(),
-            closed_bytes: 0,
-            commit: None,
-            tail,
-            proven: Durable::proven(Pending::NONE),
-            // Recovery has found the end by itself; from now on the disk says so.
-            marked: from.next.batch == BatchNo(1),
-            last_commit: Tick::MIN,
-            commit_bytes: 0,
-            written: Written::default(),
-            publishing_ns: 0,
+            batches: Batches::new(),
+            encoder: Encoder::new(id, store),
+            commits: Commits::new(tail, from.between_segments, from.footer),
+            statistics: WriteStatistics::default(),
             segments: from.segments,
-            between_segments: from.between_segments,
-            to_seal: None,
+            retired: RetiredSegments::default(),
+            checkpoints: from.checkpoints,
             usage: Usage::default(),
             idleness: Idleness::default(),
             erasures: Erasures::default(),
-            footer: from.footer,
-            fault: None,
-            retry_at: None,
-            prepare_at: None,
-            noted: from.noted,
-            noting: None,
-            note_at: None,
+            note: NoteWriter::new(from.noted),
+            preparer: FilePreparer::default(),
             claim: Claim::new(room),
             refusing: false,
-            checkpoints: from.checkpoints,
-            retired: RetiredSegments::default(),
-            next_request: 0,
-            removing: Vec::new(),
-            builders: Vec::new(),
-            buffers: Arc::default(),
+            request_ids: RequestIds::default(),
             next_stream_id: from.next_stream_id,
-            transactions: 0,
-            unfinished: BTreeMap::new(),
         }
     }
 
@@ -330,7 +269,7 @@ impl Log {
     /// What is wrong with the disk; nothing is acknowledged meanwhile.
     #[must_use]
     pub fn fault(&self) -> Option<DiskFault> {
-        self.fault
+        self.commits.fault()
     }
 
     /// Whether messages are refused for want of space.
@@ -355,7 +294,7 @@ impl Log {
     }
 
     pub(crate) fn unflushed(&self) -> usize {
-        self.closed_bytes + self.open.bytes()
+        self.batches.unflushed()
     }
 
     /// Tells how many bytes are free on the file system.
@@ -384,139 +323,107 @@ impl Log {
     /// What has been appended so far is flushed when this is.
     #[must_use]
     pub(crate) fn pending(&self) -> Pending {
-        if self.open.is_empty() { self.last_closed() } else { self.open_pending }
-    }
-
-    fn last_closed(&self) -> Pending {
-        let closed = self.closed.iter().rev().find_map(|closed| closed.pending);
-        let flying = || self.commit.as_ref()?.batches.iter().rev().find_map(|(_, pending)| *pending);
-        closed.or_else(flying).unwrap_or(Pending::NONE)
+        self.batches.pending().or_else(|| self.commits.pending()).unwrap_or(Pending::NONE)
     }
 
     /// When [`Log::end_turn`] is to be called at the latest, whatever else happens.
     #[must_use]
     pub fn deadline(&self) -> Option<Tick> {
-        let ready = self.commit.is_none() && (!self.between_segments || self.segments.spares() > 0);
-        let open = self.open_since.filter(|_| ready).map(|since| self.due(since));
-        let mark = (ready && !self.marked && self.open_since.is_none()).then_some(self.last_commit + MARK_NS);
-        let commit = [open, mark].into_iter().flatten().min();
-        let commit = commit.map(|due| due.max(self.retry_at.unwrap_or(due))).or(self.retry_at);
-        commit.into_iter().chain(self.prepare_at).min()
-    }
-
-    fn due(&self, (since, urgency): (Tick, Urgency)) -> Tick {
-        match urgency {
-            Urgency::Now => since + self.options.commit_delay_ns,
-            Urgency::RideAlong => since + RIDE_ALONG_NS,
-        }
+        let commit = self.commits.deadline(&self.segments, self.batches.due(self.options.commit_delay_ns));
+        commit.into_iter().chain(self.preparer.deadline()).min()
     }
 
     /// Asks for what is to be done now: the last step of a turn.
     pub(crate) fn end_turn(&mut self, now: &Clock, requests: &mut Vec<Request>) {
-        self.measure_usage();
+        self.usage.measure(&mut self.segments, self.claim.free_space(), &self.options);
         self.hurry_retired(now);
-        self.ask(now, requests);
+        let Self { segments, request_ids: ids, .. } = self;
+        requests.extend(self.note.ask(now, self.id, self.store, self.commits.tail().segment, segments, ids));
+        requests.extend(self.preparer.ask(now, segments, &self.claim, self.statistics.commit_bytes(), ids));
+        requests.extend(self.start_commit(now));
         self.measure_room();
     }
 
-    fn ask(&mut self, now: &Clock, requests: &mut Vec<Request>) {
-        self.note_newest(now, requests);
-        self.prepare_ahead(now, requests);
-        if self.retry_at.is_some_and(|at| now.tick() < at) {
-            return;
+    fn start_commit(&mut self, now: &Clock) -> Option<Request> {
+        if !self.commits.may_start(now) {
+            return None;
         }
-        self.retry_at = None;
-        if self.commit.is_some() {
-            return;
+        let Self { batches, encoder, commits, segments, .. } = self;
+        let due = batches.due(self.options.commit_delay_ns);
+        if due.is_some_and(|due| now.tick() >= due) {
+            batches.close_open(encoder, commits, segments);
         }
-        if self.open_since.is_some_and(|since| now.tick() >= self.due(since)) {
-            self.close_open();
-        }
-        if self.closed.is_empty() {
-            let idle = !self.marked && self.open_since.is_none() && now.tick() >= self.last_commit + MARK_NS;
+        if !batches.has_closed() {
+            let idle = due.is_none() && commits.mark_due().is_some_and(|due| now.tick() >= due);
             // After a fault there may be nothing to write again, and still something to prove.
-            if !idle && self.fault.is_none() {
-                return;
+            if !idle && commits.fault().is_none() {
+                return None;
             }
-            self.closed
-                .push_back(ClosedBatch { body: Body::Filled(self.builders.pop().unwrap_or_default()), pending: None });
+            batches.push_front(ClosedBatch { body: Body::Filled(encoder.builder()), pending: None });
         }
-        self.start_commit(now, requests);
+        commits.start(now, batches, encoder, segments, self.checkpoints.latest(), &mut self.request_ids)
+    }
+
+    /// When the commit in flight has begun.
+    pub(crate) fn writing_since(&self) -> Option<Tick> {
+        self.commits.writing_since()
+    }
+
+    /// Has a commit end the open segment, however much room it has left.
+    pub(super) fn seal(&mut self, now: &Clock) {
+        self.commits.seal_with_next();
+        self.control(now, None, Kind::Mark, &[], Urgency::Now);
+    }
+
+    /// What it has written since it was opened.
+    #[must_use]
+    pub fn written(&self) -> Written {
+        self.statistics.written()
+    }
+
+    /// The time that commits of new messages have taken since it was opened.
+    pub(crate) fn publishing_ns(&self) -> i64 {
+        self.statistics.publishing_ns()
+    }
+
+    /// Whether the note names the newest segment, or cannot be written for now. A log that is closed before that works
+    /// all the same; only the loss of its newest segment would not be noticed.
+    #[must_use]
+    pub(crate) fn is_noted(&self) -> bool {
+        self.note.is_settled(self.commits.tail().segment)
     }
 
     /// Has a batch tell what is flushed, and which checkpoint is the latest, without waiting for the log to be idle.
     pub(crate) fn mark(&mut self, now: &Clock) {
-        if !self.marked {
-            self.control(now, None, super::Kind::Mark, &[], Urgency::Now);
+        if self.commits.mark_due().is_some() {
+            self.control(now, None, Kind::Mark, &[], Urgency::Now);
         }
-    }
-
-    /// So many bytes of messages are needed no longer.
-    pub(super) fn note_garbage(&mut self, bytes: u64) {
-        self.idleness.removed(bytes);
     }
 
     /// Whether everything is flushed and nothing is under way but the making of files.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
-        self.commit.is_none() && self.closed.is_empty() && self.open.is_empty()
+        !self.commits.is_writing() && self.batches.is_empty()
     }
 
     /// Gives back the memory of buffers that nothing is in.
     pub(crate) fn rest(&mut self) {
-        (self.builders, self.buffers) = (Vec::new(), Arc::default());
-        if self.open.is_empty() {
-            self.open = BatchBuilder::default();
-        }
-    }
-
-    /// Where everything is proven to.
-    pub(super) fn tail_position(&self) -> Position {
-        Position::new(self.tail.segment, self.tail.end)
-    }
-
-    pub(super) fn proof(&self) -> Durable {
-        self.proven
-    }
-
-    pub(super) fn request_id(&mut self) -> RequestId {
-        self.next_request += 1;
-        RequestId(self.next_request)
-    }
-
-    /// Where the first batch will be that is not flushed, or anything after it; or where a transaction begins that is
-    /// flushed in part only, as snapshots do not know its places either.
-    pub(super) fn walk_from(&self) -> (Position, Next) {
-        let tail = Position::new(self.tail.segment.max(SegmentNo(1)), self.tail.end.max(BLOCK_BYTES as u32));
-        let unfinished = self.unfinished.values().copied();
-        unfinished
-            .chain([(tail, self.tail.next)])
-            .min_by_key(|(position, _)| *position)
-            .unwrap_or((tail, self.tail.next))
-    }
-
-    /// The first segment that holds a part of a transaction that is not complete.
-    pub(super) fn unfinished_from(&self) -> Option<SegmentNo> {
-        self.unfinished.values().map(|(position, _)| position.segment()).min()
+        self.encoder = Encoder::new(self.id, self.store);
+        self.batches.rest();
     }
 
     /// Takes note of how a request ended.
     pub(crate) fn completed(&mut self, now: &Clock, id: RequestId, outcome: Outcome, events: &mut Vec<Event>) {
-        if let Some(commit) = self.commit.take_if(|commit| commit.id == id) {
+        if self.commits.is_in_flight(id) {
             match outcome {
-                Outcome::Done => self.commit_flushed(now, commit, events),
-                Outcome::Failed(fault) => self.commit_failed(now, commit, fault, events),
+                Outcome::Done => self.commit_flushed(now, events),
+                Outcome::Failed(fault) => {
+                    self.commits.failed(now, &mut self.batches, &mut self.segments);
+                    self.commits.set_fault(Some(fault), events);
+                }
                 Outcome::Read(_) => unreachable!("a commit was answered like a read, which proves no flush"),
             }
-        } else if let Some(index) = self.removing.iter().position(|(removing, _)| *removing == id) {
-            // A file that could not be removed stays unused until the next start.
-            self.removing.swap_remove(index);
-        } else if let Some((_, segment)) = self.noting.take_if(|(noting, _)| *noting == id) {
-            match outcome {
-                Outcome::Failed(_) => self.note_at = Some(now.tick() + RETRY_NS),
-                Outcome::Done | Outcome::Read(_) => self.noted = segment,
-            }
-        } else {
+        } else if !self.preparer.removed(id) && !self.note.completed(now, id, &outcome) {
             match outcome {
                 Outcome::Read(bytes) => events.push(Event::Read { id, outcome: Ok(bytes) }),
                 Outcome::Done => drop(self.segments.prepared(id, true)),
@@ -524,7 +431,10 @@ impl Log {
                     if self.segments.prepared(id, false).is_none() {
                         events.push(Event::Read { id, outcome: Err(fault) });
                     } else {
-                        self.preparing_failed(now, fault, events);
+                        self.preparer.failed(now, fault, &mut self.segments);
+                        if fault != DiskFault::Full && !self.commits.has_file(&self.segments) {
+                            self.commits.set_fault(Some(fault), events);
+                        }
                     }
                 }
             }
@@ -532,9 +442,28 @@ impl Log {
         self.measure_room();
     }
 
-    fn faulted(&mut self, fault: DiskFault, events: &mut Vec<Event>) {
-        if self.fault.replace(fault).is_none() {
-            events.push(Event::Faulted(fault));
+    fn commit_flushed(&mut self, now: &Clock, events: &mut Vec<Event>) {
+        let Flushed { runs, parts, batches, bytes, took_ns } =
+            self.commits.flushed(now, &mut self.batches, &self.encoder, &mut self.segments, &mut self.checkpoints);
+        let saved = self.statistics.count_commit(bytes, &runs, took_ns);
+        // What a start has to replay takes its time by the plain size.
+        self.checkpoints.flushed(bytes + saved, &runs);
+        let of_users = bytes_of_users(&runs);
+        self.usage.wrote(of_users, bytes);
+        self.idleness.wrote(now, of_users, bytes, &mut self.segments);
+        let (proof, tail) = (self.commits.proof(), self.commits.tail_position());
+        self.retired.recycle(&mut self.segments, proof, tail, self.checkpoints.floor(), events);
+        let segments = || {
+            let in_use = self.segments.in_use.iter().filter(|(no, _)| !self.retired.contains(**no));
+            let missing = self.segments.missing.iter().map(|no| (*no, 0));
+            (in_use.map(|(no, segment)| (*no, segment.records)).chain(missing).collect(), self.segments.unerased())
+        };
+        if let Some(end) = self.checkpoints.end(&proof, self.next_stream_id, segments) {
+            let append = |chunk: Vec<u8>| self.control(now, None, Kind::CheckpointEnd, &chunk, Urgency::Now);
+            let pending = chunks(end).map(append).collect::<Vec<_>>();
+            self.checkpoints.end_appended(&pending);
         }
+        events.push(Event::Flushed { proof, runs, parts, batches });
+        self.commits.set_fault(None, events);
     }
 }

@@ -20,13 +20,11 @@ impl Log {
 
     #[inline]
     pub(in crate::storage::log) fn ledger(&self) -> SpaceLedger<'_> {
-        let fresh = self.commit.as_ref().filter(|commit| commit.fresh).map(|commit| commit.after.segment);
-        let open = fresh.map_or((self.tail.segment, self.tail.end), |no| (no, BLOCK_BYTES as u32));
         SpaceLedger {
             segments: &self.segments,
             checkpoints: &self.checkpoints,
             retired: &self.retired,
-            open: (!self.between_segments).then_some(open),
+            open: self.commits.unflushed_from(),
             unflushed: self.unflushed(),
             room: self.claim.room(),
             is_checkpointing: self.is_checkpointing(),
@@ -42,7 +40,7 @@ impl Log {
     #[inline]
     pub(crate) fn reserve_bytes(&mut self, bytes: usize) -> Result<(), Refused> {
         // What is appended may be padded, and its index and the end of the segment take something too.
-        let wanted = self.closed_bytes + self.open.bytes_with(bytes) + 4 * BLOCK_BYTES;
+        let wanted = self.batches.unflushed_with(bytes) + 4 * BLOCK_BYTES;
         if self.claim.covers(wanted) {
             return Ok(());
         }

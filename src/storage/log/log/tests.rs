@@ -1,67 +1,8 @@
-//! Impossible states end the process: going on would acknowledge what is not on disk, or overwrite what is.
+//! No two segments share a file, and no two logs count on the same space.
 
 use super::*;
 use crate::storage::log::Message;
-use crate::storage::log::format::run::Kind;
 use crate::storage::log::segments::{Segment, Spare};
-
-/// A log whose first commit is being written, and the request for that.
-fn committing() -> (Log, Clock, RequestId) {
-    let clock = Clock::at(1);
-    let mut log = Log::create(LogId(0), StoreId([7; 16]), Options::default());
-    log.control(&clock, StreamId::new(1), Kind::Consumer, b"record", Urgency::Now);
-    loop {
-        let mut requests = Vec::new();
-        log.end_turn(&clock, &mut requests);
-        assert!(!requests.is_empty(), "the log asks for files until it can commit");
-        for request in requests {
-            if let Request::Commit { id, .. } = request {
-                return (log, clock, id);
-            }
-            log.completed(&clock, request.id(), Outcome::Done, &mut Vec::new());
-        }
-    }
-}
-
-#[test]
-fn a_flushed_commit_is_proven() {
-    let (mut log, clock, id) = committing();
-    let pending = log.pending();
-    let mut events = Vec::new();
-    log.completed(&clock, id, Outcome::Done, &mut events);
-    assert!(matches!(&events[..], [Event::Flushed { proof, .. }] if proof.covers(pending)), "{events:?}");
-}
-
-#[test]
-#[should_panic(expected = "which proves no flush")]
-fn a_commit_that_is_answered_like_a_read_proves_nothing() {
-    let (mut log, clock, id) = committing();
-    log.completed(&clock, id, Outcome::Read(Bytes::new()), &mut Vec::new());
-}
-
-#[test]
-#[should_panic(expected = "expected BatchNo(1)")]
-fn batches_have_no_gaps() {
-    let (mut log, clock, id) = committing();
-    log.commit.as_mut().unwrap().batches[0].0.this.batch = BatchNo(2);
-    log.completed(&clock, id, Outcome::Done, &mut Vec::new());
-}
-
-#[test]
-#[should_panic(expected = "a batch lies at 1:8192, expected at 1:4096")]
-fn batches_lie_one_behind_the_other() {
-    let (mut log, clock, id) = committing();
-    log.commit.as_mut().unwrap().batches[0].0.position = Position::new(SegmentNo(1), 8192);
-    log.completed(&clock, id, Outcome::Done, &mut Vec::new());
-}
-
-#[test]
-#[should_panic(expected = "is flushed, and so was")]
-fn a_proof_never_goes_back() {
-    let (mut log, clock, id) = committing();
-    log.proven = Durable::of_nth(2);
-    log.completed(&clock, id, Outcome::Done, &mut Vec::new());
-}
 
 #[test]
 #[should_panic(expected = "Slot(3) is spare, and a segment in use lies in it")]

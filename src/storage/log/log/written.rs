@@ -1,7 +1,7 @@
 //! What a log has written since it was opened.
 
-use super::Log;
 use crate::storage::log::format::run::{Kind, PlacedRun};
+use crate::storage::log::ids::BLOCK_BYTES;
 
 /// What the core spends on a commit of new messages beside the wait for it, roughly: for each, and for each byte.
 const COMMIT_NS: i64 = 100_000;
@@ -36,20 +36,35 @@ pub struct Written {
     pub reclaimed: u64,
 }
 
-impl Log {
-    /// What it has written since it was opened.
-    #[must_use]
-    pub fn written(&self) -> Written {
+#[derive(Debug, Default)]
+pub(super) struct WriteStatistics {
+    /// A moving average of commits.
+    commit_bytes: u64,
+    written: Written,
+    publishing_ns: i64,
+}
+
+impl WriteStatistics {
+    pub(super) fn written(&self) -> Written {
         self.written
     }
 
-    /// The time that commits of new messages have taken since it was opened.
-    pub(crate) fn publishing_ns(&self) -> i64 {
+    pub(super) fn publishing_ns(&self) -> i64 {
         self.publishing_ns
     }
 
+    pub(super) fn commit_bytes(&self) -> u64 {
+        self.commit_bytes
+    }
+
+    pub(super) fn count_cleaned(&mut self, reclaimed: u64) {
+        self.written.cleaned_segments += 1;
+        self.written.reclaimed += reclaimed;
+    }
+
     /// Counts a commit of so many bytes that has taken so long. Returns the bytes that compression has saved in it.
-    pub(super) fn count_written(&mut self, bytes: u64, runs: &[PlacedRun], took_ns: i64) -> u64 {
+    pub(super) fn count_commit(&mut self, bytes: u64, runs: &[PlacedRun], took_ns: i64) -> u64 {
+        self.commit_bytes = (7 * self.commit_bytes + bytes) / 8;
         let before = self.written;
         self.written.all += bytes;
         self.written.commits += 1;
@@ -66,4 +81,10 @@ impl Log {
         }
         self.written.saved - before.saved
     }
+}
+
+/// Bytes of a commit that users have caused: neither cleaning nor a checkpoint.
+pub(super) fn bytes_of_users(runs: &[PlacedRun]) -> u64 {
+    let of_users = runs.iter().filter(|run| run.kind != Kind::Snapshot && run.moved_from.is_none());
+    of_users.map(|run| u64::from(run.content_bytes)).sum::<u64>().next_multiple_of(BLOCK_BYTES as u64)
 }
