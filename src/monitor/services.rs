@@ -49,7 +49,7 @@ impl LogReport {
     pub(crate) fn new(SharedLog { id, store, groups, .. }: &SharedLog) -> Self {
         Self {
             id: *id,
-            cache: store.cache_figures(),
+            cache: store.cache.figures(),
             written: store.log().written(),
             repairs: store.repair_figures(),
             elections: groups.elections(),

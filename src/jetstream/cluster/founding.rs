@@ -173,7 +173,7 @@ impl Founding {
 
     /// What may be told to others; `None` while it is being flushed.
     pub(super) fn standing(&self, store: &Store) -> Option<&Standing> {
-        store.is_flushed(self.unflushed).then_some(&self.standing)
+        store.commits.is_flushed(self.unflushed).then_some(&self.standing)
     }
 
     pub(super) fn mode<'a>(&self, mut others: impl Iterator<Item = &'a Standing>) -> Mode {

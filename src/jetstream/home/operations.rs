@@ -234,7 +234,7 @@ impl<'a> StoreView<'a> {
     }
 
     pub(super) fn release_aging(&mut self, of: StreamId) {
-        self.0.hold_aging(of, false);
+        self.0.streams.hold_aging(of, false);
     }
 
     /// See [`Store::with_consumer`].
@@ -244,13 +244,13 @@ impl<'a> StoreView<'a> {
     }
 }
 
-/// Offers methods of [`Store`] as they are.
+/// Offers methods of [`Store`], or of the part after `=>`, as they are.
 macro_rules! forward {
-    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+    ($(fn $name:ident($($argument:ident: $type:ty),*) $(-> $result:ty)? $(=> $part:ident $(($($none:tt)*))?)?;)*) => {
         impl StoreView<'_> {
             $(#[inline]
             pub(super) fn $name(&mut self, $($argument: $type),*) $(-> $result)? {
-                self.0.$name($($argument),*)
+                self.0$(.$part$(($($none)*))?)?.$name($($argument),*)
             })*
         }
     };
@@ -259,24 +259,24 @@ macro_rules! forward {
 // Reads, which may have to begin one of the disk, or to ask for a flush.
 forward! {
     fn get(of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
-    fn hold(of: StreamId, seqs: Option<&[u64]>) -> Option<Hold>;
-    fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound>;
-    fn frees_as_much(of: StreamId, message: &Inbound<'_>) -> bool;
-    fn foresee(now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason>;
-    fn grows_indexes(now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool;
+    fn hold(of: StreamId, seqs: Option<&[u64]>) -> Option<Hold> => reader();
+    fn next_held(hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> => reader();
+    fn frees_as_much(of: StreamId, message: &Inbound<'_>) -> bool => streams;
+    fn foresee(now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason> => streams;
+    fn grows_indexes(now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool => streams;
     fn last_on(of: StreamId, subject: &[u8]) -> Option<u64>;
-    fn first_match(of: StreamId, filter: &[u8], from: &mut u64) -> Search;
-    fn last_match(of: StreamId, filter: &[u8], upto: &mut u64) -> Search;
-    fn newest_match(of: StreamId, filter: &[u8], search: &mut Backwards) -> Search;
-    fn first_since(of: StreamId, time: Time) -> Option<u64>;
-    fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>>;
+    fn first_match(of: StreamId, filter: &[u8], from: &mut u64) -> Search => reader();
+    fn last_match(of: StreamId, filter: &[u8], upto: &mut u64) -> Search => reader();
+    fn newest_match(of: StreamId, filter: &[u8], search: &mut Backwards) -> Search => reader();
+    fn first_since(of: StreamId, time: Time) -> Option<u64> => reader();
+    fn search_since(of: StreamId, time: Time) -> Option<Result<u64, ReadError>> => reader();
     fn state_after(of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound>;
     fn is_current(of: StreamId, barrier: &mut Barrier) -> bool;
     fn has_acknowledged(of: StreamId, barrier: &mut Barrier) -> bool;
-    fn consumer_info(key: ConsumerKey) -> Option<consumer::Info>;
+    fn consumer_info(key: ConsumerKey) -> Option<consumer::Info> => streams;
     fn advance_searches(of: StreamId) -> bool;
-    fn forget_old_searches(of: StreamId);
-    fn learn_deadline(of: StreamId, seq: u64, deadline: Time);
+    fn forget_old_searches(of: StreamId) => streams;
+    fn learn_deadline(of: StreamId, seq: u64, deadline: Time) => streams;
     fn wake_stream(of: StreamId);
     fn confirmation(now: &Clock, of: StreamId, pending: Pending) -> Pending;
 }
@@ -289,12 +289,12 @@ forward! {
 // Consumers at work.
 forward! {
     fn join(now: &Clock, key: ConsumerKey, credit: u32) -> Result<Option<MemberId>, Occupied>;
-    fn expire_before_reading(now: &Clock, of: StreamId);
+    fn expire_before_reading(now: &Clock, of: StreamId) => streams;
     fn has_delivery_lease(now: &Clock, key: ConsumerKey) -> bool;
     fn pull(now: &Clock, key: ConsumerKey, request: PullRequest) -> Result<Option<RequestId>, NotAccepted>;
     fn sync_consumer(now: &Clock, key: ConsumerKey) -> Option<Pending>;
-    fn wake_consumer(key: ConsumerKey);
-    fn set_account(of: StreamId, account: u32);
+    fn wake_consumer(key: ConsumerKey) => streams;
+    fn set_account(of: StreamId, account: u32) => streams;
     fn progress_of_consumers(now: &Clock, of: StreamId) -> BTreeMap<u32, Progress>;
 }
 

@@ -22,7 +22,7 @@ impl Home {
             return;
         }
         let store = &*context.store;
-        let streams = store.streams_from(after.map_or(Bound::Unbounded, |after| Bound::Included(after.stream)));
+        let streams = store.streams.ids_from(after.map_or(Bound::Unbounded, |after| Bound::Included(after.stream)));
         let places = streams.flat_map(|stream| {
             let begun = after.filter(|after| after.stream == stream);
             let from = begun.and_then(|after| after.consumer).map_or(Bound::Unbounded, Bound::Excluded);

@@ -50,7 +50,7 @@ pub(super) fn turn(
     let label = if outlet.streaming.is_some() { "STREAM" } else { "JetStream" };
     outlet.notices.iter().for_each(|notice| report(store, label, faults, notice));
     if let Some(consumer) = outlet.interrupted {
-        store.wake_consumer(consumer);
+        store.streams.wake_consumer(consumer);
         next.again = true;
     }
     next

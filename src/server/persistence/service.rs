@@ -193,9 +193,9 @@ impl Service for Persistence {
             log.store.set_memory_supply(self.budget.supply());
             let next = outlet::turn(log, now, around, streaming, jetstream, out);
             self.places.report_load(now.tick(), log);
-            let cache = log.store.cache_figures();
+            let cache = log.store.cache.figures();
             let limit = size.review(now.tick(), cache, &self.budget, self.caches_grow);
-            log.store.set_cache_limit(limit);
+            log.store.cache.set_limit(limit);
             due.again |= next.again || limit < cache.limit.min(cache.bytes);
             due.deadline = [due.deadline, next.deadline, size.kept_until()].into_iter().flatten().min();
         }
@@ -216,8 +216,8 @@ impl Service for Persistence {
         let mut figures = Figures::default();
         for SharedLog { store, groups, .. } in &self.logs {
             figures[Use::Unflushed] += store.log().unflushed();
-            figures[Use::Caches] += store.cache_figures().bytes + groups.cached_bytes();
-            figures[Use::Streams] += store.memory_stream_bytes();
+            figures[Use::Caches] += store.cache.figures().bytes + groups.cached_bytes();
+            figures[Use::Streams] += store.streams.memory_bytes();
         }
         if let Some(jetstream) = &self.jetstream {
             jetstream.add_memory(&mut figures);
@@ -230,7 +230,7 @@ impl Service for Persistence {
             log.store.rest();
             log.groups.rest();
             if size.kept_until().is_none() {
-                log.store.clear_cache();
+                log.store.cache.clear();
             }
         }
         if let Some(streaming) = &mut self.streaming {
@@ -288,7 +288,7 @@ impl Persistence {
         streaming: Option<Streaming>,
         jetstream: Option<JetStream>,
     ) -> Self {
-        let cache_sizes = logs.iter().map(|log| CacheSize::new(log.store.cache_figures())).collect();
+        let cache_sizes = logs.iter().map(|log| CacheSize::new(log.store.cache.figures())).collect();
         Self {
             logs,
             places,

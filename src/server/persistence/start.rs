@@ -257,7 +257,7 @@ pub(crate) fn assemble(
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     // The clock may be wrong. By the time that its cluster confirms a stream, it has been compared with those of the others.
     for known in streams.iter().filter(|known| known.stream.number.is_some()) {
-        logs[usize::from(known.log.0)].store.hold_aging(known.of, true);
+        logs[usize::from(known.log.0)].store.streams.hold_aging(known.of, true);
     }
     let places = Arc::new(places(protocols, &logs, &streams, shards));
     let mut of_shards: Vec<Vec<SharedLog>> = (0..shards).map(|_| Vec::new()).collect();

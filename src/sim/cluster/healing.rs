@@ -129,7 +129,7 @@ impl World {
     /// Reads each message from the disk by its number, and finds each by its subject.
     fn read_replica(&mut self, group: usize, index: usize, of: StreamId) {
         let store = &mut self.servers[index].process.as_mut().expect("all servers run").store;
-        store.clear_cache();
+        store.cache.clear();
         let stream = store.stream(of).expect("a group has its replica");
         let mut live = Vec::from_iter((stream.first_seq()..=stream.last_seq()).filter(|seq| stream.is_live(*seq)));
         if self.shared.rng.bool() {
@@ -153,7 +153,7 @@ impl World {
             for seq in subjects.iter().filter(|(_, other)| other == subject).map(|(seq, _)| *seq).chain([u64::MAX]) {
                 let mut cursor = from;
                 let (found, is_live) = self.insist(index, |_, store| {
-                    let found = store.first_match(of, subject, &mut cursor);
+                    let found = store.reader().first_match(of, subject, &mut cursor);
                     (found != Search::Later).then(|| (found, store.stream(of).is_some_and(|it| it.is_live(seq))))
                 });
                 // Meanwhile messages may expire, and leave markers.

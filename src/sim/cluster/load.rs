@@ -186,7 +186,8 @@ impl Leader<'_> {
             payload,
             headers: if rng.u8(..4) == 0 { b"NATS/1.0\r\nA: b\r\n\r\n" } else { b"" },
             expires: (config.allow_expiry && rng.u8(..4) == 0).then_some(expires),
-            unwanted: config.retention == Retention::Interest && !self.store.has_interest(self.tenure.of, subject),
+            unwanted: config.retention == Retention::Interest
+                && !self.store.streams.has_interest(self.tenure.of, subject),
             ..Inbound::default()
         }
     }

@@ -370,7 +370,7 @@ impl World {
         let newest = self.servers[index].process.as_ref().and_then(|process| process.store.log().segments().last());
         if fault == Fault::FlippedBits && self.shared.rng.bool() {
             // It goes on, and reads from its disk next.
-            self.servers[index].process.iter_mut().for_each(|process| process.store.clear_cache());
+            self.servers[index].process.iter_mut().for_each(|process| process.store.cache.clear());
         } else {
             self.cut_power(index);
             self.servers[index].runs_from = until;
@@ -411,7 +411,7 @@ impl World {
             }
             sound.retain(|other| *other != index);
             match self.servers[index].process.as_mut().filter(|_| self.shared.rng.bool()) {
-                Some(process) => process.store.clear_cache(),
+                Some(process) => process.store.cache.clear(),
                 None => self.cut_power(index),
             }
             self.servers[index].is_damaged = true;

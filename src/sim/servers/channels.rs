@@ -123,7 +123,8 @@ impl World {
         let facts = |server: &mut Server| {
             let mut facts = Vec::new();
             for store in server.take_stores() {
-                let streams = store.streams().filter(|of| !store.is_set_aside(*of)).filter_map(|of| store.stream(of));
+                let streams =
+                    store.streams().filter(|of| !store.streams.is_set_aside(*of)).filter_map(|of| store.stream(of));
                 facts.extend(streams.map(|it| (it.messages(), it.last_seq(), it.last_time(), it.bytes())));
             }
             facts.sort_unstable();

@@ -175,16 +175,17 @@ impl World {
         self.run_for(3 * SECOND);
         for server in self.members.clone() {
             for store in self.servers[server].take_stores() {
-                let streams = store.streams().filter(|of| !store.is_set_aside(*of)).filter_map(|of| store.stream(of));
+                let streams =
+                    store.streams().filter(|of| !store.streams.is_set_aside(*of)).filter_map(|of| store.stream(of));
                 let left =
                     Vec::from_iter(streams.map(|stream| (stream.messages(), stream.ids_end(&Clock::at(0)).is_some())));
                 assert!(
                     left.iter().all(|it| *it == (0, false)),
                     "messages and ids of the streams on n{server}: {left:?}"
                 );
-                assert_eq!(store.memory_stream_bytes(), 0, "memory of n{server}");
+                assert_eq!(store.streams.memory_bytes(), 0, "memory of n{server}");
                 let live = store.log().segments().map(|segment| segment.live).sum::<u64>();
-                let kept = store.streams().filter(|of| store.is_set_aside(*of)).count();
+                let kept = store.streams().filter(|of| store.streams.is_set_aside(*of)).count();
                 assert!(live == 0 || kept > 0, "{live} bytes on the disk of n{server} count as needed");
             }
         }

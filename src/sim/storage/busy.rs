@@ -101,7 +101,7 @@ fn a_full_stream_serves_consumers_with_filters() {
             go_on(&mut world, &mut receiver);
         }
         (0..50).for_each(|_| receiver.step(&mut world));
-        assert_eq!(world.store.consumer_info(idle).map(|info| info.num_pending), Some(300), "{durability:?}");
+        assert_eq!(world.store.streams.consumer_info(idle).map(|info| info.num_pending), Some(300), "{durability:?}");
     }
 }
 

@@ -82,7 +82,7 @@ impl Crowd {
     fn publish(&mut self) {
         let (subject, payload) = (subject_of(self.world.rng.u8(..SUBJECTS)), self.payload());
         let unwanted =
-            self.config.retention == Retention::Interest && !self.world.store.has_interest(self.of, &subject);
+            self.config.retention == Retention::Interest && !self.world.store.streams.has_interest(self.of, &subject);
         let rollup = match self.world.rng.u8(..100) {
             0..=2 if !unwanted => Rollup::Subject,
             3 if !unwanted => Rollup::Stream,
@@ -122,7 +122,8 @@ impl Crowd {
         let mut texts = Vec::new();
         for _ in 0..self.world.rng.usize(1..10) {
             let subject = subject_of(self.world.rng.u8(..SUBJECTS));
-            if self.config.retention != Retention::Interest || self.world.store.has_interest(self.of, &subject) {
+            if self.config.retention != Retention::Interest || self.world.store.streams.has_interest(self.of, &subject)
+            {
                 texts.push((subject, self.payload()));
             }
         }
@@ -234,7 +235,7 @@ impl Crowd {
 
     /// What was removed on demand is for other tests.
     fn forget_what_has_gone(&mut self) {
-        self.subjects.retain(|seq, _| self.world.store.will_live(self.of, *seq));
+        self.subjects.retain(|seq, _| self.world.store.streams.will_live(self.of, *seq));
     }
 
     /// At rest all numbers are exact.
@@ -262,7 +263,7 @@ impl Crowd {
         assert_eq!(state.map(|state| state.messages), Some(self.subjects.len() as u64), "{context}");
         for (key, filters) in &self.consumers {
             assert!(self.world.store.is_counted(*key), "{context}: {key:?} is not counted");
-            let info = self.world.store.consumer_info(*key).expect("is there");
+            let info = self.world.store.streams.consumer_info(*key).expect("is there");
             let next = self.world.store.consumer(*key).expect("is there").next_seq();
             let waiting = self.subjects.range(next..).filter(|(_, subject)| wants(filters, subject)).count();
             assert_eq!(info.num_pending, waiting as u64, "{context}: {info:?} from {next} on, of {filters:?}");

@@ -72,8 +72,8 @@ impl World {
         let (of, filter) = (self.streams[index].of, filter.as_bytes());
         for _ in 0..20_000 {
             let found = match is_forward {
-                true => self.store.first_match(of, filter, &mut cursor),
-                false => self.store.last_match(of, filter, &mut cursor),
+                true => self.store.reader().first_match(of, filter, &mut cursor),
+                false => self.store.reader().last_match(of, filter, &mut cursor),
             };
             match found {
                 Search::Found(seq) => return Some(seq),
@@ -93,7 +93,7 @@ impl World {
             self.store.create_consumer(&Clock::at(self.now), self.streams[index].of, config, Origin::at(from), b"");
         let (key, mut reader) = (made.unwrap().unwrap().0, Reader::default());
         self.serve(&mut reader, |world| world.store.is_counted(key));
-        let counted = self.store.consumer_info(key).unwrap().num_pending;
+        let counted = self.store.streams.consumer_info(key).unwrap().num_pending;
         self.store.join(&Clock::at(self.now), key, u32::MAX).unwrap().unwrap();
         self.serve(&mut reader, |world| world.store.consumer(key).unwrap().info().num_pending == 0);
         self.store.delete_consumer(&Clock::at(self.now), key, &mut reader).unwrap();
@@ -154,7 +154,7 @@ impl World {
         self.stop();
         self.open();
         self.idle();
-        self.store.clear_cache();
+        self.store.cache.clear();
         let before = self.disk.bytes_read;
         work(self);
         self.disk.bytes_read - before
@@ -181,7 +181,7 @@ fn run(seed: u64, faults: Faults) -> u64 {
             }
         }
         world.idle();
-        world.store.clear_cache();
+        world.store.cache.clear();
         (0..12).for_each(|_| world.ask());
         if world.rng.u8(..4) == 0 {
             world.clean_all();
@@ -248,7 +248,7 @@ fn a_consumer_near_the_front_counts_what_it_has_passed() {
     let check = |world: &mut World, filter: &str, key| {
         world.settle();
         let left = world.streams[0].now.matching(filter.as_bytes()).filter(|seq| *seq >= 100).count();
-        assert_eq!(world.store.consumer_info(key).unwrap().num_pending, left as u64);
+        assert_eq!(world.store.streams.consumer_info(key).unwrap().num_pending, left as u64);
     };
     let read = world.read_by(|world| {
         let key = create(world, "e.2.>");
@@ -257,7 +257,7 @@ fn a_consumer_near_the_front_counts_what_it_has_passed() {
     assert!(read <= 50 << 10, "{read}");
 
     // While it waits for a read, a message goes on either side of it, and one comes.
-    world.store.clear_cache();
+    world.store.cache.clear();
     let key = create(&mut world, "e.3.>");
     world.turn();
     assert!(!world.store.is_counted(key));
@@ -281,13 +281,13 @@ fn indexes_that_are_damaged_are_built_again() {
     let mut world = aged();
     world.options.cache_bytes = 100_000;
     world.idle();
-    let count = world.store.indexed_segments();
+    let count = world.store.reads.indexes.indexed_segments();
     world.stop();
     world.disk.spoil_each_index();
     world.open();
     assert_eq!(world.consume(0, &[subject(7)], 100).len(), 9);
     world.idle();
-    assert!(count > 2 && world.store.indexed_segments() == count, "{count}");
+    assert!(count > 2 && world.store.reads.indexes.indexed_segments() == count, "{count}");
     let history = world.read_by(|world| assert_eq!(world.consume(0, &[subject(8)], 100).len(), 9));
     assert!(history <= 1 << 20, "{history}");
 }

@@ -345,7 +345,7 @@ fn former_subjects_are_understood_after_an_idle_period() {
     case.world.store.publish(&case.now(), case.of, &message).unwrap();
     case.world.settle();
     case.crash();
-    case.world.store.clear_cache();
+    case.world.store.cache.clear();
     assert_eq!(case.world.get(case.of, 1).unwrap().0, b"orders");
 }
 

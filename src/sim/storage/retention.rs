@@ -137,7 +137,7 @@ fn a_consumer_is_counted_behind_what_nobody_wanted() {
     let (key, _) = made.expect("a valid consumer").expect("the stream is there");
     world.settle();
     assert!(world.store.is_counted(key));
-    assert_eq!(world.store.consumer_info(key).expect("is there").num_pending, 300);
+    assert_eq!(world.store.streams.consumer_info(key).expect("is there").num_pending, 300);
 }
 
 /// The messages of the last consumer go with it.
@@ -275,11 +275,11 @@ fn readers_wait_for_what_has_expired_meanwhile() {
             (0..200).for_each(|_| _ = world.store.publish(&Clock::at(world.now), of, &message).expect("is taken"));
             world.settle();
         }
-        world.store.hold_aging(of, true);
+        world.store.streams.hold_aging(of, true);
         world.now += 2 * LIFETIME;
         world.settle();
 
-        world.store.expire_before_reading(&Clock::at(world.now), of);
+        world.store.streams.expire_before_reading(&Clock::at(world.now), of);
         assert!(!world.store.is_counted(key) && !world.store.is_current(of, &mut Default::default()));
         let has_ended = (0..20_000).any(|_| {
             if is_disk_stuck {
@@ -291,7 +291,7 @@ fn readers_wait_for_what_has_expired_meanwhile() {
             world.store.is_counted(key)
         });
         assert!(has_ended, "readers wait for ever");
-        let left = world.store.consumer_info(key).expect("is there").num_pending;
+        let left = world.store.streams.consumer_info(key).expect("is there").num_pending;
         assert_eq!(left, if is_disk_stuck { 10_000 } else { 0 });
     }
 }

@@ -17,7 +17,7 @@ fn reach_snapshot(world: &mut World, of: StreamId) {
     world.store.clean_all(&Clock::at(world.now));
     let is_reached = (0..20_000).any(|_| {
         world.step();
-        world.store.snapshot_under_way() == Some(of)
+        world.store.checkpoints.snapshot_under_way() == Some(of)
     });
     assert!(is_reached, "{}: no snapshot is taken", world.context);
 }
@@ -76,7 +76,7 @@ fn many_ids_are_encoded_over_many_turns_and_outlast_a_crash() {
     (1..=last).for_each(|id| _ = publish(&mut world, id));
     world.settle();
     reach_snapshot(&mut world, of);
-    while world.store.snapshot_under_way() == Some(of) {
+    while world.store.checkpoints.snapshot_under_way() == Some(of) {
         last += 1;
         publish(&mut world, last);
         world.step();
@@ -116,7 +116,10 @@ fn a_checkpoint_holds_although_its_stream_is_purged_updated_or_deleted() {
             (150..250).chain(150..170).for_each(|key| publish(&mut world, key));
         }
         (0..20).for_each(|_| world.step());
-        assert!(world.store.snapshot_under_way() == Some(of) && world.store.log().is_at_rest(), "case {case}");
+        assert!(
+            world.store.checkpoints.snapshot_under_way() == Some(of) && world.store.log().is_at_rest(),
+            "case {case}"
+        );
         while world.store.log().is_checkpointing() {
             world.step();
         }

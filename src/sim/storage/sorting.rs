@@ -94,12 +94,12 @@ impl Mixed {
     fn comes_to_sort(&mut self) -> bool {
         for _ in 0..20_000 {
             let next = self.world.turn();
-            let is_sorting = self.world.store.is_sorting();
+            let is_sorting = self.world.store.cleaner.is_sorting();
             if is_sorting || !next.again && next.deadline.is_none() && self.world.disk.is_idle() {
                 return is_sorting;
             }
             self.world.step();
-            if self.world.store.is_sorting() {
+            if self.world.store.cleaner.is_sorting() {
                 return true;
             }
         }

@@ -6,7 +6,7 @@ use crate::base::clock::Clock;
 use crate::sim::seeds::{are_fixed, seeds};
 use crate::storage::consumer::{self, AckPolicy, Origin, Target};
 use crate::storage::log::{DiskFault, Durable, Message, Position, RECORD_BYTES_MAX, Slot, StreamId};
-use crate::storage::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Store, Values};
+use crate::storage::store::{Barrier, ConsumerKey, Got, Messages, Notice, Outlet, ReadError, Search, Values};
 use crate::storage::stream::{self, Inbound, Purge, Rollup};
 
 fn run(seed: u64, faults: Faults) {
@@ -411,8 +411,10 @@ fn searches_get_on_with_a_small_cache() {
         world.restart(true);
         let found = (0..200).find_map(|_| {
             world.step();
-            let search = if is_forward { Store::first_match } else { Store::last_match };
-            Some(search(&mut world.store, of, b"a", &mut cursor)).filter(|found| *found != Search::Later)
+            let (mut reader, cursor) = (world.store.reader(), &mut cursor);
+            let found =
+                if is_forward { reader.first_match(of, b"a", cursor) } else { reader.last_match(of, b"a", cursor) };
+            Some(found).filter(|found| *found != Search::Later)
         });
         assert_eq!(found, Some(Search::Found(expected)));
     }
@@ -430,7 +432,7 @@ fn a_hold_outlasts_removal_and_cleaning() {
         world.settle();
     }
     world.restart(true);
-    let mut hold = world.store.hold(of, None).unwrap();
+    let mut hold = world.store.reader().hold(of, None).unwrap();
     world.store.purge(&Clock::at(world.now), of, &Purge::default()).unwrap().unwrap();
     assert!(!world.clean_all(), "the held segments stay");
     let other = world.store.create_stream(&Clock::at(world.now), stream::Config::default(), b"").0;
@@ -448,7 +450,7 @@ fn a_hold_outlasts_removal_and_cleaning() {
     assert!(world.store.log().segments().count() < segments, "other segments are cleaned meanwhile");
     let mut read = Vec::new();
     loop {
-        match world.store.next_held(&mut hold, |message| read.push(message.payload[0])).unwrap() {
+        match world.store.reader().next_held(&mut hold, |message| read.push(message.payload[0])).unwrap() {
             Got::Message => {}
             Got::Later => world.step(),
             end => break assert_eq!(end, Got::Nothing),
@@ -752,7 +754,9 @@ fn crowded_subjects_do_not_suspend_state_and_expiry() {
         }
         world.now += 10_000_000;
         (0..2).for_each(|_| world.step());
-        round >= 10 && world.store.state_after(of, &mut barrier).unwrap().is_some() && !world.store.will_live(of, brief)
+        round >= 10
+            && world.store.state_after(of, &mut barrier).unwrap().is_some()
+            && !world.store.streams.will_live(of, brief)
     });
     assert!(is_served, "{}", world.describe());
 }

@@ -49,7 +49,7 @@ impl Case {
     fn commit(&mut self, states: &[(usize, &[u8])]) {
         let (now, protocol) = (&Clock::at(1), &mut Protocol::default());
         for (replica, state) in states {
-            self.store.save_replica_state(now, self.replicas[*replica], state);
+            self.store.replicator().save_replica_state(now, self.replicas[*replica], state);
         }
         loop {
             let mut requests = Vec::new();
@@ -163,7 +163,7 @@ fn the_first_commit_of_a_segment_is_no_exception() {
     let mut case = Case::new(1 << 20);
     let (now, protocol, noted, mut requests) =
         (&Clock::at(1), &mut Protocol::default(), case.disk.note().unwrap(), Vec::new());
-    case.store.save_replica_state(now, case.replicas[0], &[LAST, &noise(3 * BLOCK_BYTES)].concat());
+    case.store.replicator().save_replica_state(now, case.replicas[0], &[LAST, &noise(3 * BLOCK_BYTES)].concat());
     case.store.turn(now, protocol, &mut requests);
     // A commit that fails is written again at the beginning of the next segment.
     let [Request::Commit { id, .. }] = requests[..] else { panic!("nothing else is to be done") };

@@ -127,7 +127,7 @@ impl Groups {
             slots: BTreeMap::new(),
             by_id: dormant.iter().map(|(of, state)| (state.id, *of)).collect(),
             dormant,
-            aside: store.streams().filter(|of| store.is_set_aside(*of)).collect(),
+            aside: store.streams().filter(|of| store.streams.is_set_aside(*of)).collect(),
             dirty: Vec::new(),
             polled: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -184,7 +184,7 @@ impl Groups {
     /// The cluster has this version, or a later one.
     pub(crate) fn raise_version(&mut self, now: &Clock, store: &mut Store, version: ClusterVersion) {
         if version >= ClusterVersion::WAITS {
-            store.allow_replicated_waits();
+            store.replicas.allow_replicated_waits();
         }
         if version <= self.common.version {
             return;
@@ -289,7 +289,7 @@ impl Groups {
 
     fn review_format(&self, now: &Clock, store: &mut Store) {
         if self.common.has_histories() && !self.by_id.is_empty() {
-            store.allow_lineages(now);
+            store.replicas.allow_lineages(now);
         }
     }
 
@@ -517,7 +517,9 @@ impl Groups {
             return;
         }
         self.spread_changes(now, store);
-        while let Some((_, _, of)) = self.common.flushes.front().copied().filter(|(due, ..)| store.is_flushed(*due)) {
+        while let Some((_, _, of)) =
+            self.common.flushes.front().copied().filter(|(due, ..)| store.commits.is_flushed(*due))
+        {
             self.common.flushes.pop_front();
             self.touch(of);
         }
@@ -542,7 +544,7 @@ impl Groups {
         let group_of = |of| self.slots.get(&of).map(|slot| &slot.group);
         let repair = self.repairer.go_on(&mut context(now, store, &mut self.common), group_of);
         let mut proposals = std::mem::take(&mut self.proposals);
-        store.take_proposals(&mut proposals);
+        store.replicator().take_proposals(&mut proposals);
         for proposal in proposals.drain(..) {
             let (Proposal::Entry(of, _) | Proposal::Read(of)) = proposal;
             let Some(slot) = self.slots.get_mut(&of) else { continue };
@@ -625,7 +627,7 @@ impl Groups {
         let is_slow = self.stalled_at(store).is_some_and(|due| due <= now);
         self.common.is_stalled = is_slow || store.log().fault().is_some();
         self.common.exhausted_until.take_if(|until| *until <= now);
-        let fitness = match store.is_full_for_entries() {
+        let fitness = match store.replicator().is_full_for_entries() {
             _ if self.common.is_stalled || self.is_leaving => Fitness::Unfit,
             _ if self.common.exhausted_until.is_some() => Fitness::Exhausted,
             true if store.log().has_space_for(SpaceClass::GrowthWithMargin) => Fitness::Full,
@@ -646,7 +648,7 @@ impl Groups {
     /// election would pass the lead around for ever where all disks are slow.
     fn stalled_at(&self, store: &Store) -> Option<Tick> {
         let flush = self.common.flushes.front().map(|(_, since, _)| *since);
-        let blocked = store.blocked_since().filter(|_| self.common.is_stalled || store.holds_up_replicas());
+        let blocked = store.blocked_since().filter(|_| self.common.is_stalled || store.replicas.are_held_up());
         let due = flush.into_iter().chain(blocked).min()? + STALL_NS;
         Some(if self.common.is_stalled { due } else { due.max(self.common.links.excused_until()) })
     }

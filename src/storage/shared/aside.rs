@@ -26,7 +26,7 @@ fn describe(name: &str, LogId(log): LogId, of: StreamId) -> String {
 
 /// At a start, before anything else looks at the streams.
 pub(crate) fn delete_set_aside(now: &Clock, LogId(log): LogId, store: &mut Store) {
-    for of in Vec::from_iter(store.streams().filter(|of| store.is_set_aside(*of))) {
+    for of in Vec::from_iter(store.streams().filter(|of| store.streams.is_set_aside(*of))) {
         store.delete_stream(now, of, &mut Quiet).expect("it was found in this store");
         tracing::info!("Stream {} of log {log} was set aside, and is deleted", of.get());
     }

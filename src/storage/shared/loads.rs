@@ -42,7 +42,7 @@ struct Load {
 impl Loads {
     pub(super) fn new(logs: &[SharedLog]) -> Self {
         let load = |SharedLog { store, .. }: &SharedLog| {
-            let streams = AtomicU64::new(store.stream_count() as u64);
+            let streams = AtomicU64::new(store.streams.count() as u64);
             Load { disk: store.log().free_space().clone(), streams, ..Load::default() }
         };
         Self(logs.iter().map(load).collect())

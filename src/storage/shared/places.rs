@@ -129,7 +129,7 @@ impl Places {
     /// For the shard of a log, at the end of each turn.
     #[inline]
     pub(crate) fn report_load(&self, now: Tick, log: &SharedLog) {
-        self.loads.report(now, log.id, log.store.stream_count() as u64, log.store.log().written().fresh);
+        self.loads.report(now, log.id, log.store.streams.count() as u64, log.store.log().written().fresh);
         self.loads.report_health(now, log);
     }
 }

@@ -1,14 +1,16 @@
-//! The one way in which the messages of a stream change: [`Store::decide`] has a decision made and recorded, and
-//! [`Store::commit`] applies it.
+//! The one way in which the messages of a stream change: [`Writer::decide`] has a decision made and recorded, and
+//! [`Streams::commit`] applies it.
 
+use super::commits::Writer;
 use super::key_values::Values;
-use super::recording::{Destination, StreamObserver, StreamRecorder};
-use super::{Access, NO_STREAM, NotFound, Store, StreamSlot, Wake, encode_meta};
+use super::recording::Destination;
+use super::streams::Streams;
+use super::{NO_STREAM, NotFound, Store, StreamSlot, encode_meta};
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
-use crate::storage::log::{Control, Durable, Kind, Pending, StreamId, Urgency};
+use crate::storage::log::{Control, Durable, Kind, Log, Pending, StreamId, Urgency};
 use crate::storage::stream::{
-    self, Admitted, BatchRefused, Draft, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
+    self, Admitted, BatchRefused, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
 
 const FULL: Refused = Refused { why: RefusalReason::Full, after: Pending::NONE };
@@ -17,12 +19,12 @@ impl Store {
     /// Creates a stream. `meta` is the protocol's own: names, options; it comes back when the store is opened.
     pub fn create_stream(&mut self, now: &Clock, config: stream::Config, meta: &[u8]) -> (StreamId, Pending) {
         let of = self.log.new_stream_id();
-        let pending = self.append_meta(now, of, &config, meta);
+        let pending = self.writer().append_meta(now, of, &config, meta);
         let mut slot = StreamSlot::new(Stream::new(config, of), meta);
         // Whoever hears of it before must not hear of it in vain.
         slot.draft.note_pending(pending);
         self.streams.insert(of, slot);
-        self.decided(of, &[]);
+        self.writer().decided(of, &[]);
         (of, pending)
     }
 
@@ -37,29 +39,22 @@ impl Store {
         config: stream::Config,
         meta: &[u8],
     ) -> Result<Pending, NotFound> {
-        let slot = self.slot(of).filter(|slot| !slot.is_follower()).ok_or(NotFound)?;
+        let slot = self.streams.slot(of).filter(|slot| !slot.is_follower()).ok_or(NotFound)?;
         let durability = if slot.replica.is_some() { slot.stream.config().durability } else { config.durability };
         let config = stream::Config { durability, ..config };
         let has_other_retention = config.retention != slot.draft.config().retention;
-        self.prepare_retention(now, of, config.retention);
-        let pending = self.append_meta(now, of, &config, meta);
-        let slot = self.streams.get_mut(&of).ok_or(NotFound)?;
+        self.writer().prepare_retention(now, of, config.retention);
+        let pending = self.writer().append_meta(now, of, &config, meta);
+        let slot = self.streams.slot_mut(of).ok_or(NotFound)?;
         slot.meta = meta.into();
         slot.draft.on(&slot.stream).configure(config, pending);
-        self.decided(of, &[]);
+        self.writer().decided(of, &[]);
         if has_other_retention {
-            self.retention_changed(of);
+            self.streams.retention_changed(of);
         }
         // What the new limits remove is committed with them, as far as it is known.
         self.settle(now, of);
         Ok(pending)
-    }
-
-    fn append_meta(&mut self, now: &Clock, of: StreamId, config: &stream::Config, meta: &[u8]) -> Pending {
-        if config.is_memory() && self.replica(of).is_none() {
-            return Pending::NONE;
-        }
-        self.record_control(now, of, Kind::StreamMeta, &encode_meta(config, meta), Urgency::Now)
     }
 
     /// Ends a stream and its consumers.
@@ -72,24 +67,23 @@ impl Store {
         of: StreamId,
         outlet: &mut impl super::Outlet,
     ) -> Result<Pending, NotFound> {
-        let mut slot = self.streams.remove(&of).ok_or(NotFound)?;
+        let mut slot = self.streams.remove(of).ok_or(NotFound)?;
         for (number, consumer) in &mut slot.consumers {
             consumer.consumer.close();
             let key = super::ConsumerKey { stream: of, number: *number };
             consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
         }
-        self.memory_bytes -= slot.memory.bytes();
         if slot.is_unrecorded() {
             return Ok(Pending::NONE);
         }
         self.replicas.unapplied_bytes -= slot.unapplied_bytes();
         if let Some(replica) = slot.replica.take() {
-            self.replica_deleted(*replica);
-            self.forget_stranded(of);
+            self.replicas.deleted(&mut self.log, *replica);
+            self.repairs.stranded.forget_all(of);
         }
         // The log uses their files again only when what was appended before is flushed.
         slot.stream.occupied().for_each(|(segment, bytes)| self.log.dead(segment, bytes));
-        self.keep_for_snapshot(slot.stream);
+        self.checkpoints.keep_for_snapshot(slot.stream);
         self.log.expect_shrinking();
         Ok(self.log.control(now, Some(of), Kind::StreamEnd, &[], Urgency::Now))
     }
@@ -116,7 +110,7 @@ impl Store {
         values: Option<&Values>,
     ) -> Result<Admitted, BatchRefused> {
         let refusal = |refused| BatchRefused { index: 0, refused };
-        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(refusal(NO_STREAM))?;
+        let (stream, draft, mut recorder) = self.writer().decide(now, of).ok_or(refusal(NO_STREAM))?;
         let is_in_memory = matches!(recorder.destination, Destination::Memory(..));
         assert!(values.is_none() || !is_in_memory, "values would outlast a stream in memory");
         let record = values.map(|values| (values.set(), values.record()));
@@ -130,19 +124,19 @@ impl Store {
         match &outcome {
             Ok(Admitted { duplicate: false, .. }) => {
                 if let Some(values) = values {
-                    self.apply_values(values);
+                    self.key_values.apply_values(&mut self.streams, values);
                 }
-                self.decided(of, messages);
+                self.writer().decided(of, messages);
             }
             Err(BatchRefused { refused: Refused { why: RefusalReason::Unsettled, .. }, .. }) => {
-                if self.is_stalled(of) {
+                if self.commits.is_stalled(&self.log, of) {
                     return Err(refusal(FULL));
                 }
                 self.wake_stream(of);
             }
             // The answer may wait for an entry that would ride along with a later commit.
             Ok(Admitted { after, .. }) | Err(BatchRefused { refused: Refused { after, .. }, .. }) => {
-                self.expedite_commit(of, *after)
+                self.writer().expedite_commit(of, *after)
             }
         }
         outcome
@@ -153,10 +147,10 @@ impl Store {
     /// # Errors
     /// The refusal and what it waits for.
     pub fn remove(&mut self, now: &Clock, of: StreamId, seq: u64) -> Result<Pending, Refused> {
-        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
+        let (stream, draft, mut recorder) = self.writer().decide(now, of).ok_or(NO_STREAM)?;
         let outcome = draft.on(stream).remove(seq, &mut recorder);
-        self.decided(of, &[]);
-        outcome.inspect_err(|refused| self.expedite_commit(of, refused.after))
+        self.writer().decided(of, &[]);
+        outcome.inspect_err(|refused| self.writer().expedite_commit(of, refused.after))
     }
 
     /// Removes one message and sees to it that it is overwritten on disk: in the background, when what else is needed
@@ -166,13 +160,13 @@ impl Store {
     /// # Errors
     /// As [`Store::remove`].
     pub fn erase(&mut self, now: &Clock, of: StreamId, seq: u64) -> Result<Option<Pending>, Refused> {
-        let slot = self.slot(of).ok_or(NO_STREAM)?;
+        let slot = self.streams.slot(of).ok_or(NO_STREAM)?;
         if (slot.stream.last_seq() + 1..=slot.draft.last_seq()).contains(&seq) {
             return Ok(None);
         }
         if slot.replica.is_some() {
             let after = self.remove(now, of, seq)?;
-            self.record_erasure(of, seq);
+            self.streams.record_erasure(of, seq);
             return Ok(Some(after));
         }
         let segments = slot.stream.segments_of(seq).collect::<Vec<_>>();
@@ -196,151 +190,97 @@ impl Store {
     /// # Errors
     /// There is no such stream, or the disk is too full for the record of all that a filter has chosen.
     pub fn purge(&mut self, now: &Clock, of: StreamId, purge: &Purge<'_>) -> Result<Option<Purged>, Refused> {
-        let (stream, draft, mut recorder) = self.decide(now, of).ok_or(NO_STREAM)?;
+        let (stream, draft, mut recorder) = self.writer().decide(now, of).ok_or(NO_STREAM)?;
         let purged = draft.on(stream).purge(purge, &mut recorder);
-        if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.get_mut(&of)) {
+        if let (Ok(Some(_)), Some(slot)) = (&purged, self.streams.slot_mut(of)) {
             slot.purged_below = slot.draft.first_seq();
         }
-        self.await_commit(of, &[]);
+        self.writer().await_commit(of, &[]);
         if matches!(purged, Ok(Some(_))) {
-            self.wake(Wake::Stream(of));
+            self.streams.wake(of);
         }
         self.wake_stream(of);
         match purged {
-            Ok(None) if self.is_stalled(of) => Err(FULL),
+            Ok(None) if self.commits.is_stalled(&self.log, of) => Err(FULL),
             purged => purged.map_err(|Full| FULL),
         }
-    }
-
-    /// Whether storing a message would remove about as much as it adds.
-    pub(crate) fn frees_as_much(&mut self, of: StreamId, message: &Inbound<'_>) -> bool {
-        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
-    }
-
-    /// Whether a message would be a duplicate, or why its stream would refuse it whatever room there is.
-    pub(crate) fn foresee(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason> {
-        self.streams.get_mut(&of).map_or(Ok(false), |slot| slot.draft.on(&slot.stream).foresee(now, message))
-    }
-
-    /// Whether storing a message would make the indexes of its stream take more memory.
-    pub(crate) fn grows_indexes(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool {
-        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
     }
 
     /// Takes a step of what waiting publishes have a stream search for. Returns whether they can be tried again.
     pub(crate) fn advance_searches(&mut self, of: StreamId) -> bool {
         let meter = WorkMeter::start();
-        let is_done = self.streams.get_mut(&of).is_none_or(|slot| slot.draft.on(&slot.stream).advance_searches());
+        let is_done = self.streams.slot_mut(of).is_none_or(|slot| slot.draft.on(&slot.stream).advance_searches());
         if !is_done {
-            self.expedite(of);
-            self.has_found |= meter.spent() > 0;
+            self.writer().expedite(of);
+            self.agenda.has_found |= meter.spent() > 0;
         }
         is_done
     }
 
-    /// Such a publish has been decided.
-    pub(crate) fn forget_old_searches(&mut self, of: StreamId) {
-        self.streams.get_mut(&of).into_iter().for_each(|slot| slot.draft.on(&slot.stream).forget_old_searches());
-    }
-
     /// The bytes at which a stream discards its oldest messages, if it does.
     pub(crate) fn ring_bytes(&self, of: StreamId) -> Option<u64> {
-        let config = self.streams.get(&of)?.draft.config();
+        let config = self.streams.slot(of)?.draft.config();
         config.max_bytes.filter(|_| config.discard == stream::Discard::Old)
     }
 
     /// The number of the last message of a subject, committed or not; 0 if there is none. `None` if something has to be
     /// read first: ask again after the next turn.
     pub(crate) fn last_on(&mut self, of: StreamId, subject: &[u8]) -> Option<u64> {
-        let Some(slot) = self.streams.get_mut(&of) else { return Some(0) };
+        let Some(slot) = self.streams.slot_mut(of) else { return Some(0) };
         let last = slot.draft.on(&slot.stream).last_on(subject);
         if last.is_none() {
             self.wake_stream(of);
         }
         last
     }
+}
+
+impl Writer<'_> {
+    fn append_meta(&mut self, now: &Clock, of: StreamId, config: &stream::Config, meta: &[u8]) -> Pending {
+        if config.is_memory() && self.streams.replica(of).is_none() {
+            return Pending::NONE;
+        }
+        self.record_control(now, of, Kind::StreamMeta, &encode_meta(config, meta), Urgency::Now)
+    }
+}
+
+impl Streams {
+    /// Whether storing a message would remove about as much as it adds.
+    pub(crate) fn frees_as_much(&mut self, of: StreamId, message: &Inbound<'_>) -> bool {
+        self.slot_mut(of).is_some_and(|slot| slot.draft.on(&slot.stream).frees_as_much(message))
+    }
+
+    /// Whether a message would be a duplicate, or why its stream would refuse it whatever room there is.
+    pub(crate) fn foresee(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> Result<bool, RefusalReason> {
+        self.slot_mut(of).map_or(Ok(false), |slot| slot.draft.on(&slot.stream).foresee(now, message))
+    }
+
+    /// Whether storing a message would make the indexes of its stream take more memory.
+    pub(crate) fn grows_indexes(&mut self, now: &Clock, of: StreamId, message: &Inbound<'_>) -> bool {
+        self.slot_mut(of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
+    }
+
+    /// Such a publish has been decided.
+    pub(crate) fn forget_old_searches(&mut self, of: StreamId) {
+        self.slot_mut(of).into_iter().for_each(|slot| slot.draft.on(&slot.stream).forget_old_searches());
+    }
 
     /// Whether a message is there when all that is decided is committed.
     #[cfg(test)]
     pub(crate) fn will_live(&mut self, of: StreamId, seq: u64) -> bool {
-        self.streams.get_mut(&of).is_some_and(|slot| slot.draft.on(&slot.stream).is_live(seq))
-    }
-
-    /// A stream, its draft, and where its entries go. [`Store::decided`] comes after the decision. A follower has none.
-    #[inline]
-    pub(super) fn decide<'a>(
-        &'a mut self,
-        now: &'a Clock,
-        of: StreamId,
-    ) -> Option<(&'a mut Stream, &'a mut Draft, StreamRecorder<'a>)> {
-        let Self { streams, log, marked, scratch, access, memory_bytes, replicas, .. } = self;
-        let slot = streams.get_mut(&of).filter(|slot| !slot.is_follower())?;
-        let StreamSlot { stream, draft, memory, replica, .. } = slot.as_mut();
-        let is_memory = stream.config().is_memory();
-        let destination = match (replica.as_mut().and_then(|replica| replica.leader_mut()), access) {
-            (Some(leader), _) => {
-                leader.seal_if_large(draft, replicas);
-                Destination::Group(leader, replicas, (!is_memory).then_some(log))
-            }
-            _ if is_memory => Destination::Memory(memory, memory_bytes),
-            (_, Access::ReadWrite) => Destination::Log(log),
-            (_, Access::Read | Access::None) => Destination::Nowhere,
-        };
-        Some((stream, draft, StreamRecorder { destination, now, of, values: None, marked, scratch }))
-    }
-
-    /// Sees to the commit of what was decided, and lets the stream settle. `stored` are the messages among it.
-    #[inline]
-    pub(super) fn decided(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
-        self.await_commit(of, stored);
-        self.wake(Wake::Stream(of));
-    }
-
-    /// Commits at once what waits for nothing, and else has the stream hear of the flush.
-    #[inline]
-    pub(super) fn await_commit(&mut self, of: StreamId, stored: &[Inbound<'_>]) {
-        let slot = self.streams.get_mut(&of).expect("the stream has just decided");
-        let pending = slot.draft.pending();
-        if pending.is_none() {
-            self.commit(of, None, stored);
-        } else if pending > slot.awaited && !pending.is_of_group() {
-            // One call may have filled several batches, and each of them may be flushed alone.
-            let before = std::mem::replace(&mut slot.awaited, pending);
-            self.unproven.extend(slot.draft.pending_after(before).map(|pending| (pending, Wake::Stream(of))));
-        }
+        self.slot_mut(of).is_some_and(|slot| slot.draft.on(&slot.stream).is_live(seq))
     }
 
     /// Applies the entries of a stream that are committed, and tells its consumers. They hear of the messages of a log
     /// when those are placed; `stored` are the new ones of a stream in memory.
-    pub(super) fn commit(&mut self, of: StreamId, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
-        let Some((stream, draft, mut observer)) = self.observe(of) else { return };
+    pub(super) fn commit(&mut self, log: &mut Log, of: StreamId, proof: Option<&Durable>, stored: &[Inbound<'_>]) {
+        let Some((stream, draft, mut observer)) = self.observe(log, of) else { return };
         let before = stream.last_seq();
         draft.commit(stream, proof, &mut observer);
         let counted_upto = if stream.config().is_memory() { stream.last_seq() } else { before };
         self.appeared(of, stored);
         self.heed_removals(of, counted_upto);
         self.pass_purged(of);
-    }
-
-    /// A stream, its draft, and who hears what happens to it.
-    #[inline]
-    pub(super) fn observe(&mut self, of: StreamId) -> Option<(&mut Stream, &mut Draft, StreamObserver<'_>)> {
-        let Self { streams, log, removed, memory_bytes, .. } = self;
-        debug_assert!(removed.is_empty(), "consumers have heard of all that went before");
-        let StreamSlot { stream, draft, consumers, audience, memory, .. } = streams.get_mut(&of)?.as_mut();
-        let removed = (!consumers.is_empty()).then_some(removed);
-        Some((
-            stream,
-            draft,
-            StreamObserver { log, memory, memory_bytes, removed, with_subjects: audience.is_selective() },
-        ))
-    }
-
-    /// Somebody waits for what the stream has decided: it does not ride along with a later commit.
-    pub(super) fn expedite(&mut self, of: StreamId) {
-        if let Some(slot) = self.streams.get(&of) {
-            self.expedite_commit(of, slot.draft.pending());
-        }
     }
 }
 

@@ -19,12 +19,19 @@ use self::pace::{Load, Meter};
 use self::source::Source;
 use self::survey::{Gain, Survey};
 use self::window::Window;
+use super::Store;
+use super::agenda::Agenda;
+use super::checkpoint::Checkpoints;
+use super::commits::Commits;
 use super::format_state::FormatState;
-use super::{Stopping, Store};
+use super::reads::{Reader, Reads};
+use super::replica::Replicas;
+use super::scrub::Scrub;
+use super::streams::Streams;
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::format::codec::Compressor;
-use crate::storage::log::{Durable, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId};
+use crate::storage::log::{Durable, Log, Outcome, Pending, PlacedRun, RequestId, SegmentNo, StreamId};
 
 /// Segments without messages that one turn retires while the disk is full.
 const RETIRED_AT_ONCE: usize = 16;
@@ -35,10 +42,8 @@ const RAISE_RETRY_NS: i64 = 10_000_000_000;
 
 /// Cleans one segment after the other, at a bounded rate.
 #[derive(Debug)]
-pub(super) struct Cleaner {
+pub(crate) struct Cleaner {
     bytes_per_second: u64,
-    /// There may be something to do.
-    pub(super) awake: bool,
     not_before: Tick,
     /// Optional work is put off until then.
     resume_at: Option<Tick>,
@@ -53,6 +58,16 @@ pub(super) struct Cleaner {
     meter: Meter,
     /// Whether compressed runs are allowed. Earlier versions would take them for damage.
     format: FormatState,
+}
+
+/// The cleaner during one turn.
+pub(super) struct Cleaning<'a> {
+    cleaner: &'a mut Cleaner,
+    reader: Reader<'a>,
+    replicas: &'a mut Replicas,
+    commits: &'a Commits,
+    checkpoints: &'a Checkpoints,
+    scrub: &'a Scrub,
 }
 
 #[derive(Debug)]
@@ -101,7 +116,6 @@ impl Cleaner {
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second,
-            awake: true,
             not_before: Tick::MIN,
             resume_at: None,
             work: None,
@@ -115,8 +129,8 @@ impl Cleaner {
     }
 
     /// What was moved may be flushed now.
-    pub(super) fn flushed(&mut self, proof: &Durable) {
-        self.awake = true;
+    pub(super) fn flushed(&mut self, agenda: &mut Agenda, proof: &Durable) {
+        agenda.is_cleaner_awake = true;
         if self.copies.is_empty() {
             self.erased_copies.clear();
         }
@@ -124,10 +138,10 @@ impl Cleaner {
     }
 
     /// Takes the outcome of a request. Returns whether that was one of its own.
-    pub(super) fn completed(&mut self, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
+    pub(super) fn completed(&mut self, agenda: &mut Agenda, now: &Clock, id: RequestId, outcome: &Outcome) -> bool {
         let is_read = self.work.as_mut().is_some_and(|work| work.source.completed(id, outcome));
         let is_own = is_read || self.format.completed(id, outcome, now.tick() + RAISE_RETRY_NS);
-        self.awake |= is_own;
+        agenda.is_cleaner_awake |= is_own;
         is_own
     }
 
@@ -156,17 +170,24 @@ impl Cleaner {
     }
 
     /// When it goes on, if it has anything to do.
-    pub(super) fn deadline(&self) -> Option<Tick> {
-        if self.awake { Some(self.not_before) } else { self.resume_at }
+    pub(super) fn deadline(&self, agenda: &Agenda) -> Option<Tick> {
+        if agenda.is_cleaner_awake { Some(self.not_before) } else { self.resume_at }
     }
 
     /// Whether it has work that it has not put off, or has yet to look for some.
-    pub(super) fn is_cleaning(&self) -> bool {
-        self.awake || self.work.is_some() && self.resume_at.is_none()
+    pub(super) fn is_cleaning(&self, agenda: &Agenda) -> bool {
+        agenda.is_cleaner_awake || self.work.is_some() && self.resume_at.is_none()
     }
 
-    fn put_off(&mut self, until: Tick) {
-        (self.awake, self.resume_at) = (false, Some(until));
+    /// Whether cleaning gains space. Nobody is left waiting for a read that keeps failing.
+    pub(super) fn is_reclaiming(&self, reads: &Reads, checkpoints: &Checkpoints) -> bool {
+        self.is_reclaiming && !checkpoints.is_stopping() && reads.next_retry().is_none()
+    }
+
+    /// Whether it is moving messages for order or compression alone.
+    #[cfg(test)]
+    pub(crate) fn is_sorting(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| work.is_optional && !work.moved.is_none())
     }
 }
 
@@ -175,20 +196,39 @@ fn overlap(one: &RangeInclusive<u64>, other: &RangeInclusive<u64>) -> bool {
 }
 
 impl Store {
+    pub(super) fn cleaning(&mut self) -> Cleaning<'_> {
+        let Self {
+            cleaner, replicas, commits, checkpoints, scrub, reads, cache, repairs, log, streams, agenda, ..
+        } = self;
+        let reader = Reader { reads, cache, repairs, log, streams, agenda };
+        Cleaning { cleaner, reader, replicas, commits, checkpoints, scrub }
+    }
+
     /// Says whether cleaning compresses the messages of a stream. What is compressed already stays so: it could need
     /// many times its space.
     ///
     /// This is not recorded, as earlier versions would take a configuration with it for damaged. The protocol has it in its
     /// own, and says it again after each opening.
     pub(crate) fn set_compression(&mut self, of: StreamId, compresses: bool) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.streams.slot_mut(of) else { return };
         let is_new = !std::mem::replace(&mut slot.compresses, compresses) && compresses;
         if is_new && slot.stream.occupied().next().is_some() {
             self.cleaner.survey.begin_again();
-            self.cleaner.awake = true;
+            self.agenda.is_cleaner_awake = true;
         }
     }
 
+    /// Has every segment cleaned, whatever that gains. Returns the newest of them.
+    #[cfg(test)]
+    pub(crate) fn clean_all(&mut self, now: &Clock) -> Option<SegmentNo> {
+        let segments = self.log.segments().map(|open| open.segment).collect::<Vec<_>>();
+        self.log.erase(now, &segments);
+        self.log.begin_erasing(now);
+        segments.last().copied()
+    }
+}
+
+impl Cleaning<'_> {
     /// Cleans on, for one step, if it is time to.
     ///
     /// A segment is cleaned in four stages, and each waits for the one before:
@@ -204,31 +244,32 @@ impl Store {
         self.clean_step(now);
         // A full disk may have room for two checkpoints only, and those free what was retired before them.
         for _ in 1..RETIRED_AT_ONCE {
-            if !self.log.is_full() || !self.cleaner.awake || self.cleaner.work.is_some() {
+            if !self.reader.log.is_full() || !self.reader.agenda.is_cleaner_awake || self.cleaner.work.is_some() {
                 break;
             }
             self.clean_step(now);
         }
         // A checkpoint may have waited, and gets its turn.
-        self.cleaner.awake |= was_reclaiming && !self.cleaner.is_reclaiming && self.log.is_full();
-        self.log.pace_publishers(now, self.is_reclaiming());
-    }
-
-    /// Whether cleaning gains space. Nobody is left waiting for a read that keeps failing.
-    pub(super) fn is_reclaiming(&self) -> bool {
-        self.cleaner.is_reclaiming && self.stopping == Stopping::No && self.next_retry().is_none()
+        self.reader.agenda.is_cleaner_awake |=
+            was_reclaiming && !self.cleaner.is_reclaiming && self.reader.log.is_full();
+        self.reader.log.pace_publishers(now, self.cleaner.is_reclaiming(self.reader.reads, self.checkpoints));
     }
 
     fn clean_step(&mut self, now: &Clock) {
-        self.cleaner.awake |= self.leases.take_ended() || self.cleaner.resume_at.is_some_and(|at| at <= now.tick());
-        if !self.cleaner.awake || now.tick() < self.cleaner.not_before || self.stopping != Stopping::No {
+        self.reader.agenda.is_cleaner_awake |=
+            self.reader.reads.leases.take_ended() || self.cleaner.resume_at.is_some_and(|at| at <= now.tick());
+        if !self.reader.agenda.is_cleaner_awake
+            || now.tick() < self.cleaner.not_before
+            || self.checkpoints.is_stopping()
+        {
             return;
         }
         (self.cleaner.resume_at, self.cleaner.is_reclaiming) = (None, false);
-        let load = self.cleaner.meter.load(now, &self.log);
+        let load = self.cleaner.meter.load(now, self.reader.log);
         let Some(mut work) = self.next_work(now, load) else { return };
         // Copies take space before they give any back.
-        if work.phase != Phase::Retire && self.log.movable_from()(work.segment) < work.live.min(STEP_ROOM_BYTES) {
+        if work.phase != Phase::Retire && self.reader.log.movable_from()(work.segment) < work.live.min(STEP_ROOM_BYTES)
+        {
             // Another segment may need less, or nothing at all.
             return;
         }
@@ -241,7 +282,7 @@ impl Store {
                 0
             }
         };
-        if work.is_optional || !self.log.is_short_of_space() {
+        if work.is_optional || !self.reader.log.is_short_of_space() {
             self.cleaner.not_before =
                 now.tick() + load.pause_ns(bytes, self.cleaner.bytes_per_second, work.is_optional);
         }
@@ -249,95 +290,91 @@ impl Store {
     }
 
     fn is_held(&self, segment: SegmentNo) -> bool {
-        self.replicas.pins(segment) || !self.log.is_full() && self.leases.keep(segment)
+        self.replicas.pins(segment) || !self.reader.log.is_full() && self.reader.reads.leases.keep(segment)
     }
 
     /// What to take a step of now.
     fn next_work(&mut self, now: &Clock, load: Load) -> Option<Work> {
         let work = self.cleaner.work.take().filter(|work| work.phase != Phase::Retire || !self.is_held(work.segment));
-        let work = work.filter(|work| !work.is_optional || !self.log.is_full());
+        let work = work.filter(|work| !work.is_optional || !self.reader.log.is_full());
         if work.as_ref().is_some_and(|work| !work.is_optional) {
             return work;
         }
         // The garbage that optional work leaves in its segment is no reason to hurry it.
-        let begun = work.as_ref().map(|work| work.segment).filter(|segment| !self.log.is_to_be_erased(*segment));
-        let candidate = self.log.cleaning_candidate(|segment| Some(segment) == begun || self.is_held(segment));
+        let begun = work.as_ref().map(|work| work.segment).filter(|segment| !self.reader.log.is_to_be_erased(*segment));
+        let candidate = self.reader.log.cleaning_candidate(|segment| Some(segment) == begun || self.is_held(segment));
         match (work, candidate) {
             // A segment is not left half moved.
             (Some(work), Some(_)) => Some(Work { is_optional: false, ..work }),
             (None, Some(candidate)) => {
-                let phase = if self.is_occupied(candidate.segment) { Phase::Gather } else { Phase::Retire };
-                Some(Work::new(candidate, phase, false, Source::new(candidate.segment, self.may_discard_damage())))
+                let phase =
+                    if self.reader.streams.is_occupied(candidate.segment) { Phase::Gather } else { Phase::Retire };
+                Some(Work::new(candidate, phase, false, self.source(candidate.segment)))
             }
             (Some(work), None) if load == Load::Heavy => {
                 self.cleaner.work = Some(work);
-                self.cleaner.put_off(now.tick() + pace::PERIOD_NS);
+                self.put_off(now.tick() + pace::PERIOD_NS);
                 None
             }
             (Some(work), None) => Some(work),
             (None, None) => self.next_optional(now, load).map(|(candidate, gain)| {
                 let phase = if gain == Gain::Order { Phase::Gather } else { Phase::Sample };
-                Work::new(candidate, phase, true, Source::new(candidate.segment, self.may_discard_damage()))
+                Work::new(candidate, phase, true, self.source(candidate.segment))
             }),
         }
     }
 
+    fn source(&self, segment: SegmentNo) -> Source {
+        Source::new(segment, self.scrub.may_discard_damage(self.reader.streams, self.reader.repairs))
+    }
+
     fn retire(&mut self, work: &mut Work, load: Load) {
-        if !self.is_flushed(work.moved) {
-            if load == Load::Idle || self.log.awaits_cleaning() || self.log.is_full() {
+        if !self.commits.is_flushed(work.moved) {
+            if load == Load::Idle || self.reader.log.awaits_cleaning() || self.reader.log.is_full() {
                 // There is no commit to ride along with.
-                self.log.expedite(work.moved);
+                self.reader.log.expedite(work.moved);
             }
-            self.cleaner.awake = false;
+            self.reader.agenda.is_cleaner_awake = false;
             return;
         }
         work.phase = Phase::Done;
-        self.let_replicas_leave(work.segment);
-        if self.is_occupied(work.segment) {
+        self.reader.streams.let_replicas_leave(self.reader.log, work.segment);
+        if self.reader.streams.is_occupied(work.segment) {
             // Something is left that could not be moved, such as a message that is damaged.
-            if self.next_replicated_segment(work.segment) == Some(work.segment) {
-                self.scrub.suspect(work.segment, false);
+            if self.reader.streams.next_replicated_segment(work.segment) == Some(work.segment) {
+                self.reader.repairs.suspects.add(work.segment, false);
             }
-            return self.log.not_worth_cleaning(work.segment);
+            return self.reader.log.not_worth_cleaning(work.segment);
         }
-        self.leases.revoke(work.segment);
-        self.log.retire(work.segment);
-        self.log.note_cleaned(Candidate { segment: work.segment, live: work.live });
+        self.reader.reads.leases.revoke(work.segment);
+        self.reader.log.retire(work.segment);
+        self.reader.log.note_cleaned(Candidate { segment: work.segment, live: work.live });
         // That takes the disk once more, which a log cannot spare that has to keep up.
         if !work.moved.is_none() && (work.is_optional || load == Load::Idle) {
-            self.log.erase_originals(work.segment);
+            self.reader.log.erase_originals(work.segment);
         }
         // Nobody is going to look there.
-        self.cache.forget(work.segment);
+        self.reader.cache.forget(work.segment);
     }
 
+    fn put_off(&mut self, until: Tick) {
+        (self.reader.agenda.is_cleaner_awake, self.cleaner.resume_at) = (false, Some(until));
+    }
+}
+
+impl Streams {
     /// A replica that has ended before damage takes the moved runs behind that, which lack what was removed in between. When
     /// it has removed those messages too, they still count in the segment. Only a stream without a group waits for such a
     /// message to become readable again.
-    fn let_replicas_leave(&mut self, segment: SegmentNo) {
-        let replicas = self.streams.iter().filter(|(_, slot)| slot.has_group() && slot.stream.occupies(segment));
+    fn let_replicas_leave(&mut self, log: &mut Log, segment: SegmentNo) {
+        let replicas = self.iter().filter(|(_, slot)| slot.has_group() && slot.stream.occupies(segment));
         for of in Vec::from_iter(replicas.map(|(of, _)| *of)) {
-            let (stream, _, mut observer) = self.observe(of).expect("it was just listed");
+            let (stream, _, mut observer) = self.observe(log, of).expect("it was just listed");
             stream.leave_if_unneeded(segment, &mut observer);
         }
     }
 
-    /// Has every segment cleaned, whatever that gains. Returns the newest of them.
-    #[cfg(test)]
-    pub(crate) fn clean_all(&mut self, now: &Clock) -> Option<SegmentNo> {
-        let segments = self.log.segments().map(|open| open.segment).collect::<Vec<_>>();
-        self.log.erase(now, &segments);
-        self.log.begin_erasing(now);
-        segments.last().copied()
-    }
-
-    /// Whether it is moving messages for order or compression alone.
-    #[cfg(test)]
-    pub(crate) fn is_sorting(&self) -> bool {
-        self.cleaner.work.as_ref().is_some_and(|work| work.is_optional && !work.moved.is_none())
-    }
-
     fn is_occupied(&self, segment: SegmentNo) -> bool {
-        self.streams.values().any(|slot| slot.stream.occupies(segment))
+        self.slots().any(|slot| slot.stream.occupies(segment))
     }
 }

@@ -1,5 +1,6 @@
 //! Messages that expire while nobody serves their stream. They are removed in slices, and readers wait for that.
 
+use super::streams::Streams;
 use super::{Barrier, ConsumerKey, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::log::StreamId;
@@ -25,34 +26,9 @@ impl StreamSlot {
 }
 
 impl Store {
-    /// Keeps the messages of a stream from expiring, or lets them again.
-    pub(crate) fn hold_aging(&mut self, of: StreamId, is_held: bool) {
-        if self.streams.get_mut(&of).is_some_and(|slot| slot.draft.hold_aging(is_held)) && !is_held {
-            self.wake(Wake::Stream(of));
-        }
-    }
-
-    /// See [`Stream::learn_deadline`](crate::storage::stream::Stream::learn_deadline).
-    pub(crate) fn learn_deadline(&mut self, of: StreamId, seq: u64, deadline: Time) {
-        self.streams.get_mut(&of).expect("its message was read").stream.learn_deadline(seq, deadline);
-        self.wake(Wake::Stream(of));
-    }
-
-    /// Ends a hold, and has consumers and gets wait until the messages that have expired by now are gone.
-    pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: StreamId) {
-        self.hold_aging(of, false);
-        let Some(slot) = self.streams.get_mut(&of) else { return };
-        let time = now.time_at(now.tick());
-        if slot.draft.may_have_aged(&slot.stream, now) || slot.draft.has_expired(&slot.stream, time) {
-            let (progress, deadline) = (slot.draft.aging_progress(), now.tick() + PROGRESS_TIMEOUT_NS);
-            slot.expiry_wait = Some(Box::new(ExpiryWait { time, barrier: None, progress, deadline }));
-            self.wake(Wake::Stream(of));
-        }
-    }
-
     /// Follows each settle.
     pub(super) fn review_expiry_wait(&mut self, now: &Clock, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.streams.slot_mut(of) else { return };
         let Some(mut wait) = slot.expiry_wait.take() else { return };
         let (progress, pending, armed) = (slot.draft.aging_progress(), slot.draft.pending(), slot.armed);
         let has_expired = slot.draft.has_expired(&slot.stream, wait.time);
@@ -68,14 +44,42 @@ impl Store {
             || slot.is_follower()
             || wait.barrier.as_mut().is_some_and(|barrier| self.has_passed(of, barrier, pending));
         if is_over {
-            self.has_found = true;
+            self.agenda.has_found = true;
             return self
+                .streams
                 .consumers(of)
                 .collect::<Vec<ConsumerKey>>()
                 .into_iter()
-                .for_each(|key| self.wake_consumer(key));
+                .for_each(|key| self.streams.wake_consumer(key));
         }
-        self.arm(Wake::Stream(of), Some(armed.map_or(wait.deadline, |armed| armed.min(wait.deadline))));
-        self.streams.get_mut(&of).expect("it was there a moment ago").expiry_wait = Some(wait);
+        self.streams.arm(Wake::Stream(of), Some(armed.map_or(wait.deadline, |armed| armed.min(wait.deadline))));
+        self.streams.slot_mut(of).expect("it was there a moment ago").expiry_wait = Some(wait);
+    }
+}
+
+impl Streams {
+    /// Keeps the messages of a stream from expiring, or lets them again.
+    pub(crate) fn hold_aging(&mut self, of: StreamId, is_held: bool) {
+        if self.slot_mut(of).is_some_and(|slot| slot.draft.hold_aging(is_held)) && !is_held {
+            self.wake(of);
+        }
+    }
+
+    /// See [`Stream::learn_deadline`](crate::storage::stream::Stream::learn_deadline).
+    pub(crate) fn learn_deadline(&mut self, of: StreamId, seq: u64, deadline: Time) {
+        self.slot_mut(of).expect("its message was read").stream.learn_deadline(seq, deadline);
+        self.wake(of);
+    }
+
+    /// Ends a hold, and has consumers and gets wait until the messages that have expired by now are gone.
+    pub(crate) fn expire_before_reading(&mut self, now: &Clock, of: StreamId) {
+        self.hold_aging(of, false);
+        let Some(slot) = self.slot_mut(of) else { return };
+        let time = now.time_at(now.tick());
+        if slot.draft.may_have_aged(&slot.stream, now) || slot.draft.has_expired(&slot.stream, time) {
+            let (progress, deadline) = (slot.draft.aging_progress(), now.tick() + PROGRESS_TIMEOUT_NS);
+            slot.expiry_wait = Some(Box::new(ExpiryWait { time, barrier: None, progress, deadline }));
+            self.wake(of);
+        }
     }
 }

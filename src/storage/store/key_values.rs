@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::streams::Streams;
 use super::{NotFound, Store};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
@@ -106,32 +107,19 @@ impl Store {
     }
 
     fn change_set(&mut self, now: &Clock, of: StreamId, record: &[u8], urgency: Urgency) -> Result<Pending, NotFound> {
-        apply(self.set_mut(of).ok_or(NotFound)?, record, &mut |_| ()).expect("the record was made here");
-        Ok(self.record_control(now, of, Kind::Protocol, record, urgency))
-    }
-
-    /// Sets values that were recorded with an entry of a stream.
-    pub(super) fn apply_values(&mut self, values: &Values) {
-        let set = self.set_mut(values.set).expect("values are of a set of this store");
-        apply(set, &values.record, &mut |_| ()).expect("the record was made here");
-    }
-
-    fn set(&self, of: StreamId) -> Option<&Set> {
-        self.key_values.sets.get(&of).or_else(|| Some(&self.slot(of)?.leader()?.values))
-    }
-
-    fn set_mut(&mut self, of: StreamId) -> Option<&mut Set> {
-        self.key_values.sets.get_mut(&of).or_else(|| Some(&mut self.streams.get_mut(&of)?.leader_mut()?.values))
+        apply(self.key_values.set_mut(&mut self.streams, of).ok_or(NotFound)?, record, &mut |_| ())
+            .expect("the record was made here");
+        Ok(self.writer().record_control(now, of, Kind::Protocol, record, urgency))
     }
 
     /// The value of one key.
     pub(crate) fn value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
-        self.set(of)?.get(key).map(Vec::as_slice)
+        self.key_values.set(&self.streams, of)?.get(key).map(Vec::as_slice)
     }
 
     /// The values of a set, in order of their keys.
     pub(crate) fn values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.set(of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
+        self.key_values.set(&self.streams, of).into_iter().flatten().map(|(key, value)| (&key[..], &value[..]))
     }
 
     /// Those of them whose keys begin with `prefix`, which is left out.
@@ -140,7 +128,8 @@ impl Store {
         of: StreamId,
         prefix: [u8; N],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.set(of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
+        let values =
+            self.key_values.set(&self.streams, of).into_iter().flat_map(move |set| set.range(prefix.to_vec()..));
         values.map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
     }
 
@@ -151,7 +140,7 @@ impl Store {
         prefix: [u8; N],
         after: &[u8],
     ) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.set(of).map(|set| set.range([&prefix, after, &[0]].concat()..));
+        let values = self.key_values.set(&self.streams, of).map(|set| set.range([&prefix, after, &[0]].concat()..));
         values.into_iter().flatten().map_while(move |(key, value)| Some((key.strip_prefix(&prefix)?, &value[..])))
     }
 }
@@ -197,6 +186,20 @@ impl KeyValues {
             set.insert(key.to_vec(), take()?.to_vec());
         }
         Some(())
+    }
+
+    /// Sets values that were recorded with an entry of a stream.
+    pub(super) fn apply_values(&mut self, streams: &mut Streams, values: &Values) {
+        let set = self.set_mut(streams, values.set).expect("values are of a set of this store");
+        apply(set, &values.record, &mut |_| ()).expect("the record was made here");
+    }
+
+    fn set<'a>(&'a self, streams: &'a Streams, of: StreamId) -> Option<&'a Set> {
+        self.sets.get(&of).or_else(|| Some(&streams.slot(of)?.leader()?.values))
+    }
+
+    fn set_mut<'a>(&'a mut self, streams: &'a mut Streams, of: StreamId) -> Option<&'a mut Set> {
+        self.sets.get_mut(&of).or_else(|| Some(&mut streams.slot_mut(of)?.leader_mut()?.values))
     }
 }
 

@@ -19,6 +19,22 @@
 //!                          files (disk) or the simulator
 //! ```
 //!
+//! **Parts.** Each owns its state. Work that needs several of them is done by a struct that borrows just those. [`Store`]
+//! itself has what crosses all of them: the changes that protocols ask for, delivery, applying entries, and the turn.
+//!
+//! | Part | Owns | Works through |
+//! |---|---|---|
+//! | [`Streams`] | streams and consumers, their wake-ups and timers | |
+//! | [`Commits`] | what is flushed, and who waits for a flush | [`Writer`](commits::Writer) |
+//! | [`Reads`], [`Cache`] | reads in flight and their waiters; what they have brought | [`Reader`](reads::Reader) |
+//! | [`Indexes`] | the indexes of segments | [`IndexReader`](reads::indexed::IndexReader) |
+//! | [`Replicas`] | proposals that are due, segments that entries pin | [`Replicator`](replica::Replicator) |
+//! | [`Repairs`] | known damage | [`Repairer`](replica::repair::Repairer) |
+//! | [`Scrub`] | the search for damage | |
+//! | [`Cleaner`] | the segment that is being cleaned | [`Cleaning`](cleaning::Cleaning) |
+//! | [`Checkpoints`] | the checkpoint that is being written; a clean stop | [`Checkpointer`](checkpoint::Checkpointer) |
+//! | [`KeyValues`] | the sets of protocols | |
+//!
 //! **Changes** of a stream are decided, recorded, committed and applied (`changing.rs`; [`stream`] describes the steps).
 //! Whatever changes something returns a [`Pending`]. An answer that depends on it goes into a
 //! [`Waiting`](crate::storage::log::Waiting) of the protocol and leaves it with the proof that [`Outlet::flushed`] brings.
@@ -38,10 +54,12 @@
 //! **Bounds.** [`Store::has_room`] says whether to go on publishing; the cache has a size ([`Options::cache_bytes`]);
 //! reads for one consumer are one at a time.
 
+mod agenda;
 mod answers;
 mod changing;
 mod checkpoint;
 mod cleaning;
+mod commits;
 mod consumer_replay;
 mod consumers;
 mod delivery;
@@ -55,9 +73,10 @@ mod reads;
 mod recording;
 mod replica;
 mod scrub;
+mod streams;
 mod turn;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -82,23 +101,27 @@ pub(crate) use replica::{Progress as ReplicaProgress, ValueWatch};
 pub use scrub::Scrubbing;
 pub use turn::Next;
 
-use crate::base::clock::{Clock, Tick, Time};
+use crate::base::clock::{Tick, Time};
 use crate::base::work::WorkQueue;
-use crate::storage::consumer::{self, Consumer, Delivery, MemberId, Occupied, Origin, PullRequest, Target, Terms};
+use crate::storage::consumer::{self, Consumer, Delivery, Target};
 use crate::storage::log::format::varint;
-use crate::storage::log::{
-    DiskFault, Durable, FreeSpace, Log, LogId, Message, Pending, Position, Request, RequestId, SegmentNo, SpaceClass,
-    StoreId, StreamId,
-};
+use crate::storage::log::{DiskFault, Durable, FreeSpace, Log, LogId, Message, Pending, SpaceClass, StoreId, StreamId};
 use crate::storage::stream::{self, Draft, MemorySupply, Refused, Stream};
-use checkpoint::{Snapshots, Stopping};
+use agenda::Agenda;
+use checkpoint::Checkpoints;
 use cleaning::Cleaner;
-use delivery::audience::{Audience, Removed};
+use commits::Commits;
+use delivery::audience::Audience;
 use delivery::candidates::Candidates;
 use key_values::KeyValues;
 use memory::MemoryMessages;
-use reads::cache::{Cache, DecodedRun, MessageSearch};
+use reads::Reads;
+use reads::cache::{Cache, DecodedRun};
 use reads::indexed::{Indexes, Matches, Selected};
+use replica::Replicas;
+use replica::repair::Repairs;
+use scrub::Scrub;
+use streams::Streams;
 use turn::Wake;
 
 /// How a store is to work.
@@ -155,7 +178,7 @@ pub struct ConsumerKey {
 pub enum Takes {
     /// Yes.
     Now,
-    /// Not at the moment. Whoever says so wakes the consumer when that changes: [`Store::wake_consumer`].
+    /// Not at the moment. Whoever says so wakes the consumer when that changes: [`Streams::wake_consumer`].
     Later,
     /// Never again: a pull request whose client has gone. It ends, and no message is lost to it.
     Never,
@@ -257,7 +280,7 @@ struct StreamSlot {
     compresses: bool,
     /// The last message that was got by its number: who asks for one near it reads in order.
     got: u64,
-    /// See [`Store::set_account`].
+    /// See [`Streams::set_account`].
     account: u32,
     /// [`Stream::index_bytes`], as the protocol has heard of them.
     noted_index_bytes: usize,
@@ -295,70 +318,26 @@ struct ConsumerSlot {
 #[derive(Debug)]
 pub struct Store {
     log: Log,
-    cache: Cache,
-    indexes: Indexes,
-    /// In boxes, as nodes of the map are half empty.
-    streams: BTreeMap<StreamId, Box<StreamSlot>>,
+    pub(crate) streams: Streams,
+    pub(crate) commits: Commits,
+    pub(crate) cache: Cache,
+    pub(crate) reads: Reads,
     key_values: KeyValues,
-    replicas: replica::Replicas,
-    repairs: replica::repair::Repairs,
-    stranded: replica::stranded::Stranded,
-    scrub: scrub::Scrub,
-    /// What the messages of all streams in memory take.
-    memory_bytes: usize,
-    dirty: VecDeque<Wake>,
-    /// Consumers that were woken, and wait for their account's share of work.
-    scanning: WorkQueue<u32, ConsumerKey>,
-    timers: BTreeSet<(Tick, Wake)>,
-    reads: HashMap<RequestId, reads::Reading>,
-    /// In these segments messages of these streams are missing, and that has been told.
-    missed: HashSet<(StreamId, SegmentNo)>,
-    /// What is read block by block, by where it begins.
-    salvages: HashMap<Position, reads::Salvage>,
-    /// Who waits for the read that begins at a position; the end of what it reads.
-    waiters: BTreeMap<Position, (Position, Vec<Wake>)>,
-    /// Looks for messages that wait for a read, the latest at the back.
-    searches: VecDeque<MessageSearch>,
-    /// Reads that have failed, oldest first, until they may be tried again.
-    failed_reads: VecDeque<reads::FailedRead>,
-    /// Streams that wait until the log has room for their removals.
-    paused: BTreeSet<StreamId>,
-    /// Who waits for a flush, in order.
-    unproven: VecDeque<(Pending, Wake)>,
-    /// Runs of transactions that are not complete.
-    parts: HashMap<crate::storage::log::Transaction, Vec<crate::storage::log::PlacedRun>>,
-    requests: Vec<Request>,
-    notices: Vec<Notice>,
-    marked: Vec<(StreamId, stream::Marked)>,
-    removed: Removed,
-    /// Streams that have become smaller by themselves.
-    shrunk: Vec<StreamId>,
-    /// The checkpoint that is being written.
-    checkpoint: Option<Snapshots>,
-    /// See [`Options::snapshot_step_bytes`].
-    snapshot_step_bytes: usize,
-    /// Earliest time at which a checkpoint that does not fit is measured again.
-    next_measurement: Tick,
-    stopping: Stopping,
-    /// Opening has found damage.
-    was_damaged: bool,
-    cleaner: Cleaner,
-    proof: Option<Durable>,
+    pub(crate) replicas: Replicas,
+    pub(crate) repairs: Repairs,
+    scrub: Scrub,
+    pub(crate) cleaner: Cleaner,
+    pub(crate) checkpoints: Checkpoints,
+    agenda: Agenda,
     /// For records that are put together.
     scratch: Vec<u8>,
-    /// The segments that readers hold.
-    leases: reads::views::Leases,
-    get_reads: reads::views::GetReads,
+    /// Consumers that were woken, and wait for their account's share of work.
+    scanning: WorkQueue<u32, ConsumerKey>,
     /// Consumers may not deliver at present.
     withholds: bool,
     /// While memory is short: the consumers that hold too many messages to get new ones.
     awaiting_memory: Option<BTreeSet<ConsumerKey>>,
     memory_supply: MemorySupply,
-    /// Whoever was told to ask again may get further now.
-    has_found: bool,
-    /// A transfer goes on in the next turn, and no read is under way that would bring one.
-    searches_ids: bool,
-    access: Access,
     /// See [`Store::latest_time`].
     latest_time: Option<Time>,
 }
@@ -367,60 +346,34 @@ impl Store {
     /// An empty store.
     #[must_use]
     pub fn create(id: LogId, store: StoreId, options: Options) -> Self {
-        Self::with_log(Log::create(id, store, options.log), store, options)
+        Self::with_log(Log::create(id, store, options.log), Access::ReadWrite, store, options)
     }
 
     /// An empty store without files, for streams and consumers in memory alone.
     #[must_use]
     pub(crate) fn in_memory(id: LogId, store: StoreId, options: Options) -> Self {
-        Self { access: Access::None, ..Self::create(id, store, options) }
+        Self::with_log(Log::create(id, store, options.log), Access::None, store, options)
     }
 
-    fn with_log(log: Log, store: StoreId, options: Options) -> Self {
+    fn with_log(log: Log, access: Access, store: StoreId, options: Options) -> Self {
         Self {
             cache: Cache::new(log.id(), store.tag(), options.cache_bytes),
-            indexes: Indexes::new(options.indexing, log.segments()),
+            reads: Reads::new(Indexes::new(options.indexing, access, log.segments())),
             log,
-            streams: BTreeMap::new(),
+            streams: Streams::default(),
+            commits: Commits::new(access),
             key_values: KeyValues::default(),
-            replicas: replica::Replicas::default(),
-            repairs: replica::repair::Repairs::default(),
-            stranded: replica::stranded::Stranded::default(),
-            scrub: scrub::Scrub::new(options.scrubbing),
-            memory_bytes: 0,
-            dirty: VecDeque::new(),
-            scanning: WorkQueue::default(),
-            timers: BTreeSet::new(),
-            reads: HashMap::new(),
-            missed: HashSet::new(),
-            salvages: HashMap::new(),
-            waiters: BTreeMap::new(),
-            searches: VecDeque::new(),
-            failed_reads: VecDeque::new(),
-            paused: BTreeSet::new(),
-            unproven: VecDeque::new(),
-            parts: HashMap::new(),
-            requests: Vec::new(),
-            notices: Vec::new(),
-            marked: Vec::new(),
-            removed: Removed::default(),
-            shrunk: Vec::new(),
-            checkpoint: None,
-            snapshot_step_bytes: options.snapshot_step_bytes.max(1),
-            next_measurement: Tick::MIN,
-            stopping: Stopping::No,
-            was_damaged: false,
+            replicas: Replicas::default(),
+            repairs: Repairs::default(),
+            scrub: Scrub::new(options.scrubbing),
             cleaner: Cleaner::new(options.cleaning_bytes_per_second),
-            proof: None,
+            checkpoints: Checkpoints::new(options.snapshot_step_bytes),
+            agenda: Agenda { is_cleaner_awake: true, ..Agenda::default() },
             scratch: Vec::new(),
-            leases: reads::views::Leases::default(),
-            get_reads: reads::views::GetReads::default(),
+            scanning: WorkQueue::default(),
             withholds: false,
             awaiting_memory: None,
             memory_supply: MemorySupply::default(),
-            has_found: false,
-            searches_ids: false,
-            access: Access::ReadWrite,
             latest_time: None,
         }
     }
@@ -442,12 +395,6 @@ impl Store {
         self.log.has_room()
     }
 
-    /// Bytes that the messages of streams in memory take.
-    #[must_use]
-    pub(crate) fn memory_stream_bytes(&self) -> usize {
-        self.memory_bytes
-    }
-
     /// Whether the disk takes another stream or consumer. Each makes all later checkpoints larger.
     #[must_use]
     pub(crate) fn has_room_to_grow(&self) -> bool {
@@ -464,53 +411,30 @@ impl Store {
         self.log.share_free_space(free_space);
     }
 
-    /// Replaces [`Options::cache_bytes`]. What is too much goes during the next turns.
-    pub fn set_cache_limit(&mut self, bytes: usize) {
-        self.cache.set_limit(bytes);
-    }
-
-    /// How the cache is doing.
-    #[must_use]
-    pub fn cache_figures(&self) -> CacheFigures {
-        self.cache.figures()
-    }
-
-    /// Gives back the memory of what was read or written lately.
-    pub(crate) fn clear_cache(&mut self) {
-        self.cache.clear();
-    }
-
     /// Nothing has happened for a while: gives back the memory of buffers.
     pub(crate) fn rest(&mut self) {
         self.log.rest();
-        self.dirty.shrink_to_fit();
-        self.unproven.shrink_to_fit();
+        self.streams.rest();
+        self.commits.rest();
         self.scratch = Vec::new();
-        self.streams.values_mut().filter_map(|slot| slot.leader_mut()).for_each(replica::Leadership::rest);
     }
 
     /// What a stream will be when all that is decided is committed: for decisions, never for readers.
     #[must_use]
     pub fn draft(&self, of: StreamId) -> Option<&Draft> {
-        self.streams.get(&of).map(|slot| &slot.draft)
+        self.streams.slot(of).map(|slot| &slot.draft)
     }
 
     /// What an answer about one message waits for.
     #[must_use]
     pub(crate) fn pending_of(&self, of: StreamId, seq: u64) -> Pending {
-        self.streams.get(&of).map_or(Pending::NONE, |slot| slot.draft.pending_of(&slot.stream, seq))
-    }
-
-    /// The committed state of a stream.
-    #[must_use]
-    pub fn stream(&self, of: StreamId) -> Option<&Stream> {
-        self.streams.get(&of).map(|slot| &slot.stream)
+        self.streams.slot(of).map_or(Pending::NONE, |slot| slot.draft.pending_of(&slot.stream, seq))
     }
 
     /// What the protocol has stored with the stream.
     #[must_use]
     pub fn stream_meta(&self, of: StreamId) -> Option<&[u8]> {
-        self.streams.get(&of).map(|slot| &slot.meta[..])
+        self.streams.slot(of).map(|slot| &slot.meta[..])
     }
 
     /// The latest time that this server had given to a message when the store was opened.
@@ -519,34 +443,55 @@ impl Store {
         self.latest_time
     }
 
-    pub(crate) fn stream_count(&self) -> usize {
-        self.streams.len()
-    }
-
     /// As [`Store::streams`], without those that are set aside.
     pub(crate) fn streams_not_set_aside(&self) -> impl Iterator<Item = StreamId> {
-        self.streams().filter(|of| !self.is_set_aside(*of))
+        self.streams.ids().filter(|of| !self.streams.is_set_aside(*of))
     }
 
     /// All streams, in the order of their numbers.
     pub fn streams(&self) -> impl Iterator<Item = StreamId> {
-        self.streams.keys().copied()
-    }
-
-    /// The same from a bound on.
-    pub(crate) fn streams_from(&self, from: Bound<StreamId>) -> impl Iterator<Item = StreamId> {
-        self.streams.range((from, Bound::Unbounded)).map(|(of, _)| *of)
+        self.streams.ids()
     }
 
     /// The numbers of a stream's consumers from a bound on, in order.
     pub(crate) fn consumers_from(&self, of: StreamId, from: Bound<u32>) -> impl Iterator<Item = u32> {
         let slots =
-            self.streams.get(&of).into_iter().flat_map(move |slot| slot.consumers.range((from, Bound::Unbounded)));
+            self.streams.slot(of).into_iter().flat_map(move |slot| slot.consumers.range((from, Bound::Unbounded)));
         slots.map(|(number, _)| *number)
     }
 
     pub(crate) fn consumer_count(&self, of: StreamId) -> usize {
-        self.streams.get(&of).map_or(0, |slot| slot.consumers.len())
+        self.streams.slot(of).map_or(0, |slot| slot.consumers.len())
+    }
+
+    /// The committed state of a stream.
+    #[must_use]
+    pub fn stream(&self, of: StreamId) -> Option<&Stream> {
+        self.streams.stream(of)
+    }
+
+    /// See [`Streams::replica`].
+    #[must_use]
+    pub fn replica(&self, of: StreamId) -> Option<&Replica> {
+        self.streams.replica(of)
+    }
+
+    /// See [`Streams::consumer`].
+    pub(crate) fn consumer(&self, key: ConsumerKey) -> Option<&Consumer> {
+        self.streams.consumer(key)
+    }
+
+    /// See [`Streams::consumers`].
+    pub(crate) fn consumers(&self, of: StreamId) -> impl Iterator<Item = ConsumerKey> {
+        self.streams.consumers(of)
+    }
+
+    /// See [`Reader::get`](reads::Reader::get).
+    ///
+    /// # Errors
+    /// There is no such stream.
+    pub fn get(&mut self, of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
+        self.reader().get(of, seq, take)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::storage::log::recovery::Fileless;
-use crate::storage::log::{DiskFault, Flaw, SegmentNo, Slot, StreamId};
+use crate::storage::log::{DiskFault, Flaw, Log, SegmentNo, Slot, StreamId};
 
 /// What an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +117,12 @@ pub struct FileOf {
     pub(crate) segment: SegmentNo,
     /// Its file; `None` if it is not there.
     pub(crate) slot: Option<Slot>,
+}
+
+impl FileOf {
+    pub(super) fn new(log: &Log, segment: SegmentNo) -> Self {
+        Self { segment, slot: log.slot_of(segment) }
+    }
 }
 
 impl fmt::Display for FileOf {

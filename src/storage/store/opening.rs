@@ -11,12 +11,14 @@ use super::consumer_replay::ConsumerReplay;
 use super::delivery::candidates::Candidates;
 use super::key_values::KeyValues;
 use super::replica;
+use super::replica::repair::Repairs;
+use super::streams::Streams;
 use super::{Access, ConsumerKey, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint;
 use crate::storage::log::recovery::{Effect, Files, Recovered, Refusal, Repair, Visitor, recover};
-use crate::storage::log::{Flaw, Kind, LogId, Message, PlacedRun, SegmentNo, StoreId, StreamId};
+use crate::storage::log::{Flaw, Kind, Log, LogId, Message, PlacedRun, SegmentNo, StoreId, StreamId};
 use crate::storage::stream::{Config, Draft, Observer, Sizes, Stream};
 
 /// A store that was opened.
@@ -84,7 +86,7 @@ impl Store {
     ) -> Opened {
         let (mut opening, recovered) = Opening::replay_log(files, now, self.log.id(), store, options).expect("opens");
         for (of, second) in &mut opening.streams {
-            let Some(own) = self.streams.remove(of) else { continue };
+            let Some(own) = self.streams.remove(*of) else { continue };
             assert_eq!(own.stream.facts(), second.stream.facts(), "{of:?} and a copy that has got only its entries");
             second.stream = own.stream;
             second.stream.abandon_snapshot();
@@ -121,7 +123,7 @@ impl Store {
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
-        let mut opened = Self { latest_time: latest, access, ..Self::with_log(recovered.log, store, options) };
+        let mut opened = Self { latest_time: latest, ..Self::with_log(recovered.log, access, store, options) };
         opening.streams.values_mut().filter(|slot| slot.replica.is_none()).for_each(|slot| slot.resume(now));
         opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {
@@ -132,8 +134,8 @@ impl Store {
         }
         opened.log.discount_recovered_checkpoint(opening.unapplied_bytes);
         opened.key_values = opening.key_values;
-        opened.streams = opening.streams;
-        opened.stranded = opening.replicas.stranded;
+        opened.streams = Streams::recovered(opening.streams);
+        opened.repairs.stranded = opening.replicas.stranded;
         // A full log may have been writing over the file.
         let is_given_up =
             |no| !opened.log.is_replayed(no) && opened.log.segments().any(|it| it.segment == no && it.live == 0);
@@ -148,25 +150,25 @@ impl Store {
             .iter()
             .any(|repair| matches!(repair, Repair::NewestMissing { .. } | Repair::NewestShort { .. }))
         {
-            report.repairs.extend(opened.unknown_ends());
+            report.repairs.extend(opened.streams.unknown_ends());
         }
         // Nothing goes on the word of a damaged log.
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
-        opened.was_damaged = is_damaged;
+        opened.repairs.was_damaged = is_damaged;
         if !is_damaged {
             opened.log.tidy_up_soon();
         }
-        for (of, slot) in &mut opened.streams {
+        for (of, slot) in opened.streams.iter_mut() {
             slot.admit_consumers(is_damaged);
             slot.replica_opened(is_damaged || recovered.suspects.contains(*of));
             slot.replica.iter().for_each(|_| opened.scrub.start(now.tick()));
             opened.replicas.unapplied_bytes += slot.unapplied_bytes();
             slot.replica.iter().flat_map(|replica| replica.unapplied_runs()).for_each(|run| opened.replicas.pin(run));
         }
-        if is_damaged {
-            opened.suspect_damaged(&report.repairs);
+        if is_damaged && opened.scrub.is_started() {
+            opened.repairs.suspect_damaged(&opened.log, &report.repairs);
         }
-        for (of, slot) in &opened.streams {
+        for (of, slot) in opened.streams.iter() {
             if slot.is_orphan() {
                 report.repairs.push(Repair::OrphanedStream { stream: *of, messages: slot.stream.messages() });
             } else if slot.stream.config().is_fallback {
@@ -174,11 +176,11 @@ impl Store {
             }
             opened.cache.found(*of, slot.stream.config().accounting);
         }
-        let streams = opened.streams.keys().copied().collect::<Vec<_>>();
+        let streams = opened.streams.ids().collect::<Vec<_>>();
         for of in streams {
             let consumers = opened.consumers(of).collect::<Vec<ConsumerKey>>();
             for key in consumers {
-                opened.recount(key);
+                opened.writer().recount(key);
             }
             // Time has passed, and limits that need reads may not have been reached.
             if access == Access::ReadWrite {
@@ -189,25 +191,6 @@ impl Store {
             }
         }
         Opened { store: opened, report }
-    }
-
-    /// Has the segments examined that are missing, or that recovery has found fault with.
-    fn suspect_damaged(&mut self, repairs: &[Repair]) {
-        let slots = BTreeSet::from_iter(repairs.iter().filter_map(|repair| match repair {
-            Repair::ShortFile { slot, .. }
-            | Repair::LostBatches { slot, .. }
-            | Repair::DamagedRun { slot, .. }
-            | Repair::DamagedHead { slot, .. } => Some(*slot),
-            _ => None,
-        }));
-        let damaged = self.log.segments().filter(|it| slots.contains(&it.slot)).map(|it| it.segment);
-        self.log.missing().chain(damaged).for_each(|segment| self.scrub.suspect(segment, true));
-    }
-
-    /// What is known of the streams' ends where that of the log is lost.
-    fn unknown_ends(&self) -> impl Iterator<Item = Repair> {
-        let on_disk = self.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory());
-        on_disk.map(|(of, slot)| Repair::EndUnknown { stream: *of, last_seq: slot.stream.last_seq() })
     }
 
     /// Segments in which streams have messages, and which are not there: recovery misses only those behind the
@@ -221,6 +204,29 @@ impl Store {
         };
         let missing = self.log.missing().filter(|no| !is_told(*no));
         missing.map(|no| Repair::MissingSegments { first: no, last: no }).collect()
+    }
+}
+
+impl Repairs {
+    /// Has the segments examined that are missing, or that recovery has found fault with.
+    fn suspect_damaged(&mut self, log: &Log, repairs: &[Repair]) {
+        let slots = BTreeSet::from_iter(repairs.iter().filter_map(|repair| match repair {
+            Repair::ShortFile { slot, .. }
+            | Repair::LostBatches { slot, .. }
+            | Repair::DamagedRun { slot, .. }
+            | Repair::DamagedHead { slot, .. } => Some(*slot),
+            _ => None,
+        }));
+        let damaged = log.segments().filter(|it| slots.contains(&it.slot)).map(|it| it.segment);
+        log.missing().chain(damaged).for_each(|segment| self.suspects.add(segment, true));
+    }
+}
+
+impl Streams {
+    /// What is known of the streams' ends where that of the log is lost.
+    fn unknown_ends(&self) -> impl Iterator<Item = Repair> {
+        let on_disk = self.iter().filter(|(_, slot)| !slot.stream.config().is_memory());
+        on_disk.map(|(of, slot)| Repair::EndUnknown { stream: *of, last_seq: slot.stream.last_seq() })
     }
 }
 
@@ -372,7 +378,7 @@ impl Opening {
             }
             Kind::StreamEnd => {
                 self.streams.remove(&of);
-                self.replicas.stranded.forget(of, u64::MAX);
+                self.replicas.stranded.forget_all(of);
             }
             Kind::Removal => {
                 self.ensure_stream(of);

@@ -12,12 +12,15 @@ mod check;
 mod verification;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::task::Poll;
 
 use self::check::SegmentCheck;
 use self::verification::Verifier;
-use super::reads::Fetched;
-use super::{Notice, Store, StreamSlot, Wake};
+use super::reads::{Fetched, Reader};
+use super::replica::repair::Repairs;
+use super::streams::Streams;
+use super::{FileOf, Notice, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::{Outcome, RequestId, SegmentNo, StreamId};
 use crate::storage::stream::Stream;
@@ -50,14 +53,16 @@ pub(super) struct Scrub {
     /// When a pass begins or goes on. `None` in a store without replicas.
     due: Option<Tick>,
     pass: Option<Pass>,
-    /// Segments to be examined, and whether each is known to have damage.
-    suspects: BTreeMap<SegmentNo, bool>,
-    /// How far the examination of one of them has come.
+    /// How far the examination of a suspect segment has come.
     examined: Option<(SegmentNo, StreamId, u64)>,
-    /// Those that are examined and damaged.
+    /// Segments that are examined and damaged.
     damaged: BTreeSet<SegmentNo>,
     verifier: Verifier,
 }
+
+/// Segments to be examined, and whether each is known to have damage. Only a store with replicas has any.
+#[derive(Debug, Default)]
+pub(super) struct Suspects(BTreeMap<SegmentNo, bool>);
 
 #[derive(Debug)]
 struct Pass {
@@ -67,17 +72,15 @@ struct Pass {
     last: SegmentNo,
 }
 
+impl Suspects {
+    pub(super) fn add(&mut self, segment: SegmentNo, is_damaged: bool) {
+        *self.0.entry(segment).or_default() |= is_damaged;
+    }
+}
+
 impl Scrub {
     pub(super) fn new(pace: Scrubbing) -> Self {
-        Self {
-            pace,
-            due: None,
-            pass: None,
-            suspects: BTreeMap::new(),
-            examined: None,
-            damaged: BTreeSet::new(),
-            verifier: Verifier::default(),
-        }
+        Self { pace, due: None, pass: None, examined: None, damaged: BTreeSet::new(), verifier: Verifier::default() }
     }
 
     /// The store has a replica.
@@ -85,131 +88,136 @@ impl Scrub {
         self.due.get_or_insert(now);
     }
 
-    /// Has a segment examined, if the store has replicas.
-    pub(super) fn suspect(&mut self, segment: SegmentNo, is_damaged: bool) {
-        if self.due.is_some() {
-            *self.suspects.entry(segment).or_default() |= is_damaged;
-        }
-    }
-
     /// Takes the outcome of a request. Returns whether that was its read.
     pub(super) fn completed(&mut self, id: RequestId, outcome: &Outcome) -> bool {
         let mut checks = self.pass.iter_mut().map(|pass| &mut pass.check).chain(self.verifier.check_mut());
         checks.any(|check| check.completed(id, outcome))
     }
-}
 
-impl Store {
+    pub(super) fn is_started(&self) -> bool {
+        self.due.is_some()
+    }
+
     /// Goes on for one turn. Returns when it wants the next, unless a read is going to bring that.
-    pub(super) fn scrub(&mut self, now: &Clock) -> Option<Tick> {
-        let due = self.scrub.due?;
-        self.replace_damaged(now);
-        if let Some((first, _)) = self.scrub.suspects.first_key_value() {
-            let segment = self.scrub.examined.map_or(*first, |(segment, ..)| segment);
-            return self.examine(segment).is_ready().then_some(now.tick());
+    fn turn(&mut self, reader: &mut Reader<'_>, now: &Clock) -> Option<Tick> {
+        let due = self.due?;
+        self.replace_damaged(reader, now);
+        if let Some((first, _)) = reader.repairs.suspects.0.first_key_value() {
+            let segment = self.examined.map_or(*first, |(segment, ..)| segment);
+            return self.examine(reader, segment).is_ready().then_some(now.tick());
         }
-        if self.go_on_verifying(now) {
+        if self.verifier.go_on(reader, now) {
             return Some(now.tick());
         }
-        if due <= now.tick() && self.go_on_with_pass(now.tick()).is_pending() {
+        if due <= now.tick() && self.go_on_with_pass(reader, now.tick()).is_pending() {
             return None;
         }
-        if self.scrub.suspects.is_empty() { self.scrub.due } else { Some(now.tick()) }
+        if reader.repairs.suspects.0.is_empty() { self.due } else { Some(now.tick()) }
     }
 
-    fn replicated_streams(&self, from: Option<StreamId>) -> impl Iterator<Item = &Stream> {
-        let slots = from.map_or_else(|| self.streams.range(..), |from| self.streams.range(from..));
-        slots.filter(|(_, slot)| slot.has_group()).map(|(_, slot)| &slot.stream)
-    }
-
-    /// The first segment from this one on in which a replica has messages.
-    pub(super) fn next_replicated_segment(&self, from: SegmentNo) -> Option<SegmentNo> {
-        self.replicated_streams(None).filter_map(|stream| Some(stream.shares_from(from).first()?.segment)).min()
-    }
-
-    fn go_on_with_pass(&mut self, now: Tick) -> Poll<()> {
-        let Some(mut pass) = self.scrub.pass.take() else {
-            let last = self.log.segments().last().map_or(SegmentNo(0), |newest| newest.segment);
-            self.pass_on(now, now, SegmentNo(0), last);
+    fn go_on_with_pass(&mut self, reader: &mut Reader<'_>, now: Tick) -> Poll<()> {
+        let Some(mut pass) = self.pass.take() else {
+            let last = reader.log.segments().last().map_or(SegmentNo(0), |newest| newest.segment);
+            self.pass_on(reader.streams, now, now, SegmentNo(0), last);
             return Poll::Ready(());
         };
-        let step = self.go_on_checking(&mut pass.check).map(|bytes| {
-            let pause_ns = bytes as u64 * SECOND_NS as u64 / self.scrub.pace.bytes_per_second.max(1);
-            self.scrub.due = Some(now + pause_ns as i64);
+        let step = pass.check.go_on(reader).map(|bytes| {
+            let pause_ns = bytes as u64 * SECOND_NS as u64 / self.pace.bytes_per_second.max(1);
+            self.due = Some(now + pause_ns as i64);
         });
         if pass.check.has_ended() {
-            self.end_check(&pass.check);
-            self.pass_on(now, pass.began, SegmentNo(pass.check.segment.0 + 1), pass.last);
+            pass.check.end(reader.log, reader.repairs);
+            self.pass_on(reader.streams, now, pass.began, SegmentNo(pass.check.segment.0 + 1), pass.last);
         } else {
-            self.scrub.pass = Some(pass);
+            self.pass = Some(pass);
         }
         step
     }
 
     /// Takes the next segment of a pass, or ends that.
-    fn pass_on(&mut self, now: Tick, began: Tick, from: SegmentNo, last: SegmentNo) {
-        match self.next_replicated_segment(from).filter(|segment| *segment <= last) {
-            Some(segment) => self.scrub.pass = Some(Pass { began, check: SegmentCheck::new(segment), last }),
+    fn pass_on(&mut self, streams: &Streams, now: Tick, began: Tick, from: SegmentNo, last: SegmentNo) {
+        match streams.next_replicated_segment(from).filter(|segment| *segment <= last) {
+            Some(segment) => self.pass = Some(Pass { began, check: SegmentCheck::new(segment), last }),
             None => {
-                let pause_ns = ((now - began) * PAUSE_PER_PASS).min(PAUSE_NS_MAX).max(self.scrub.pace.pause_ns);
-                let has_replicas = self.replicated_streams(None).next().is_some();
-                self.scrub.due = has_replicas.then(|| now + pause_ns);
+                let pause_ns = ((now - began) * PAUSE_PER_PASS).min(PAUSE_NS_MAX).max(self.pace.pause_ns);
+                let has_replicas = streams.replicated(None).next().is_some();
+                self.due = has_replicas.then(|| now + pause_ns);
             }
         }
     }
 
-    fn examine(&mut self, segment: SegmentNo) -> Poll<()> {
-        if self.scrub.examined.is_none() {
+    fn examine(&mut self, reader: &mut Reader<'_>, segment: SegmentNo) -> Poll<()> {
+        if self.examined.is_none() {
             // What was read or written before the damage would hide it.
-            self.cache.forget(segment);
+            reader.cache.forget(segment);
         }
         for _ in 0..STEP_RUNS {
-            let at = self.scrub.examined.map(|(_, of, from)| (of, from));
-            let next = self.replicated_streams(at.map(|(of, _)| of)).find_map(|stream| {
+            let at = self.examined.map(|(_, of, from)| (of, from));
+            let next = reader.streams.replicated(at.map(|(of, _)| of)).find_map(|stream| {
                 let of = stream.stream_id();
                 let seq = stream.next_in(segment, at.filter(|(at, _)| *at == of).map_or(0, |(_, from)| from))?;
                 Some((of, seq, stream.place_of(seq)?, stream.last_of_entry(seq)))
             });
             let Some((of, seq, position, last_of_entry)) = next else {
-                self.end_examination(segment);
+                self.end_examination(reader.repairs, segment);
                 break;
             };
-            self.scrub.examined = Some((segment, of, seq));
-            let last = match self.look_for(of, seq, position, None, Wake::Cleaner) {
+            self.examined = Some((segment, of, seq));
+            let last = match reader.look_for(of, seq, position, None, Wake::Cleaner) {
                 Fetched::Wait(_) => return Poll::Pending,
                 Fetched::Run(run) => run.last_seq.min(last_of_entry),
                 Fetched::Lost(last) => last.unwrap_or(seq),
             };
-            self.scrub.examined = Some((segment, of, last.max(seq) + 1));
+            self.examined = Some((segment, of, last.max(seq) + 1));
         }
         Poll::Ready(())
     }
 
-    fn end_examination(&mut self, segment: SegmentNo) {
-        self.scrub.examined = None;
-        if self.scrub.suspects.remove(&segment) == Some(true) {
-            self.scrub.damaged.insert(segment);
+    fn end_examination(&mut self, repairs: &mut Repairs, segment: SegmentNo) {
+        self.examined = None;
+        if repairs.suspects.0.remove(&segment) == Some(true) {
+            self.damaged.insert(segment);
         }
     }
 
     /// Whether a segment may be overwritten of which not all can be read.
-    pub(super) fn may_discard_damage(&self) -> bool {
+    pub(super) fn may_discard_damage(&self, streams: &Streams, repairs: &Repairs) -> bool {
         // A stream without a group may have had messages there that opening has missed, and that only this file has.
         let is_plain = |slot: &StreamSlot| slot.replica.is_none() && !slot.stream.config().is_memory();
-        self.scrub.due.is_some() && !(self.was_damaged && self.streams.values().any(|slot| is_plain(slot)))
+        self.due.is_some() && !(repairs.was_damaged && streams.slots().any(is_plain))
     }
 
-    fn replace_damaged(&mut self, now: &Clock) {
+    fn replace_damaged(&mut self, reader: &mut Reader<'_>, now: &Clock) {
         // Another start would have to find those again.
-        if self.scrub.damaged.is_empty() || !self.stranded.is_empty() {
+        if self.damaged.is_empty() || !reader.repairs.stranded.is_empty() {
             return;
         }
-        let may_discard = self.may_discard_damage();
-        for segment in std::mem::take(&mut self.scrub.damaged) {
-            if may_discard && self.log.is_in_service(segment) && !self.log.is_to_be_erased(segment) {
-                self.notices.push(Notice::Replacing { file: self.file_of(segment) });
-                self.log.erase(now, &[segment]);
+        let may_discard = self.may_discard_damage(reader.streams, reader.repairs);
+        for segment in std::mem::take(&mut self.damaged) {
+            if may_discard && reader.log.is_in_service(segment) && !reader.log.is_to_be_erased(segment) {
+                reader.agenda.notices.push(Notice::Replacing { file: FileOf::new(reader.log, segment) });
+                reader.log.erase(now, &[segment]);
             }
         }
+    }
+}
+
+impl Store {
+    /// See [`Scrub::turn`].
+    pub(super) fn go_on_scrubbing(&mut self, now: &Clock) -> Option<Tick> {
+        let Self { scrub, reads, cache, repairs, log, streams, agenda, .. } = self;
+        scrub.turn(&mut Reader { reads, cache, repairs, log, streams, agenda }, now)
+    }
+}
+
+impl Streams {
+    fn replicated(&self, from: Option<StreamId>) -> impl Iterator<Item = &Stream> {
+        let slots = self.iter_from(from.map_or(Bound::Unbounded, Bound::Included));
+        slots.filter(|(_, slot)| slot.has_group()).map(|(_, slot)| &slot.stream)
+    }
+
+    /// The first segment from this one on in which a replica has messages.
+    pub(super) fn next_replicated_segment(&self, from: SegmentNo) -> Option<SegmentNo> {
+        self.replicated(None).filter_map(|stream| Some(stream.shares_from(from).first()?.segment)).min()
     }
 }

@@ -400,7 +400,7 @@ impl StreamingNode {
         if std::mem::take(&mut self.needs_review) {
             self.review(context);
         }
-        let is_flushed = context.log.store.is_flushed(self.creation);
+        let is_flushed = context.log.store.commits.is_flushed(self.creation);
         if self.say_at <= now && is_flushed && self.halt.is_none() {
             (self.said, self.say_at, self.hello.uptime_ns) = (now, now + HELLO_NS, now - self.started);
             self.review_calendar(context);

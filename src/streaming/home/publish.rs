@@ -76,7 +76,7 @@ impl Home {
         let has_room = if self.is_memory {
             context.budget.has_room_for_streams()
                 || context.store.ring_bytes(stream).is_some_and(|max| context.budget.has_room_for_ring(max))
-                || context.store.frees_as_much(stream, &inbound)
+                || context.store.streams.frees_as_much(stream, &inbound)
         } else {
             let bytes = message.data.len();
             let crowded = self.replicated.as_mut().filter(|_| !context.store.has_room_in(stream));

@@ -164,7 +164,7 @@ impl Home {
     /// Goes on with what has been waiting for reads.
     pub(super) fn search_on(&mut self, context: &mut HomeContext<'_>) {
         for search in std::mem::take(&mut self.searches) {
-            match context.store.first_since(search.stream, search.time) {
+            match context.store.reader().first_since(search.stream, search.time) {
                 Some(origin) => {
                     let StartSearch { channel, what, request, reply, .. } = search;
                     // Members of a group that came meanwhile have made it.

@@ -142,9 +142,9 @@ fn the_end_has_all_ids_for_servers_that_know_nothing_else() {
     cluster.store_ids(1000);
     let (now, [leaders, own]) = (cluster.clock(), [0, 2].map(|server| cluster.of(server)));
     let [leader, _, third] = &mut cluster.servers[..] else { unreachable!() };
-    third.store.empty_replica(own);
+    third.store.streams.empty_replica(own);
     let mut outgoing = leader.store.begin_transfer(leaders, 0, false);
-    let Chunk::Bytes(chunk) = leader.store.next_chunk(&mut outgoing) else { panic!("nothing has to be read") };
+    let Chunk::Bytes(chunk) = outgoing.next_chunk(&mut leader.store.reader()) else { panic!("nothing has to be read") };
     let (mut kinds, mut items) = (Vec::new(), &chunk[1..]);
     while let Some((&[kind, length @ ..], rest)) = items.split_first_chunk::<5>() {
         kinds.push(kind);

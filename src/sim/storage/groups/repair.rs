@@ -32,7 +32,7 @@ impl Cluster {
 
     fn flip(&mut self, server: usize, seq: u64, in_head: bool) {
         self.servers[server].disk.flip(&mark(seq), in_head);
-        self.servers[server].store.clear_cache();
+        self.servers[server].store.cache.clear();
     }
 
     /// With a checkpoint, so that the next start reads no messages.
@@ -63,7 +63,7 @@ impl Cluster {
     fn assert_sound(&mut self, seqs: &[u64]) {
         for server in 0..3 {
             let before = self.figures(server);
-            self.servers[server].store.clear_cache();
+            self.servers[server].store.cache.clear();
             for seq in seqs {
                 assert_eq!(self.get(server, *seq, 50), Got::Message, "{seq} on server {server}");
             }
@@ -166,7 +166,7 @@ fn missing_cut_and_stale_files_are_refilled() {
         let file = [None, Some(file), stale.servers[0].disk.clone().exchange(slot, None)].into_iter().nth(kind);
         cluster.servers[0].disk.exchange(slot, file.flatten());
         if is_running {
-            cluster.servers[0].store.clear_cache();
+            cluster.servers[0].store.cache.clear();
             assert_eq!(cluster.get(0, 40, 100), Got::Message);
         } else {
             cluster.restart(0);

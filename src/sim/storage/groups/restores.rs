@@ -60,8 +60,8 @@ fn a_replica_without_the_record_of_its_term_takes_that_of_its_entries() {
     cluster.store(1, 100);
     cluster.await_rest(500, 1);
     let (now, Server { store, .. }) = cluster.touch(1);
-    let pending = store.save_replica_state(&now, of, &first_state);
-    cluster.until(100, "a flush", |cluster| cluster.servers[1].store.is_flushed(pending));
+    let pending = store.replicator().save_replica_state(&now, of, &first_state);
+    cluster.until(100, "a flush", |cluster| cluster.servers[1].store.commits.is_flushed(pending));
     cluster.kill(1);
     cluster.restart(1);
     assert_eq!((cluster.status(1).term, times_reached(Branch::TermLost)), (cluster.status(0).term, 1));

@@ -343,7 +343,7 @@ impl Group {
 
     fn empty(&mut self, cx: &mut Context<'_>) {
         self.write(cx);
-        cx.store.empty_replica(self.of);
+        cx.store.streams.empty_replica(self.of);
         self.state.lineage = Lineage::default();
         self.reload_entries(cx);
     }
@@ -434,7 +434,7 @@ impl Group {
                 self.doubt_record = Some(pending);
                 self.await_flush(cx, pending, None);
             }
-            cx.store.forget_stranded(self.of);
+            cx.store.repairs.stranded.forget_all(self.of);
             return;
         }
         if !self.state.is_in_doubt {

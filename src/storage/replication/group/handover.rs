@@ -138,7 +138,7 @@ impl Group {
                 }
                 Phase::Yielding { turn: now }
             }
-            Phase::Yielding { turn } if now > turn && cx.store.prepare_handover(cx.clock, self.of) => {
+            Phase::Yielding { turn } if now > turn && cx.store.replicator().prepare_handover(cx.clock, self.of) => {
                 Phase::Draining { turn: now }
             }
             Phase::Draining { turn } if now > turn && (is_drained || is_late) => {

@@ -56,7 +56,7 @@ impl Group {
             self.state.lineage.shorten();
         }
         if self.records_lineage(cx) {
-            cx.store.note_replica_state(cx.clock, self.of, &self.state.encode(true));
+            cx.store.replicator().note_replica_state(cx.clock, self.of, &self.state.encode(true));
         }
     }
 

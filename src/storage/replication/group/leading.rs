@@ -150,7 +150,7 @@ impl Group {
         let Some(leading) = self.leading.take_if(|leading| Some(leading.term) != term) else { return };
         // Reads are numbered anew in each term, so one that was confirmed late must not reach the next.
         _ = self.node.take_confirmed_read();
-        cx.store.follow(self.of);
+        cx.store.replicator().follow(self.of);
         if leading.serves {
             cx.common.events.push_back(Event::Follows(self.of));
         }
@@ -245,7 +245,7 @@ impl Group {
         let confirmed =
             broken(Rule::ReadWithoutQuorum).then_some(leading.reads_asked).or(self.node.take_confirmed_read());
         if let Some(confirmed) = confirmed.filter(|read| *read > leading.reads_confirmed) {
-            (leading.reads_confirmed..confirmed).for_each(|_| cx.store.confirm_read(cx.clock, self.of));
+            (leading.reads_confirmed..confirmed).for_each(|_| cx.store.replicator().confirm_read(cx.clock, self.of));
             (leading.reads_confirmed, cx.common.has_advanced) = (confirmed, true);
         }
         self.go_on_sending(cx, wants);

@@ -121,7 +121,9 @@ impl Group {
     /// Part of a leader's visit.
     pub(super) fn change_members(&mut self, cx: &mut Context<'_>, wants: &mut Wants) {
         // The end of a repair brings no visit.
-        if self.leading.as_ref().is_some_and(|leading| leading.goal.is_some()) && cx.store.awaits_repair(self.of) {
+        if self.leading.as_ref().is_some_and(|leading| leading.goal.is_some())
+            && cx.store.repairs.awaits_repair(self.of)
+        {
             wants.wake_at(cx.now + RETRY_NS);
         }
         let next = self.next_move(cx);
@@ -197,7 +199,7 @@ impl Group {
         // The servers of a cluster do not take each other's place.
         leaving.retain(|_| members.voters.len() > goal.voters.len() || self.id().is_meta());
         // One of them may have the only sound copy of a message.
-        leaving.retain(|_| !cx.store.awaits_repair(self.of));
+        leaving.retain(|_| !cx.store.repairs.awaits_repair(self.of));
         leaving.sort_by_key(|id| keeps_up(*id));
         let mut changes = (dropped.iter().map(|id| changed(*id, Standing::Removed)))
             .chain(added.map(|id| changed(id, Standing::Learner)))

@@ -511,7 +511,7 @@ impl Group {
     fn dispatch(&mut self, cx: &mut Context<'_>) {
         let sleep = self.leading.as_ref().map_or(self.following.sleep(), |leading| leading.sleep());
         // A single voter is elected before its vote is flushed. After a crash it would lead the same term again.
-        let is_term_flushed = self.state.term == self.node.term() && cx.store.is_flushed(self.vote_pending);
+        let is_term_flushed = self.state.term == self.node.term() && cx.store.commits.is_flushed(self.vote_pending);
         let lacks_state = self.is_incomplete && self.receiving.is_none();
         let lineage = self.node.campaign_under_way().map(|_| self.whole_lineage(cx));
         let (address, links, peers, held) = (self.address(cx), &mut cx.common.links, &self.peers, &mut self.held);
@@ -545,7 +545,7 @@ impl Group {
         }
         let last = self.node.entries().has_unwritten().then(|| self.node.entries().last());
         for entries in self.node.entries_mut().take_unwritten() {
-            pending = pending.max(cx.store.append_entries(cx.clock, self.of, entries));
+            pending = pending.max(cx.store.replicator().append_entries(cx.clock, self.of, entries));
         }
         if last.is_some() || !pending.is_none() || !self.held.0.is_empty() {
             self.await_flush(cx, pending, last);
@@ -570,7 +570,7 @@ impl Group {
         (self.state.term, self.state.vote) = (self.node.term(), self.node.vote());
         self.state.members.clone_from(self.node.committed_members());
         let state = self.state.encode(self.records_lineage(cx));
-        let pending = cx.store.save_replica_state(cx.clock, self.of, &state);
+        let pending = cx.store.replicator().save_replica_state(cx.clock, self.of, &state);
         if has_voted {
             self.vote_pending = pending;
         }
@@ -584,15 +584,15 @@ impl Group {
             return write.held.append(&mut self.held);
         }
         self.writes.push_back(Write { pending, since: cx.now, last, held: std::mem::take(&mut self.held) });
-        if !cx.store.is_flushed(pending) {
+        if !cx.store.commits.is_flushed(pending) {
             cx.common.flushes.push_back((pending, cx.now, self.of));
         }
     }
 
     /// Returns whether a write was flushed.
     fn note_flushes(&mut self, cx: &mut Context<'_>) -> bool {
-        self.doubt_record.take_if(|pending| cx.store.is_flushed(*pending));
-        let count = self.writes.iter().take_while(|write| cx.store.is_flushed(write.pending)).count();
+        self.doubt_record.take_if(|pending| cx.store.commits.is_flushed(*pending));
+        let count = self.writes.iter().take_while(|write| cx.store.commits.is_flushed(write.pending)).count();
         let flushed = self.writes.drain(..count).reduce(|mut earlier, mut later| {
             earlier.held.append(&mut later.held);
             Write { last: later.last.or(earlier.last), ..earlier }
@@ -624,7 +624,7 @@ impl Group {
             cx.store.commit_entries(cx.clock, self.of, index);
         }
         if self.leader().is_some_and(|leader| leader != self.state.me) {
-            cx.store.settle_by_transfer(self.of, self.node.term());
+            cx.store.streams.settle_by_transfer(self.of, self.node.term());
         }
         let Some(replica) = cx.store.replica(self.of) else { return false };
         let was_incomplete = std::mem::replace(&mut self.is_incomplete, replica.is_incomplete());

@@ -111,7 +111,7 @@ impl Group {
             Phase::Offered if self.is_incomplete || entries.applied() == self.told => {
                 receiving.phase = Phase::Accepted;
                 let known = entries.id(self.node.commit()).filter(|commit| commit.index > self.state.committed.index);
-                let (start, commit) = (cx.store.transfer_start(self.of), known.unwrap_or(self.state.committed));
+                let (start, commit) = (cx.store.streams.transfer_start(self.of), known.unwrap_or(self.state.committed));
                 return self.send(cx, leader, Body::Transfer(number, Step::Accept { start, commit }));
             }
             Phase::Offered | Phase::Accepted => return,

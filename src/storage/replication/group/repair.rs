@@ -99,10 +99,10 @@ impl Repairer {
 
     fn take_supply(&mut self, cx: &mut Context<'_>, group: &Group, (from, number): (ServerId, u64), supply: &Supply) {
         // Also those that come late.
-        if matches!(supply, Supply::Messages(data) if cx.store.take_supplied(cx.clock, group.of, data)) {
+        if matches!(supply, Supply::Messages(data) if cx.store.repairer().take_supplied(cx.clock, group.of, data)) {
             (self.source, self.findings, self.paused_until) = (Some(from), None, None);
             self.round.take_if(|round| round.of == group.of);
-            self.next = cx.store.take_awaited().or(self.next);
+            self.next = cx.store.repairs.take_awaited().or(self.next);
             return;
         }
         let is_asked = |round: &&mut Round| round.of == group.of && round.members.last() == Some(&from);
@@ -129,12 +129,12 @@ impl Repairer {
         group_of: impl Fn(StreamId) -> Option<&'a Group>,
     ) -> Option<Tick> {
         self.requests.retain_mut(|request| {
-            let Some(supply) = cx.store.supply(&mut request.supplying) else { return true };
+            let Some(supply) = request.supplying.go_on(&mut cx.store.reader()) else { return true };
             send(cx, request.from.0, request.group, request.number, Repair::Supply(supply));
             false
         });
         for _ in 0..STEPS_MAX {
-            let Some(findings) = cx.store.findings() else {
+            let Some(findings) = cx.store.repairs.findings() else {
                 (self.round, self.next, self.paused_until) = (None, None, None);
                 return None;
             };
@@ -165,7 +165,7 @@ impl Repairer {
         if self.next.is_none() {
             (self.findings, self.paused_until) = (Some(findings), None);
         }
-        let Some((of, seqs)) = cx.store.next_wanted(self.next.take()) else {
+        let Some((of, seqs)) = cx.store.repairer().next_wanted(self.next.take()) else {
             self.paused_until = Some(cx.now + RETRY_NS);
             return None;
         };
@@ -204,7 +204,7 @@ impl Repairer {
         if (is_decisive || is_hasty) && cx.store.give_up(cx.clock, round.of, round.seqs.clone(), all_lack || is_hasty) {
             self.findings = None;
         } else if !all_lack {
-            cx.store.report_unrepaired(round.of, *round.seqs.start());
+            cx.store.repairer().report_unrepaired(round.of, *round.seqs.start());
         }
         self.next = Some((round.of, round.seqs.end() + 1));
         None

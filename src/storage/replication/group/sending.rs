@@ -273,7 +273,7 @@ impl Group {
                 wants.wake_at(due);
                 break;
             }
-            match cx.store.next_chunk(outgoing) {
+            match outgoing.next_chunk(&mut cx.store.reader()) {
                 Chunk::Bytes(data) => {
                     sending.pace.ahead += data.len() as u64;
                     let number = sending.taken + sending.untaken.len() as u64;

@@ -33,7 +33,7 @@ impl Group {
             return Fitting { count: entries.len(), lack: None };
         }
         let known = entries.iter().take_while(|entry| self.node.entries().has(entry.id)).count();
-        let new = cx.store.count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes);
+        let new = cx.store.replicator().count_fitting_entries(self.of, &entries[known..], &mut cx.common.taken_bytes);
         Fitting { count: known + new.count, ..new }
     }
 
@@ -85,7 +85,7 @@ impl Group {
         let known = leading.blockage.filter(|blockage| blockage.commit == commit);
         let blockage = known.or(is_blocked.then_some(Blockage { since: cx.now, commit }));
         let grows = |voter| self.is_reachable(links, voter) && self.fitness_of(links, voter) != Fitness::Exhausted;
-        cx.store.set_followers_full(self.of, lacks_room, lacks_room && !members.is_majority(grows));
+        cx.store.streams.set_followers_full(self.of, lacks_room, lacks_room && !members.is_majority(grows));
         self.leading.iter_mut().for_each(|leading| (leading.lacks_room, leading.blockage) = (lacks_room, blockage));
         if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
             self.abstention = Some(Blockage { since: cx.now, commit });

@@ -28,7 +28,7 @@ impl Group {
             bytes += entry.data.len();
             bytes - entry.data.len() < BYTES_MAX
         };
-        cx.store.stranded_after(self.of, last).take(APPEND_ENTRIES_MAX).take_while(fits).cloned().collect()
+        cx.store.repairs.stranded.after(self.of, last).take(APPEND_ENTRIES_MAX).take_while(fits).cloned().collect()
     }
 
     /// Returns whether it has any.
@@ -51,7 +51,7 @@ impl Group {
         // Damage may have taken the record of that term too.
         self.node.spend_vote(last.id.term);
         self.write(cx);
-        let pending = cx.store.append_entries(cx.clock, self.of, entries);
+        let pending = cx.store.replicator().append_entries(cx.clock, self.of, entries);
         self.reload_entries(cx);
         // The node takes them for flushed. All that it promises waits behind this.
         self.await_flush(cx, pending, None);

@@ -5,14 +5,14 @@ use std::task::Poll;
 
 use super::source::Source;
 use super::window::{Gathered, RUN_MEMORY_BYTES, WINDOW_BYTES, Window};
-use super::{Phase, Work};
+use super::{Cleaning, Phase, Work};
 use crate::base::clock::Clock;
 use crate::storage::log::format::codec;
 use crate::storage::log::log::Moved;
 use crate::storage::log::{self, Batch, Kind, Message, RUN_BYTES, Run, SegmentNo, SpaceClass, StreamId, records};
+use crate::storage::store::Wake;
 use crate::storage::store::format_state::FormatState;
 use crate::storage::store::reads::{Fetched, Pattern};
-use crate::storage::store::{Store, Wake};
 use crate::storage::stream::Stream;
 
 /// What one step gathers, and what one appends, in bytes of the window: about a millisecond of work each.
@@ -24,7 +24,7 @@ const SAMPLE_BYTES: usize = 256 << 10;
 /// keep up with a busy log goes on.
 const UNFLUSHED_BYTES_MAX: usize = 2 << 20;
 
-impl Store {
+impl Cleaning<'_> {
     /// Gathers runs with messages that are needed, for one step. Returns the bytes that it has been through.
     pub(super) fn gather_runs(&mut self, work: &mut Work) -> usize {
         debug_assert!(!self.replicas.pins(work.segment), "{:?} has messages that no stream knows of", work.segment);
@@ -32,9 +32,9 @@ impl Store {
         let full = (work.window.bytes() + GATHER_BYTES).min(if is_sample { SAMPLE_BYTES } else { WINDOW_BYTES });
         let (before, mut passed) = (work.window.bytes(), 0);
         // Before the read is asked for, which may wake the cleaner at once.
-        self.cleaner.awake = false;
+        self.reader.agenda.is_cleaner_awake = false;
         'step: while passed < GATHER_BYTES {
-            let (summary, bytes) = match self.next_batch(&mut work.source) {
+            let (summary, bytes) = match work.source.next_batch(&mut self.reader) {
                 Poll::Ready(Some(batch)) => batch,
                 Poll::Ready(None) => break,
                 Poll::Pending => return passed,
@@ -56,7 +56,7 @@ impl Store {
             passed += batch.bytes() as usize;
             work.source.advance(batch.bytes());
         }
-        self.cleaner.awake = true;
+        self.reader.agenda.is_cleaner_awake = true;
         let bytes = passed.max(work.window.bytes() - before);
         if is_sample && (work.source.has_ended() || work.window.bytes() >= SAMPLE_BYTES) {
             work.phase = if work.window.is_compressible(&mut work.compressor) { Phase::Gather } else { Phase::Done };
@@ -70,7 +70,11 @@ impl Store {
     /// The stream of a run, if that may hold messages that are needed. A sample takes what is yet to be compressed.
     fn owner(&self, run: &Run<'_>, is_sample: bool) -> Option<StreamId> {
         let of = run.entry.stream.filter(|_| run.entry.kind == Kind::Messages)?;
-        let slot = self.slot(of).filter(|slot| !is_sample || slot.compresses && run.entry.codec == codec::PLAIN)?;
+        let slot = self
+            .reader
+            .streams
+            .slot(of)
+            .filter(|slot| !is_sample || slot.compresses && run.entry.codec == codec::PLAIN)?;
         slot.stream.next_needed(run.entry.first_seq).is_some_and(|seq| seq <= run.entry.last_seq).then_some(of)
     }
 
@@ -83,7 +87,7 @@ impl Store {
                 break;
             };
             let (entry, position) = (first.entry, first.position);
-            let Some(slot) = self.slot(of) else {
+            let Some(slot) = self.reader.streams.slot(of) else {
                 work.window.advance(1, 0);
                 passed += RUN_MEMORY_BYTES;
                 continue;
@@ -92,12 +96,12 @@ impl Store {
             let is_kept_whole = is_compressed
                 && !entry.fragment
                 && entry.plain_bytes as usize >= RUN_BYTES / 2
-                && !self.log.is_to_be_erased(work.segment)
+                && !self.reader.log.is_to_be_erased(work.segment)
                 && slot.stream.needs_all(entry.first_seq..=entry.last_seq, entry.count, position)
                 && first.from == entry.first_seq;
             // Whatever is waited for wakes it.
-            self.cleaner.awake = false;
-            if (work.is_optional || !self.log.is_busy()) && self.log.unflushed() > UNFLUSHED_BYTES_MAX {
+            self.reader.agenda.is_cleaner_awake = false;
+            if (work.is_optional || !self.reader.log.is_busy()) && self.reader.log.unflushed() > UNFLUSHED_BYTES_MAX {
                 return passed;
             }
             let Poll::Ready(compresses) = (match (is_compressed, compresses) {
@@ -114,7 +118,7 @@ impl Store {
                 self.move_messages(now, work, of, compresses)
             };
             let Poll::Ready(bytes) = bytes else { return passed };
-            self.cleaner.awake = true;
+            self.reader.agenda.is_cleaner_awake = true;
             passed += RUN_MEMORY_BYTES + bytes;
         }
         passed
@@ -125,11 +129,12 @@ impl Store {
         match self.cleaner.format {
             FormatState::Raised => return Poll::Ready(true),
             FormatState::Raising(_) => {}
-            FormatState::Due(retry_at) if now.tick() < retry_at && is_optional => self.cleaner.put_off(retry_at),
+            FormatState::Due(retry_at) if now.tick() < retry_at && is_optional => self.put_off(retry_at),
             FormatState::Due(retry_at) if now.tick() < retry_at => return Poll::Ready(false),
             FormatState::Unneeded | FormatState::Due(_) => {
-                self.cleaner.format =
-                    FormatState::Raising(self.log.raise_format(log::Format::Compressed, &mut self.requests));
+                self.cleaner.format = FormatState::Raising(
+                    self.reader.log.raise_format(log::Format::Compressed, &mut self.reader.agenda.requests),
+                );
             }
         }
         Poll::Pending
@@ -138,8 +143,9 @@ impl Store {
     /// Moves the first run of the window as it is: a long compressed one would only come out the same.
     fn move_whole(&mut self, now: &Clock, work: &mut Work) -> usize {
         let ((of, ..), Gathered { entry, position, stored, .. }) = work.window.runs().next().expect("has a run");
-        let first_live = self.slot(of).map_or(0, |slot| slot.stream.first_seq()).min(entry.first_seq);
-        work.moved = self.log.moved_whole(now, Moved { stream: of, births: &[*position], first_live }, entry, stored);
+        let first_live = self.reader.streams.slot(of).map_or(0, |slot| slot.stream.first_seq()).min(entry.first_seq);
+        work.moved =
+            self.reader.log.moved_whole(now, Moved { stream: of, births: &[*position], first_live }, entry, stored);
         self.cleaner.note_copy(work.moved, of, entry.first_seq..=entry.last_seq);
         let bytes = stored.len();
         work.window.advance(1, 0);
@@ -149,7 +155,7 @@ impl Store {
     /// Makes one run of the first messages in the window. Returns the bytes that it has looked at.
     fn move_messages(&mut self, now: &Clock, work: &mut Work, of: StreamId, compresses: bool) -> Poll<usize> {
         let (mut sources, mut bytes) = (Vec::new(), 0);
-        let stream = &self.streams[&of].stream;
+        let stream = &self.reader.streams.existing(of).stream;
         let (mut needed, mut next) = (0, None);
         for ((other, ..), run) in work.window.runs() {
             // A run that is compressed is not joined to one that stays plain.
@@ -174,7 +180,8 @@ impl Store {
         if let Some((first, last)) = messages.first().zip(origins.last()) {
             let births = &[sources[*last].0.position];
             let moved = Moved { stream: of, births, first_live: first_live.min(first.seq) };
-            let (pending, taken) = self.log.moved(now, moved, &messages, compresses.then_some(&mut work.compressor));
+            let (pending, taken) =
+                self.reader.log.moved(now, moved, &messages, compresses.then_some(&mut work.compressor));
             work.moved = pending;
             self.cleaner.note_copy(pending, of, first.seq..=messages[taken - 1].seq);
             rest = messages.get(taken).map_or(stop, |next| (origins[taken], next.seq));
@@ -187,33 +194,34 @@ impl Store {
 
     /// Moves the message that the first run of the window is a part of. Returns its bytes.
     fn move_parts(&mut self, now: &Clock, work: &mut Work, of: StreamId, seq: u64, compresses: bool) -> Poll<usize> {
-        let stream = &self.streams[&of].stream;
+        let stream = &self.reader.streams.existing(of).stream;
         let is_here = !work.in_parts.contains(&(of, seq)) && stream.segments_of(seq).any(|at| at == work.segment);
         let (place, first_live) = (stream.place_of(seq).filter(|_| is_here), stream.first_seq().min(seq));
         // The cache may have it from before an earlier move, if its first part was in a segment that has stayed.
-        let cached = self.cache.run(of, seq).map(|run| run.position.segment());
+        let cached = self.reader.cache.run(of, seq).map(|run| run.position.segment());
         if let Some(former) = cached.filter(|cached| place.is_some_and(|place| place.segment() != *cached)) {
-            self.cache.forget(former);
+            self.reader.cache.forget(former);
         }
-        let run = match place.map(|place| self.fetch_here(Pattern::InOrder, of, seq, place, None, Wake::Cleaner)) {
+        let run = match place.map(|place| self.reader.fetch_here(Pattern::InOrder, of, seq, place, None, Wake::Cleaner))
+        {
             Some(Fetched::Wait(_)) => return Poll::Pending,
             Some(Fetched::Run(run)) => Some(run),
             Some(Fetched::Lost(_)) | None => None,
         };
         let mut bytes = 0;
-        if let Some(run) = run.filter(|run| self.streams[&of].stream.is_valid_at(seq, run.position))
+        if let Some(run) = run.filter(|run| self.reader.streams.existing(of).stream.is_valid_at(seq, run.position))
             && let Some((message, record_bytes)) = run.find(seq)
         {
             if self.may_hold_erased(work.segment, of, &[message]) {
                 return Poll::Pending;
             }
-            if !self.log.admit_move(work.segment, record_bytes) {
-                (work.phase, self.cleaner.awake) = (Phase::Done, true);
+            if !self.reader.log.admit_move(work.segment, record_bytes) {
+                (work.phase, self.reader.agenda.is_cleaner_awake) = (Phase::Done, true);
                 return Poll::Pending;
             }
             let births = run.births().unwrap_or(std::slice::from_ref(&run.position));
             let moved = Moved { stream: of, births, first_live };
-            let pending = self.log.moved(now, moved, &[message], compresses.then_some(&mut work.compressor)).0;
+            let pending = self.reader.log.moved(now, moved, &[message], compresses.then_some(&mut work.compressor)).0;
             self.cleaner.note_copy(pending, of, seq..=seq);
             work.in_parts.insert((of, seq));
             (work.moved, bytes) = (pending, record_bytes as usize);
@@ -225,8 +233,9 @@ impl Store {
     /// Whether any of these messages is being erased, and is needed until its removal is committed and accounted for. A
     /// copy of that would not be overwritten. A disk without room for accounts cannot wait: cleaning has to free that.
     fn may_hold_erased(&mut self, segment: SegmentNo, of: StreamId, messages: &[Message<'_>]) -> bool {
-        let is_erased = self.log.is_to_be_erased(segment) && self.log.has_space_for(SpaceClass::RemovalStep);
-        let Some(slot) = self.streams.get_mut(&of).filter(|_| is_erased) else { return false };
+        let is_erased =
+            self.reader.log.is_to_be_erased(segment) && self.reader.log.has_space_for(SpaceClass::RemovalStep);
+        let Some(slot) = self.reader.streams.slot_mut(of).filter(|_| is_erased) else { return false };
         if slot.is_follower() {
             return messages.iter().any(|message| !slot.stream.is_live(message.seq));
         }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use crate::storage::log::{
     BLOCK_BYTES, Batch, Defect, Flaw, Kind, Outcome, Position, RequestId, SegmentNo, Summary, parse, parse_index,
 };
+use crate::storage::store::reads::Reader;
 use crate::storage::store::reads::cache::Looked;
-use crate::storage::store::{Store, Wake, reads};
+use crate::storage::store::{Wake, reads};
 
 /// Bytes of a read.
 const READ_BYTES: u32 = 1 << 20;
@@ -75,56 +76,54 @@ impl Source {
         }
         true
     }
-}
 
-impl Store {
-    /// The next batch of a source. While it is being read the cleaner may sleep.
-    pub(in crate::storage::store) fn next_batch(&mut self, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
-        while let Some(at) = source.at {
-            if source.reading.is_some() {
+    /// The next batch. While it is being read the cleaner may sleep.
+    pub(in crate::storage::store) fn next_batch(&mut self, reader: &mut Reader<'_>) -> Poll<Option<(Summary, Bytes)>> {
+        while let Some(at) = self.at {
+            if self.reading.is_some() {
                 return Poll::Pending;
             }
-            let Some(end) = self.log.segment_end(at.segment()).filter(|end| at.offset() < *end) else { break };
-            match ready!(self.batch_at(at, end, source)) {
+            let Some(end) = reader.log.segment_end(at.segment()).filter(|end| at.offset() < *end) else { break };
+            match ready!(self.batch_at(reader, at, end)) {
                 Some((summary, bytes)) => {
-                    source.is_behind_seal = Batch::of(summary, &bytes).runs().any(|run| run.entry.kind == Kind::Seal);
+                    self.is_behind_seal = Batch::of(summary, &bytes).runs().any(|run| run.entry.kind == Kind::Seal);
                     return Poll::Ready(Some((summary, bytes)));
                 }
                 // Behind a seal is the blank rest of a file whose end is not known.
-                None if source.is_behind_seal || !source.passes_damage => break,
+                None if self.is_behind_seal || !self.passes_damage => break,
                 None => {
-                    source.has_skipped = true;
-                    source.advance(BLOCK_BYTES as u32);
+                    self.has_skipped = true;
+                    self.advance(BLOCK_BYTES as u32);
                 }
             }
         }
-        (source.at, source.read) = (None, Bytes::new());
+        (self.at, self.read) = (None, Bytes::new());
         Poll::Ready(None)
     }
 
-    fn batch_at(&mut self, at: Position, end: u32, source: &mut Source) -> Poll<Option<(Summary, Bytes)>> {
-        let expect = self.log.expect(at);
-        if source.has_failed {
-            return match self.cache.batch(at, end) {
+    fn batch_at(&mut self, reader: &mut Reader<'_>, at: Position, end: u32) -> Poll<Option<(Summary, Bytes)>> {
+        let expect = reader.log.expect(at);
+        if self.has_failed {
+            return match reader.cache.batch(at, end) {
                 Ok(bytes) => Poll::Ready(parse(&bytes, &expect).ok().map(|batch| (batch.summary(), bytes.clone()))),
                 Err(Looked::Missing(at, bytes)) => {
-                    self.read(at, bytes, Wake::Cleaner);
+                    reader.read(at, bytes, Wake::Cleaner);
                     Poll::Pending
                 }
                 Err(_) => Poll::Ready(None),
             };
         }
-        let there = source.read.len() as u32;
-        let needed = match parse_index(&source.read, &expect) {
-            Ok(batch) if batch.bytes() <= there => return Poll::Ready(Some((batch.summary(), source.read.clone()))),
+        let there = self.read.len() as u32;
+        let needed = match parse_index(&self.read, &expect) {
+            Ok(batch) if batch.bytes() <= there => return Poll::Ready(Some((batch.summary(), self.read.clone()))),
             Ok(batch) => batch.bytes(),
             Err(Flaw { defect: Defect::Short { needed, .. }, .. }) => needed.next_multiple_of(BLOCK_BYTES as u32),
             Err(_) => return Poll::Ready(None),
         };
         if needed <= end - at.offset() {
             let from = Position::new(at.segment(), at.offset() + there);
-            source.reading = self.log.read(from, READ_BYTES.max(needed - there), &mut self.requests);
+            self.reading = reader.log.read(from, READ_BYTES.max(needed - there), &mut reader.agenda.requests);
         }
-        if source.reading.is_some() { Poll::Pending } else { Poll::Ready(None) }
+        if self.reading.is_some() { Poll::Pending } else { Poll::Ready(None) }
     }
 }

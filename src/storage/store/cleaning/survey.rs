@@ -11,13 +11,15 @@
 //! Whether it would shrink is then tried on a sample.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
+use super::Cleaning;
 use super::pace::{Load, PERIOD_NS};
 use super::window::{RUN_MEMORY_BYTES, WINDOW_BYTES};
 use crate::base::clock::Clock;
 use crate::storage::log::clean::Candidate;
 use crate::storage::log::{RUN_BYTES, SegmentNo, StreamId};
-use crate::storage::store::Store;
+use crate::storage::store::streams::Streams;
 
 /// Streams, their shares of segments, and entries of their indexes that one step looks at.
 const STEP_ITEMS: usize = 8192;
@@ -95,26 +97,26 @@ impl Survey {
     }
 }
 
-impl Store {
+impl Cleaning<'_> {
     /// The next segment for optional cleaning, if there is one and it is time to. Else it takes a step of the survey, or
     /// sends the cleaner to sleep.
     pub(super) fn next_optional(&mut self, now: &Clock, load: Load) -> Option<(Candidate, Gain)> {
-        let sealed = self.log.newest_sealed();
+        let sealed = self.reader.log.newest_sealed();
         let survey = &mut self.cleaner.survey;
         // Streams know nothing of messages that a replica has yet to apply, so their segment is looked at again afterwards.
         if let Some(unpinned) = self.replicas.unpinned.take_if(|_| survey.pass.is_none()) {
             survey.upto = survey.upto.min(Some(SegmentNo(unpinned.0 - 1)));
         }
-        survey.knows_open &= self.log.is_tidying_up();
-        let wants_open = self.log.is_tidying_up() && !survey.knows_open;
+        survey.knows_open &= self.reader.log.is_tidying_up();
+        let wants_open = self.reader.log.is_tidying_up() && !survey.knows_open;
         let has_work = survey.pass.is_some() || sealed > survey.upto || !survey.found.is_empty() || wants_open;
         // Whoever has a damaged store may be about to put files back.
-        if !has_work || self.was_damaged || self.log.is_full() {
-            self.cleaner.awake = false;
+        if !has_work || self.reader.repairs.was_damaged || self.reader.log.is_full() {
+            self.reader.agenda.is_cleaner_awake = false;
             return None;
         }
         if load == Load::Heavy {
-            self.cleaner.put_off(now.tick() + PERIOD_NS);
+            self.put_off(now.tick() + PERIOD_NS);
             return None;
         }
         let after = |segment: Option<SegmentNo>| SegmentNo(segment.map_or(0, |segment| segment.0) + 1);
@@ -122,22 +124,23 @@ impl Store {
             survey.pass = Some(Pass::new(after(survey.upto), last, false));
         }
         if survey.pass.is_none() {
-            survey.found.retain(|segment, _| self.log.is_in_service(*segment));
+            survey.found.retain(|segment, _| self.reader.log.is_in_service(*segment));
             survey.is_in_round = survey.found.len() >= if survey.is_in_round { 1 } else { ROUND_SEGMENTS };
             if load == Load::Light && !survey.is_in_round && !survey.found.is_empty() {
-                self.cleaner.put_off(now.tick() + PERIOD_NS);
+                self.put_off(now.tick() + PERIOD_NS);
                 return None;
             }
             // The messages of entries that are not applied would be passed over, and keep their segment for good.
-            let is_held = |segment: SegmentNo| self.leases.keep(segment) || self.replicas.pins(segment);
+            let is_held = |segment: SegmentNo| self.reader.reads.leases.keep(segment) || self.replicas.pins(segment);
             let mut found = survey.found.iter().filter(|(segment, _)| !is_held(**segment));
-            if let Some(next) = found.find_map(|(segment, gain)| Some((self.log.optional_candidate(*segment)?, *gain)))
+            if let Some(next) =
+                found.find_map(|(segment, gain)| Some((self.reader.log.optional_candidate(*segment)?, *gain)))
             {
                 survey.found.remove(&next.0.segment);
                 return Some(next);
             }
             if !wants_open {
-                self.cleaner.awake = false;
+                self.reader.agenda.is_cleaner_awake = false;
                 return None;
             }
             // Last, as copies may have filled it.
@@ -150,7 +153,7 @@ impl Store {
 
     fn survey_step(&mut self, now: &Clock) {
         let Some(mut pass) = self.cleaner.survey.pass.take() else { return };
-        if !self.tally(&mut pass) {
+        if !pass.tally(self.reader.streams) {
             self.cleaner.survey.pass = Some(pass);
             return;
         }
@@ -159,23 +162,30 @@ impl Store {
             self.cleaner.survey.upto = Some(pass.last);
             self.cleaner.survey.found.extend(gains.map(|(segment, _, gain)| (segment, gain)));
         } else if let Some((segment, ..)) = gains.find(|(_, tally, _)| tally.bytes >= SEALED_BYTES_MIN) {
-            self.log.seal_to_clean(now, segment);
+            self.reader.log.seal_to_clean(now, segment);
         }
+    }
+}
+
+impl Pass {
+    fn new(first: SegmentNo, last: SegmentNo, is_of_open: bool) -> Self {
+        let next = (StreamId::new(1).expect("is not zero"), None);
+        Self { first, last, is_of_open, next, tallies: BTreeMap::new() }
     }
 
     /// Goes on with a pass, for one step. Returns whether it is complete.
-    fn tally(&self, pass: &mut Pass) -> bool {
+    fn tally(&mut self, streams: &Streams) -> bool {
         let mut items = 0;
-        for (of, slot) in self.streams.range(pass.next.0..) {
-            let begun = pass.next.1.filter(|_| pass.next.0 == *of);
+        for (of, slot) in streams.iter_from(Bound::Included(self.next.0)) {
+            let begun = self.next.1.filter(|_| self.next.0 == *of);
             if items >= STEP_ITEMS {
-                pass.next = (*of, None);
+                self.next = (*of, None);
                 return false;
             }
             items += 1;
-            let shares = begun.is_none().then(|| slot.stream.shares_from(pass.first)).into_iter().flatten();
-            for share in shares.take_while(|share| share.segment <= pass.last) {
-                let tally = pass.tallies.entry(share.segment).or_default();
+            let shares = begun.is_none().then(|| slot.stream.shares_from(self.first)).into_iter().flatten();
+            for share in shares.take_while(|share| share.segment <= self.last) {
+                let tally = self.tallies.entry(share.segment).or_default();
                 tally.bytes += share.bytes;
                 tally.records += share.record_bytes();
                 tally.plain +=
@@ -185,15 +195,15 @@ impl Store {
             // Messages are first written in order: before one in an older segment there are only copies in these.
             let entries = slot.stream.entries_back(begun.unwrap_or(u64::MAX));
             let mut group = None;
-            for (seq, segment) in entries.take_while(|(_, segment)| *segment >= pass.first) {
+            for (seq, segment) in entries.take_while(|(_, segment)| *segment >= self.first) {
                 // A step ends between groups, which have an entry for each 64 KiB of a segment at most.
                 let begins = group.replace(segment) != Some(segment);
                 if begins && items >= STEP_ITEMS {
-                    pass.next = (*of, Some(seq));
+                    self.next = (*of, Some(seq));
                     return false;
                 }
-                if segment <= pass.last {
-                    let tally = pass.tallies.entry(segment).or_default();
+                if segment <= self.last {
+                    let tally = self.tallies.entry(segment).or_default();
                     tally.entries += 1;
                     tally.groups += u64::from(begins);
                 }
@@ -201,12 +211,5 @@ impl Store {
             }
         }
         true
-    }
-}
-
-impl Pass {
-    fn new(first: SegmentNo, last: SegmentNo, is_of_open: bool) -> Self {
-        let next = (StreamId::new(1).expect("is not zero"), None);
-        Self { first, last, is_of_open, next, tallies: BTreeMap::new() }
     }
 }

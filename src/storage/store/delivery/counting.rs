@@ -6,9 +6,10 @@ use super::audience::{Crowds, Named, Numbers};
 use crate::base::subject::literal_prefix;
 use crate::base::work::WorkMeter;
 use crate::storage::log::PlacedRun;
-use crate::storage::store::reads::Fetched;
 use crate::storage::store::reads::indexed::Indexed;
-use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
+use crate::storage::store::reads::{Fetched, Reader};
+use crate::storage::store::streams::Streams;
+use crate::storage::store::{ConsumerKey, ConsumerSlot, StreamSlot, Wake};
 use crate::storage::stream::{Draft, Lookup, Retention, Scanned, Stream, SubjectScan};
 
 /// Runs that one look counts.
@@ -98,12 +99,12 @@ fn lie_apart(filters: &[String]) -> bool {
     prefixes.windows(2).all(|pair| !pair[1].starts_with(pair[0]))
 }
 
-impl Store {
+impl Reader<'_> {
     /// Counts on. Returns whether the number is known.
     pub(super) fn counted(&mut self, key: ConsumerKey) -> bool {
         let (mut budget, meter) = (COUNT_SLICE, WorkMeter::start());
         loop {
-            let Some(slot) = self.streams.get_mut(&key.stream) else { return false };
+            let Some(slot) = self.streams.slot_mut(key.stream) else { return false };
             let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
             let Some(count) = &mut entry.count else { return true };
             if count.next == 0 {
@@ -114,7 +115,7 @@ impl Store {
                     entry.consumer.next_seq(),
                 );
                 if count.next == 0 {
-                    self.wake(Wake::Consumer(key));
+                    self.streams.wake_consumer(key);
                     return false;
                 }
             }
@@ -126,20 +127,21 @@ impl Store {
                     let total = count.matching + entry.consumer.each_left() as u64;
                     entry.consumer.set_num_pending(total);
                     entry.count = None;
-                    self.has_found = true;
+                    self.agenda.has_found = true;
                     return true;
                 }
             };
             if budget == 0 || meter.is_step_done() {
-                self.wake(Wake::Consumer(key));
+                self.streams.wake_consumer(key);
                 return false;
             }
             budget -= 1;
             let near = entry.current.clone();
             match self.select_for(key, &block) {
                 Indexed::Known(selected) => {
-                    let matching = self.stream(key.stream).map_or(0, |stream| selected.count(stream, next..=upto));
-                    self.count_on(key, Some(matching), upto.min(*selected.span.end()) + 1);
+                    let matching =
+                        self.streams.stream(key.stream).map_or(0, |stream| selected.count(stream, next..=upto));
+                    self.streams.count_on(key, Some(matching), upto.min(*selected.span.end()) + 1);
                     continue;
                 }
                 Indexed::Wait => return false,
@@ -148,12 +150,12 @@ impl Store {
             let run = match self.fetch(key.stream, block.from, block.position, near.as_ref(), Wake::Consumer(key)) {
                 Fetched::Wait(_) => return false,
                 Fetched::Lost(lost) => {
-                    self.count_on(key, None, lost.unwrap_or(block.from) + 1);
+                    self.streams.count_on(key, None, lost.unwrap_or(block.from) + 1);
                     continue;
                 }
                 Fetched::Run(run) => run,
             };
-            let Some(slot) = self.slot(key.stream) else { return false };
+            let Some(slot) = self.streams.slot(key.stream) else { return false };
             let Some(entry) = slot.consumers.get(&key.number) else { return false };
             let (mut matching, mut looked_upto) = (0, run.last_seq.max(block.from));
             for index in run.index_of(block.from).. {
@@ -165,28 +167,17 @@ impl Store {
                     break;
                 }
             }
-            self.count_on(key, Some(matching), looked_upto + 1);
-            self.keep_current(key, run);
+            self.streams.count_on(key, Some(matching), looked_upto + 1);
+            self.streams.keep_current(key, run);
         }
-    }
-
-    /// So many of the messages before `next` match; `None` if those are damaged.
-    fn count_on(&mut self, key: ConsumerKey, matching: Option<u64>, next: u64) {
-        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
-        let Some(count) = slot.and_then(|entry| entry.count.as_mut()) else { return };
-        let matching = match count.side {
-            Side::Behind => matching.and_then(|passed| count.matching.checked_sub(passed)),
-            Side::Ahead | Side::Shorter => Some(count.matching + matching.unwrap_or(0)),
-        };
-        *count = matching.map_or_else(Count::again, |matching| Count { matching, next, tally: None, ..*count });
     }
 
     /// Messages can be read now: consumers that want them hear of it.
     pub(in crate::storage::store) fn count_placed(&mut self, run: &PlacedRun) {
         let of = run.stream;
-        if self.streams.get(&of).is_some_and(|slot| slot.audience.is_selective()) {
+        if self.streams.slot(of).is_some_and(|slot| slot.audience.is_selective()) {
             let fetched = self.fetch(of, run.first_seq, Some(run.position), None, Wake::Stream(of));
-            let Some(slot) = self.streams.get_mut(&of) else { return };
+            let Some(slot) = self.streams.slot_mut(of) else { return };
             let mut concerned = Numbers::new();
             if let Fetched::Run(decoded) = fetched {
                 let mut crowds = Crowds::default();
@@ -206,9 +197,22 @@ impl Store {
                     }
                 }
             }
-            self.wake_these(of, &concerned);
+            self.streams.wake_these(of, &concerned);
         }
-        self.wake_waiting(of);
+        self.streams.wake_waiting(of);
+    }
+}
+
+impl Streams {
+    /// So many of the messages before `next` match; `None` if those are damaged.
+    fn count_on(&mut self, key: ConsumerKey, matching: Option<u64>, next: u64) {
+        let slot = self.entry_mut(key);
+        let Some(count) = slot.and_then(|entry| entry.count.as_mut()) else { return };
+        let matching = match count.side {
+            Side::Behind => matching.and_then(|passed| count.matching.checked_sub(passed)),
+            Side::Ahead | Side::Shorter => Some(count.matching + matching.unwrap_or(0)),
+        };
+        *count = matching.map_or_else(Count::again, |matching| Count { matching, next, tally: None, ..*count });
     }
 }
 

@@ -19,8 +19,10 @@ use super::audience::Audience;
 use super::candidates::Candidates;
 use crate::base::clock::Clock;
 use crate::storage::log::{Kind, Pending, StreamId, Urgency};
+use crate::storage::store::commits::Writer;
 use crate::storage::store::consumer_replay::ConsumerReplay;
-use crate::storage::store::reads::Fetched;
+use crate::storage::store::reads::{Fetched, Reader};
+use crate::storage::store::streams::Streams;
 use crate::storage::store::{ConsumerKey, ConsumerSlot, Store, StreamSlot, Wake};
 use crate::storage::stream::{Lookup, Retention};
 
@@ -112,25 +114,54 @@ impl ConsumerReplay<'_> {
 }
 
 impl Store {
-    fn retention(&self, of: StreamId) -> Retention {
-        self.slot(of).map_or(Retention::Limits, |slot| slot.draft.config().retention)
+    /// Looks at what may be needed no longer.
+    pub(in crate::storage::store) fn review(&mut self, now: &Clock, of: StreamId) {
+        let Some(slot) = self.streams.slot_mut(of) else { return };
+        if slot.draft.config().retention == Retention::Limits {
+            slot.doubtful = Candidates::default();
+            return;
+        }
+        let was_sweeping = !slot.doubtful.sweep.is_empty();
+        self.review_slice(now, of);
+        if let Some(slot) = self.streams.slot_mut(of) {
+            slot.doubtful.note_time(now.tick());
+        }
+        if was_sweeping && self.streams.slot(of).is_some_and(|slot| slot.doubtful.sweep.is_empty()) {
+            // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
+            self.writer().record_sweep(now, of);
+        }
     }
 
+    fn review_slice(&mut self, now: &Clock, of: StreamId) {
+        let mut consumed = Vec::new();
+        if self.reader().find_consumed(of, &mut consumed).is_some() {
+            self.streams.wake(of);
+        }
+        self.writer().remove_consumed(now, of, consumed);
+    }
+}
+
+impl Streams {
+    pub(in crate::storage::store) fn retention(&self, of: StreamId) -> Retention {
+        self.slot(of).map_or(Retention::Limits, |slot| slot.draft.config().retention)
+    }
+}
+
+impl Writer<'_> {
     /// Removes what a consumer has acknowledged since the last call, unless others need it.
     pub(in crate::storage::store) fn apply_acks(&mut self, now: &Clock, key: ConsumerKey) {
-        let (of, retention) = (key.stream, self.retention(key.stream));
+        let (of, retention) = (key.stream, self.streams.retention(key.stream));
         if retention == Retention::Limits {
             return;
         }
-        let ranges = self.entry(key).map(|consumer| consumer.take_acknowledged()).unwrap_or_default();
+        let ranges = self.streams.consumer_mut(key).map(|consumer| consumer.take_acknowledged()).unwrap_or_default();
         if ranges.is_empty() {
             return;
         }
-        let before = self.bytes_of(of);
-        let lapse = self.slot(of).is_some_and(|slot| acks_lapse(&slot.consumers, retention, key.number));
+        let before = self.streams.bytes_of(of);
+        let lapse = self.streams.slot(of).is_some_and(|slot| acks_lapse(&slot.consumers, retention, key.number));
         let mut has_sweep = false;
-        let Some(StreamSlot { stream, consumers, audience, doubtful, .. }) = self.streams.get_mut(&of).map(Box::as_mut)
-        else {
+        let Some(StreamSlot { stream, consumers, audience, doubtful, .. }) = self.streams.slot_mut(of) else {
             return;
         };
         let mut consumed = Vec::new();
@@ -154,12 +185,14 @@ impl Store {
             self.record_sweep(now, of);
         }
         self.remove_consumed(now, of, consumed);
-        self.note_size(of, before);
-        self.wake(Wake::Stream(of));
+        self.streams.note_size(of, before);
+        self.streams.wake(of);
     }
 
     fn remove_consumed(&mut self, now: &Clock, of: StreamId, seqs: Vec<u64>) {
-        let Some((stream, draft, mut recorder)) = self.decide(now, of).filter(|_| !seqs.is_empty()) else { return };
+        let Some((stream, draft, mut recorder)) = self.reborrow().decide(now, of).filter(|_| !seqs.is_empty()) else {
+            return;
+        };
         draft.on(stream).consumed(seqs, &mut recorder);
         self.decided(of, &[]);
     }
@@ -167,39 +200,39 @@ impl Store {
     /// Applies a consumer's acknowledgements and appends them with their removals. Comes before a deletion, update or
     /// reset, which would drop those that are not recorded yet. Returns what the removals wait for.
     pub(in crate::storage::store) fn commit_acks(&mut self, now: &Clock, key: ConsumerKey) -> Pending {
-        if self.retention(key.stream) == Retention::Limits {
+        if self.streams.retention(key.stream) == Retention::Limits {
             return Pending::NONE;
         }
         self.apply_acks(now, key);
-        if let Some(urgency) = self.entry(key).and_then(|consumer| consumer.changed()) {
+        if let Some(urgency) = self.streams.consumer_mut(key).and_then(|consumer| consumer.changed()) {
             self.record(now, key, urgency);
         }
         self.expedite(key.stream);
-        self.slot(key.stream).map_or(Pending::NONE, |slot| slot.draft.consumed())
+        self.streams.slot(key.stream).map_or(Pending::NONE, |slot| slot.draft.consumed())
     }
 
     /// A consumer may need fewer messages than before. Called before that change is appended, so that no crash leaves
     /// the change without its sweep.
     pub(in crate::storage::store) fn interest_reduced(&mut self, now: &Clock, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.streams.slot_mut(of) else { return };
         match slot.draft.config().retention {
             Retention::Limits => {}
             Retention::Interest => self.sweep(now, of, 0..u64::MAX),
             Retention::WorkQueue => slot.doubtful.review_acknowledged(),
         }
-        self.wake(Wake::Stream(of));
+        self.streams.wake(of);
     }
 
     /// A stream is about to get this retention.
     pub(in crate::storage::store) fn prepare_retention(&mut self, now: &Clock, of: StreamId, retention: Retention) {
-        if retention == Retention::Interest && self.retention(of) != retention {
+        if retention == Retention::Interest && self.streams.retention(of) != retention {
             self.sweep(now, of, 0..u64::MAX);
         }
     }
 
     /// Records that the messages which the stream now has in `range` are to be reviewed.
     pub(in crate::storage::store) fn sweep(&mut self, now: &Clock, of: StreamId, range: Range<u64>) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.streams.slot_mut(of) else { return };
         let seqs = slot.draft.first_seq()..slot.draft.last_seq() + 1;
         if slot.doubtful.extend_sweep(range.start.max(seqs.start)..range.end.min(seqs.end)) {
             self.record_sweep(now, of);
@@ -207,7 +240,7 @@ impl Store {
     }
 
     fn record_sweep(&mut self, now: &Clock, of: StreamId) {
-        if let Some(slot) = self.streams.get(&of).filter(|slot| !slot.is_unrecorded()) {
+        if let Some(slot) = self.streams.slot(of).filter(|slot| !slot.is_unrecorded()) {
             self.record_control(now, of, Kind::Consumer, &slot.doubtful.sweep_record(), Urgency::RideAlong);
         }
     }
@@ -215,49 +248,25 @@ impl Store {
     /// Appends a stream's candidates behind its snapshot, which replaces the records that they came from.
     pub(in crate::storage::store) fn checkpoint_candidates(&mut self, now: &Clock, of: StreamId) {
         // The snapshot of a replica has its own.
-        if self.retention(of) == Retention::Limits || self.replica(of).is_some() {
+        if self.streams.retention(of) == Retention::Limits || self.streams.replica(of).is_some() {
             return;
         }
         // The snapshot may contain acknowledgements that no turn has applied yet.
-        for key in self.consumers(of).collect::<Vec<_>>() {
+        for key in self.streams.consumers(of).collect::<Vec<_>>() {
             self.apply_acks(now, key);
         }
-        if let Some(record) = self.slot(of).and_then(|slot| slot.doubtful.full_record()) {
+        if let Some(record) = self.streams.slot(of).and_then(|slot| slot.doubtful.full_record()) {
             self.log.control(now, Some(of), Kind::Consumer, &record, Urgency::RideAlong);
         }
     }
+}
 
-    /// Looks at what may be needed no longer.
-    pub(in crate::storage::store) fn review(&mut self, now: &Clock, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
-        if slot.draft.config().retention == Retention::Limits {
-            slot.doubtful = Candidates::default();
-            return;
-        }
-        let was_sweeping = !slot.doubtful.sweep.is_empty();
-        self.review_slice(now, of);
-        if let Some(slot) = self.streams.get_mut(&of) {
-            slot.doubtful.note_time(now.tick());
-        }
-        if was_sweeping && self.slot(of).is_some_and(|slot| slot.doubtful.sweep.is_empty()) {
-            // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
-            self.record_sweep(now, of);
-        }
-    }
-
-    fn review_slice(&mut self, now: &Clock, of: StreamId) {
-        let mut consumed = Vec::new();
-        if self.find_consumed(of, &mut consumed).is_some() {
-            self.wake(Wake::Stream(of));
-        }
-        self.remove_consumed(now, of, consumed);
-    }
-
+impl Reader<'_> {
     /// Reviews a slice of the candidates. `None` unless there are more that can be reviewed at once.
     fn find_consumed(&mut self, of: StreamId, consumed: &mut Vec<u64>) -> Option<()> {
         let mut near = None;
         for _ in 0..SLICE {
-            let slot = self.streams.get_mut(&of)?;
+            let slot = self.streams.slot_mut(of)?;
             let seq = slot.doubtful.first()?;
             let Lookup::Found { block, .. } = slot.stream.locate(seq) else {
                 let committed = slot.stream.last_seq();
@@ -278,12 +287,14 @@ impl Store {
                     Fetched::Wait(_) => return None,
                     Fetched::Lost(_) => {}
                     Fetched::Run(run) => {
-                        keeps = run.find(seq).and_then(|(message, _)| self.slot(of)?.keeps(seq, Some(message.subject)));
+                        keeps = run
+                            .find(seq)
+                            .and_then(|(message, _)| self.streams.slot(of)?.keeps(seq, Some(message.subject)));
                         near = Some(run);
                     }
                 }
             }
-            let doubtful = &mut self.streams.get_mut(&of)?.doubtful;
+            let doubtful = &mut self.streams.slot_mut(of)?.doubtful;
             doubtful.reviewed(seq);
             if keeps == Some(false) {
                 consumed.push(seq);

@@ -5,10 +5,12 @@ pub(super) mod candidates;
 mod counting;
 pub(super) mod interest;
 
-use self::audience::{Audience, Crowds, Numbers};
+use self::audience::{Audience, Crowds, Numbers, Removed};
 pub(super) use self::counting::Count;
+use super::commits::Writer;
 use super::reads::indexed::{Indexed, Selected};
-use super::reads::{Fetched, Pattern, UPCOMING};
+use super::reads::{Fetched, Pattern, Reader, UPCOMING};
+use super::streams::Streams;
 use super::{ConsumerKey, DELTA, Outlet, Store, Takes, Wake, head};
 use crate::base::clock::{Clock, Tick};
 use crate::base::subject::matches;
@@ -63,33 +65,11 @@ fn count_visits(consumers: usize) {
 }
 
 impl Store {
-    /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
-    /// learns at once what it needs, since a review may come before its next turn.
-    pub(super) fn recount(&mut self, key: ConsumerKey) {
-        let so_far = self.recorded_so_far(key.stream);
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
-        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
-        entry.selected = None;
-        if !slot.draft.consumed().is_none() {
-            entry.begins_after = so_far;
-            self.expedite_commit(key.stream, so_far);
-            self.await_for_consumer(key, so_far);
-        }
-        self.note_held(key);
-        self.wake(Wake::Consumer(key));
-    }
-
-    /// The consumers of a stream share the [budget of work](work) with all others of this account.
-    pub(crate) fn set_account(&mut self, of: StreamId, account: u32) {
-        self.streams.get_mut(&of).into_iter().for_each(|slot| slot.account = account);
-    }
-
     /// Serves a consumer, unless it has filters and no work is left for those.
     pub(super) fn serve_within_budget(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
         let account = || {
-            self.consumer(key).filter(|consumer| !consumer.config().filters.is_empty())?;
-            Some(self.slot(key.stream)?.account)
+            self.streams.consumer(key).filter(|consumer| !consumer.config().filters.is_empty())?;
+            Some(self.streams.slot(key.stream)?.account)
         };
         if let Some(account) = self.scanning.lane_to_wait_in(account) {
             return self.scanning.push(account, key);
@@ -101,18 +81,22 @@ impl Store {
 
     /// A consumer's part of a turn.
     pub(super) fn serve(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
-        let before = self.consumer(key).and_then(Consumer::next_to_commit);
+        let before = self.streams.consumer(key).and_then(Consumer::next_to_commit);
         self.pump(now, key, outlet);
-        let entry = before.and_then(|_| self.slot(key.stream)?.consumers.get(&key.number));
+        let entry = before.and_then(|_| self.streams.slot(key.stream)?.consumers.get(&key.number));
         let record = entry.filter(|it| it.consumer.next_to_commit() != before).and_then(|it| it.marks.back());
         let pending = record.map(|(pending, _)| *pending);
-        pending.into_iter().for_each(|pending| self.expedite_commit(key.stream, pending));
-        outlet.served(key, pending.unwrap_or(Pending::NONE), self.consumer(key).map_or(0, Consumer::ledger_bytes));
+        pending.into_iter().for_each(|pending| self.writer().expedite_commit(key.stream, pending));
+        outlet.served(
+            key,
+            pending.unwrap_or(Pending::NONE),
+            self.streams.consumer(key).map_or(0, Consumer::ledger_bytes),
+        );
     }
 
     /// Delivers to one consumer what it may get now.
     fn pump(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(slot) = self.streams.slot_mut(key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.dirty = false;
         let is_held = entry.consumer.next_to_commit().is_some();
@@ -121,36 +105,36 @@ impl Store {
         SERVED.set(SERVED.get() + 1);
         // Each delivery tells how many messages are left. Without filters the stream knows; with filters they are
         // counted, and nothing is delivered before that is done.
-        self.count_left(key);
-        if !may_begin || !self.counted(key) || is_held && !outlet.can_hold(key) {
+        self.streams.count_left(key);
+        if !may_begin || !self.reader().counted(key) || is_held && !outlet.can_hold(key) {
             // That may take long on a disk that fails: requests end in their time all the same.
-            if let Some(entry) = self.entry(key) {
+            if let Some(entry) = self.streams.consumer_mut(key) {
                 entry.expire(now.tick());
             }
-            return self.tell(now, key, Consumer::next_expiry, outlet);
+            return self.writer().tell(now, key, Consumer::next_expiry, outlet);
         }
         let (mut budget, meter) = (SLICE, WorkMeter::start());
         let is_short = self.awaiting_memory.is_some() && !outlet.may_grow(key);
         let mut has_lease = false;
         loop {
             if budget == 0 || meter.is_step_done() {
-                self.wake(Wake::Consumer(key));
+                self.streams.wake_consumer(key);
                 break;
             }
             // Asked anew after each message: credit, the next member and pull requests have changed with it.
-            let Some(entry) = self.entry(key) else { return };
+            let Some(entry) = self.streams.consumer_mut(key) else { return };
             let (seq, to, is_new) = match entry.next(now.tick()) {
-                Want::Nothing => break self.keep_selected(key, None),
+                Want::Nothing => break self.streams.keep_selected(key, None),
                 Want::Again { seq, to } | Want::This { seq, to } => (seq, to, false),
                 Want::New { from, to } => (from, to, true),
             };
             if is_short && is_new && entry.info().num_ack_pending >= SHORT_ACK_PENDING {
                 self.awaiting_memory.get_or_insert_default().insert(key);
-                break self.keep_selected(key, None);
+                break self.streams.keep_selected(key, None);
             }
             match outlet.takes(key, to) {
                 Takes::Now => {}
-                Takes::Later => break self.keep_selected(key, None),
+                Takes::Later => break self.streams.keep_selected(key, None),
                 Takes::Never => {
                     if let Target::Request(request) = to {
                         entry.cancel(request);
@@ -161,28 +145,28 @@ impl Store {
             }
             has_lease = has_lease || self.has_delivery_lease(now, key);
             if !has_lease {
-                break self.keep_selected(key, None);
+                break self.streams.keep_selected(key, None);
             }
-            let found = if is_new { self.search(key, seq, &mut budget) } else { self.find(key, seq) };
+            let found = if is_new { self.reader().search(key, seq, &mut budget) } else { self.reader().find(key, seq) };
             match found {
                 // The read wakes this consumer. By then the cache may have dropped what was read before, so the search
                 // must not begin at the same message again: with a small cache it would never end.
                 NextMessage::Wait(upto) => {
-                    if let Some(entry) = self.entry(key).filter(|_| upto >= seq) {
+                    if let Some(entry) = self.streams.consumer_mut(key).filter(|_| upto >= seq) {
                         entry.passed(upto);
                     }
                     break;
                 }
                 NextMessage::Later(upto) => {
-                    if let Some(entry) = self.entry(key) {
+                    if let Some(entry) = self.streams.consumer_mut(key) {
                         entry.passed(upto);
                     }
                 }
                 NextMessage::Dry => {
-                    let stream = self.stream(key.stream);
+                    let stream = self.streams.stream(key.stream);
                     let goes_with_ack = stream
                         .is_some_and(|stream| stream.config().retention != Retention::Limits && stream.is_live(seq));
-                    let Some(entry) = self.entry(key) else { return };
+                    let Some(entry) = self.streams.consumer_mut(key) else { return };
                     match is_new {
                         true => entry.dry(),
                         // It cannot be read, which is no reason to remove it: its file may come back.
@@ -195,14 +179,14 @@ impl Store {
                     }
                 }
                 NextMessage::Found(run, seq) => {
-                    let cost = self.hand_out(now, key, to, &run, seq, outlet);
+                    let cost = self.streams.hand_out(now, key, to, &run, seq, outlet);
                     budget = budget.saturating_sub(cost);
-                    self.hand_out_more(now, key, &run, &mut budget, outlet);
-                    self.keep_current(key, run);
+                    self.streams.hand_out_more(now, key, &run, &mut budget, outlet);
+                    self.streams.keep_current(key, run);
                 }
             }
         }
-        self.tell(now, key, Consumer::next_deadline, outlet);
+        self.writer().tell(now, key, Consumer::next_deadline, outlet);
     }
 
     /// Limits what consumers and drafts hold while memory is short, and lets them go on afterwards.
@@ -215,8 +199,84 @@ impl Store {
             let listing = self.streams.iter().filter(|(_, slot)| slot.draft.index_bytes() > 0);
             Vec::from_iter(listing.map(|(of, _)| *of)).into_iter().for_each(|of| self.wake_stream(of));
         } else {
-            self.awaiting_memory.take().into_iter().flatten().for_each(|key| self.wake_consumer(key));
+            self.awaiting_memory.take().into_iter().flatten().for_each(|key| self.streams.wake_consumer(key));
         }
+    }
+}
+
+impl Writer<'_> {
+    /// A consumer is new, or has another position or other filters: its matching messages are to be counted. The audience
+    /// learns at once what it needs, since a review may come before its next turn.
+    pub(super) fn recount(&mut self, key: ConsumerKey) {
+        let so_far = self.recorded_so_far(key.stream);
+        let Some(slot) = self.streams.slot_mut(key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        entry.count = (!entry.consumer.config().filters.is_empty()).then(Count::default);
+        entry.selected = None;
+        if !slot.draft.consumed().is_none() {
+            entry.begins_after = so_far;
+            self.expedite_commit(key.stream, so_far);
+            self.await_for_consumer(key, so_far);
+        }
+        self.streams.note_held(key);
+        self.streams.wake_consumer(key);
+    }
+
+    /// Events, records and the timer, after whatever has happened to a consumer.
+    fn tell(
+        &mut self,
+        now: &Clock,
+        key: ConsumerKey,
+        deadline: fn(&Consumer) -> Option<Tick>,
+        outlet: &mut impl Outlet,
+    ) {
+        self.apply_acks(now, key);
+        let Some(entry) = self.streams.consumer_mut(key) else { return };
+        for event in entry.drain_events().filter(|event| !matches!(event, Event::Acknowledged { .. })) {
+            outlet.event(key, event);
+        }
+        if let Some(urgency) = entry.changed() {
+            self.record(now, key, urgency);
+        }
+        let due = self.streams.consumer(key).and_then(deadline);
+        self.streams.arm(Wake::Consumer(key), due);
+        self.streams.note_held(key);
+        let Some(slot) = self.streams.slot_mut(key.stream) else { return };
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
+        let is_unfiltered = entry.consumer.config().filters.is_empty();
+        if is_unfiltered && entry.consumer.awaits_messages() && !std::mem::replace(&mut entry.waits, true) {
+            slot.audience.wait(key.number);
+        }
+    }
+
+    /// Appends what has happened to a consumer since the last time.
+    pub(super) fn record(&mut self, now: &Clock, key: ConsumerKey, urgency: Urgency) -> Pending {
+        let Some(slot) = self.streams.slot_mut(key.stream) else { return Pending::NONE };
+        let in_memory = slot.is_unrecorded();
+        let Some(entry) = slot.consumers.get_mut(&key.number) else { return Pending::NONE };
+        let in_memory = in_memory || entry.consumer.config().memory;
+        let mut content = std::mem::take(self.scratch);
+        content.clear();
+        content.extend_from_slice(&head(key.number, DELTA));
+        entry.consumer.date_waits_by((slot.replica.is_none() || self.replicas.may_record_waits).then_some(now));
+        let mark = entry.consumer.take_delta(&mut content);
+        let pending = if in_memory {
+            if entry.consumer.flushed(mark) {
+                self.streams.wake_consumer(key);
+            }
+            Pending::NONE
+        } else {
+            self.record_with_mark(now, key, &content, mark, urgency)
+        };
+        *self.scratch = content;
+        pending
+    }
+}
+
+impl Streams {
+    /// The consumers of a stream share the [budget of work](work) with all others of this account.
+    pub(crate) fn set_account(&mut self, of: StreamId, account: u32) {
+        self.slot_mut(of).into_iter().for_each(|slot| slot.account = account);
     }
 
     fn hand_out(
@@ -231,7 +291,7 @@ impl Store {
         let Some((message, _)) = run.find(seq) else { return 1 };
         let bytes = message.subject.len() + message.headers.len() + message.payload.len();
         let found = FoundMessage { seq, time: message.time, bytes: bytes as u32 };
-        let Some(entry) = self.entry(key) else { return 1 };
+        let Some(entry) = self.consumer_mut(key) else { return 1 };
         if let Step::Send(delivery) = entry.deliver(now.tick(), to, &found) {
             outlet.deliver(key, to, &message, &delivery);
         }
@@ -247,7 +307,7 @@ impl Store {
         budget: &mut u32,
         outlet: &mut impl Outlet,
     ) {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(slot) = self.slot_mut(key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         let (mut index, meter) = (run.index_of(entry.consumer.next_seq()), WorkMeter::start());
         while *budget > 0
@@ -274,42 +334,15 @@ impl Store {
         }
     }
 
-    /// Events, records and the timer, after whatever has happened to a consumer.
-    fn tell(
-        &mut self,
-        now: &Clock,
-        key: ConsumerKey,
-        deadline: fn(&Consumer) -> Option<Tick>,
-        outlet: &mut impl Outlet,
-    ) {
-        self.apply_acks(now, key);
-        let Some(entry) = self.entry(key) else { return };
-        for event in entry.drain_events().filter(|event| !matches!(event, Event::Acknowledged { .. })) {
-            outlet.event(key, event);
-        }
-        if let Some(urgency) = entry.changed() {
-            self.record(now, key, urgency);
-        }
-        let due = self.consumer(key).and_then(deadline);
-        self.arm(Wake::Consumer(key), due);
-        self.note_held(key);
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
-        let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
-        let is_unfiltered = entry.consumer.config().filters.is_empty();
-        if is_unfiltered && entry.consumer.awaits_messages() && !std::mem::replace(&mut entry.waits, true) {
-            slot.audience.wait(key.number);
-        }
-    }
-
     fn note_held(&mut self, key: ConsumerKey) {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(slot) = self.slot_mut(key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         entry.note_held(key.number, slot.draft.config().retention, &mut slot.audience);
     }
 
     /// Without filters the stream knows how many messages are left for a consumer.
     pub(super) fn count_left(&mut self, key: ConsumerKey) {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return };
+        let Some(slot) = self.slot_mut(key.stream) else { return };
         let Some(entry) = slot.consumers.get_mut(&key.number) else { return };
         if entry.consumer.config().filters.is_empty() {
             let left = slot.stream.readable_from(entry.consumer.next_seq()) + entry.consumer.each_left() as u64;
@@ -317,19 +350,9 @@ impl Store {
         }
     }
 
-    /// Consumers hear which messages of a stream have gone, if it concerns them. They have heard of those up to
-    /// `counted_upto`.
-    #[inline]
-    pub(super) fn heed_removals(&mut self, of: StreamId, counted_upto: u64) {
-        if !self.removed.is_empty() {
-            self.tell_removals(of, counted_upto);
-        }
-    }
-
-    fn tell_removals(&mut self, of: StreamId, counted_upto: u64) {
-        let mut removed = std::mem::take(&mut self.removed);
+    pub(super) fn tell_removals(&mut self, of: StreamId, removed: &Removed, counted_upto: u64) {
         let mut concerned = Numbers::new();
-        if let Some(slot) = self.streams.get_mut(&of) {
+        if let Some(slot) = self.slot_mut(of) {
             let mut crowds = Crowds::default();
             for message @ (seq, subject) in removed.singles() {
                 slot.doubtful.removed(seq..=seq);
@@ -361,14 +384,12 @@ impl Store {
                 }
             }
         }
-        removed.clear();
-        self.removed = removed;
         self.wake_these(of, &concerned);
     }
 
     /// After a purge consumers stand at the stream's first message at least, and show that. Other removals do not move them.
     pub(super) fn pass_purged(&mut self, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.slot_mut(of) else { return };
         let first = slot.purged_below.min(slot.stream.first_seq());
         if first <= slot.passed_below {
             return;
@@ -384,12 +405,12 @@ impl Store {
     }
 
     fn wake_these(&mut self, of: StreamId, numbers: &[u32]) {
-        numbers.iter().for_each(|number| self.wake(Wake::Consumer(ConsumerKey { stream: of, number: *number })));
+        numbers.iter().for_each(|number| self.wake_consumer(ConsumerKey { stream: of, number: *number }));
     }
 
     /// Of a stream's configuration, only this concerns its consumers.
     pub(super) fn retention_changed(&mut self, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.slot_mut(of) else { return };
         let mut asleep = Numbers::new();
         for (number, entry) in &mut slot.consumers {
             entry.stop_counting_behind();
@@ -402,7 +423,7 @@ impl Store {
     /// Messages of a stream in memory can be read now.
     #[inline]
     pub(super) fn appeared(&mut self, of: StreamId, messages: &[Inbound<'_>]) {
-        let Some(slot) = self.streams.get_mut(&of).filter(|_| !messages.is_empty()) else { return };
+        let Some(slot) = self.slot_mut(of).filter(|_| !messages.is_empty()) else { return };
         if slot.consumers.is_empty() {
             return;
         }
@@ -417,7 +438,7 @@ impl Store {
     }
 
     fn wake_waiting(&mut self, of: StreamId) {
-        let Some(slot) = self.streams.get_mut(&of) else { return };
+        let Some(slot) = self.slot_mut(of) else { return };
         let waiting = slot.audience.take_waiting();
         for number in &waiting {
             if let Some(entry) = slot.consumers.get_mut(number) {
@@ -427,43 +448,25 @@ impl Store {
         self.wake_these(of, &waiting);
     }
 
-    /// Appends what has happened to a consumer since the last time.
-    pub(super) fn record(&mut self, now: &Clock, key: ConsumerKey, urgency: Urgency) -> Pending {
-        let Some(slot) = self.streams.get_mut(&key.stream) else { return Pending::NONE };
-        let in_memory = slot.is_unrecorded();
-        let Some(entry) = slot.consumers.get_mut(&key.number) else { return Pending::NONE };
-        let in_memory = in_memory || entry.consumer.config().memory;
-        let mut content = std::mem::take(&mut self.scratch);
-        content.clear();
-        content.extend_from_slice(&head(key.number, DELTA));
-        entry.consumer.date_waits_by((slot.replica.is_none() || self.replicas.may_record_waits).then_some(now));
-        let mark = entry.consumer.take_delta(&mut content);
-        let pending = if in_memory {
-            if entry.consumer.flushed(mark) {
-                self.wake(Wake::Consumer(key));
-            }
-            Pending::NONE
-        } else {
-            self.record_with_mark(now, key, &content, mark, urgency)
-        };
-        self.scratch = content;
-        pending
-    }
-
-    fn entry(&mut self, key: ConsumerKey) -> Option<&mut Consumer> {
-        self.streams.get_mut(&key.stream)?.consumers.get_mut(&key.number).map(|entry| &mut entry.consumer)
-    }
-
     fn keep_current(&mut self, key: ConsumerKey, run: std::sync::Arc<super::reads::cache::DecodedRun>) {
-        let slot = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number));
+        let slot = self.entry_mut(key);
         if let Some(entry) = slot {
             entry.current = Some(run);
         }
     }
 
+    /// A consumer that rests keeps none, since the cache does not count it once it has let go of it.
+    fn keep_selected(&mut self, key: ConsumerKey, selected: Option<Selected>) {
+        if let Some(entry) = self.entry_mut(key) {
+            entry.selected = selected.map(Box::new);
+        }
+    }
+}
+
+impl Reader<'_> {
     /// One message by its number.
     fn find(&mut self, key: ConsumerKey, seq: u64) -> NextMessage {
-        let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+        let Some(slot) = self.streams.slot(key.stream) else { return NextMessage::Dry };
         let current = slot.consumers.get(&key.number).and_then(|entry| entry.current.clone());
         let Lookup::Found { block, .. } = slot.stream.locate(seq) else { return NextMessage::Dry };
         if let Some(run) = current.as_ref().filter(|run| run.find(seq).is_some()) {
@@ -498,7 +501,7 @@ impl Store {
                 }
                 None => {}
             }
-            let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+            let Some(slot) = self.streams.slot(key.stream) else { return NextMessage::Dry };
             let Some(entry) = slot.consumers.get(&key.number) else { return NextMessage::Dry };
             let filters = &entry.consumer.config().filters;
             let lookup = if filters.is_empty() {
@@ -539,7 +542,7 @@ impl Store {
                     let pattern = if is_chosen { Pattern::of_step(block.from - seq) } else { Pattern::InOrder };
                     match if any { Indexed::Unknown } else { self.select_for(key, &block) } {
                         Indexed::Known(selected) => {
-                            self.keep_selected(key, Some(selected));
+                            self.streams.keep_selected(key, Some(selected));
                             seq = block.from;
                             continue;
                         }
@@ -558,7 +561,7 @@ impl Store {
                     }
                 }
             };
-            let Some(slot) = self.slot(key.stream) else { return NextMessage::Dry };
+            let Some(slot) = self.streams.slot(key.stream) else { return NextMessage::Dry };
             let Some(entry) = slot.consumers.get(&key.number) else { return NextMessage::Dry };
             let wanted = |subject: &[u8]| any && entry.consumer.config().filters.is_empty() || entry.wants(subject);
             // The run may reach beyond the block. What cleaning has moved of the stream lies elsewhere, and the index
@@ -591,7 +594,7 @@ impl Store {
     /// all that the index has spoken of.
     fn next_selected(&mut self, key: ConsumerKey, seq: &mut u64, budget: &mut u32) -> Option<NextMessage> {
         loop {
-            let slot = self.streams.get_mut(&key.stream)?;
+            let slot = self.streams.slot_mut(key.stream)?;
             let entry = slot.consumers.get_mut(&key.number)?;
             entry.selected.take_if(|selected| !selected.span.contains(seq));
             let selected = entry.selected.as_ref()?;
@@ -617,19 +620,12 @@ impl Store {
 
     /// What the filters of a consumer select from the first message of a block on, which lives.
     fn select_for(&mut self, key: ConsumerKey, block: &Block) -> Indexed<Selected> {
-        if !self.may_select(block) {
+        if !self.by_index().may_select(block) {
             return Indexed::Unknown;
         }
-        let filters = self.consumer(key).into_iter().flat_map(|consumer| &consumer.config().filters);
+        let filters = self.streams.consumer(key).into_iter().flat_map(|consumer| &consumer.config().filters);
         let filters = filters.map(|filter| filter.as_bytes().into()).collect();
-        self.select(key.stream, filters, block.from, Wake::Consumer(key))
-    }
-
-    /// A consumer that rests keeps none, since the cache does not count it once it has let go of it.
-    fn keep_selected(&mut self, key: ConsumerKey, selected: Option<Selected>) {
-        if let Some(entry) = self.streams.get_mut(&key.stream).and_then(|slot| slot.consumers.get_mut(&key.number)) {
-            entry.selected = selected.map(Box::new);
-        }
+        self.by_index().select(key.stream, filters, block.from, Wake::Consumer(key))
     }
 }
 

@@ -5,22 +5,25 @@ pub(super) mod indexed;
 pub(super) mod search;
 pub(super) mod views;
 
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use self::cache::{DecodedRun, Looked, MessageSearch, READ_BYTES};
-use self::indexed::Indexed;
-use super::recording::StreamRecorder;
-use super::{Access, FileOf, Notice, ReadError, Store, StreamSlot, Wake};
+use self::cache::{Cache, DecodedRun, Looked, MessageSearch, READ_BYTES};
+use self::indexed::{Indexed, Indexes};
+use super::agenda::Agenda;
+use super::replica::repair::Repairs;
+use super::streams::Streams;
+use super::{FileOf, Notice, ReadError, Store, Wake};
 use crate::base::clock::{Clock, Tick};
 use crate::base::work::WorkMeter;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::{
-    BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Position, RequestId, SegmentNo, SpaceClass, StreamId,
+    BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Log, Position, RequestId, SegmentNo, StreamId,
 };
-use crate::storage::stream::{Block, Draft, Inbound, Settled, Stream};
+use crate::storage::stream::{Block, Settled};
 
 /// After a read that failed it is tried again so much later.
 const READ_RETRY_NS: i64 = 1_000_000_000;
@@ -37,9 +40,39 @@ pub(super) const UPCOMING: usize = 64;
 /// Streams and segments in which messages were missed, that are remembered.
 const MISSED_MAX: usize = 4096;
 
+/// The reads of a store. Whoever waits for one is woken when it has ended, or may be tried again.
+#[derive(Debug)]
+pub(crate) struct Reads {
+    in_flight: HashMap<RequestId, Reading>,
+    /// Who waits for the read that begins at a position; the end of what it reads.
+    waiters: BTreeMap<Position, (Position, Vec<Wake>)>,
+    /// Looks for messages that wait for a read, the latest at the back.
+    searches: VecDeque<MessageSearch>,
+    /// What is read block by block, by where it begins.
+    salvages: HashMap<Position, Salvage>,
+    /// Reads that have failed, oldest first, until they may be tried again.
+    failed_reads: VecDeque<FailedRead>,
+    /// In these segments messages of these streams are missing, and that has been told.
+    missed: HashSet<(StreamId, SegmentNo)>,
+    pub(crate) indexes: Indexes,
+    /// The segments that readers hold.
+    pub(super) leases: views::Leases,
+    pub(super) get_reads: views::GetReads,
+}
+
+/// Finds committed messages, and notes the damage that it meets. It appends nothing.
+pub(crate) struct Reader<'a> {
+    pub(super) reads: &'a mut Reads,
+    pub(super) cache: &'a mut Cache,
+    pub(super) repairs: &'a mut Repairs,
+    pub(super) log: &'a mut Log,
+    pub(super) streams: &'a mut Streams,
+    pub(super) agenda: &'a mut Agenda,
+}
+
 /// A read that is under way.
 #[derive(Debug)]
-pub(super) enum Reading {
+enum Reading {
     /// As it was wanted.
     Whole(Wanted),
     /// The head of the segment in which something could not be read.
@@ -52,7 +85,7 @@ pub(super) enum Reading {
 
 /// What a read is to bring.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+struct Wanted {
     position: Position,
     bytes: u32,
     leads_on: bool,
@@ -60,7 +93,7 @@ pub(super) struct Wanted {
 
 /// A read that has failed as a whole. It counts as under way until `retry_at`, so that nobody repeats it before.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FailedRead {
+struct FailedRead {
     position: Position,
     end: Position,
     fault: DiskFault,
@@ -69,7 +102,7 @@ pub(super) struct FailedRead {
 
 /// Reading block by block, as one bad sector must not spoil what lies around it.
 #[derive(Debug)]
-pub(super) struct Salvage {
+struct Salvage {
     /// Blocks of which nothing is known yet.
     left: usize,
     /// What was read; zeros where it could not be.
@@ -113,6 +146,74 @@ impl Wanted {
 }
 
 impl Store {
+    #[inline]
+    pub(crate) fn reader(&mut self) -> Reader<'_> {
+        let Self { reads, cache, repairs, log, streams, agenda, .. } = self;
+        Reader { reads, cache, repairs, log, streams, agenda }
+    }
+
+    /// Lets a stream do what its limits demand.
+    pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
+        if let Some(slot) = self.streams.slot_mut(of) {
+            slot.dirty = false;
+            slot.draft.set_memory_supply(self.memory_supply);
+            if slot.is_follower() {
+                return self.streams.forget_ids_of_follower(now, of);
+            }
+        }
+        if self.writer().pause_for_room(of) {
+            return;
+        }
+        let was_delayed = self.streams.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
+        self.review(now, of);
+        self.agenda.has_found |= was_delayed && self.streams.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
+        // Each round has read one block; what is not in memory ends it.
+        let meter = WorkMeter::start();
+        for _ in (0..SETTLE_ROUNDS).take_while(|_| !meter.is_step_done()) {
+            if self.writer().pause_for_room(of) {
+                return;
+            }
+            let Some(settled) =
+                self.writer().decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
+            else {
+                return;
+            };
+            let slot = self.streams.slot_mut(of).expect("it has just settled");
+            self.agenda.has_found |= slot.draft.is_settled();
+            match settled {
+                Settled::Done => {
+                    slot.matches.take_if(|_| !slot.draft.is_gathering());
+                    let due = slot.draft.on(&slot.stream).next_deadline(now);
+                    return self.streams.arm(Wake::Stream(of), due);
+                }
+                // It was committed at once.
+                Settled::AfterCommit if slot.draft.pending().is_none() => {}
+                Settled::AfterCommit => {
+                    self.writer().expedite(of);
+                    return self.streams.arm(Wake::Stream(of), None);
+                }
+                Settled::Again => break,
+                Settled::Needs(block) => {
+                    match self.supply_matches(now, of, &block) {
+                        Indexed::Known(()) => {}
+                        Indexed::Wait => return,
+                        Indexed::Unknown => {
+                            let Some(gathering) = self.reader().gather(of, &block) else { return };
+                            let details = gathering.details();
+                            self.writer().decide_unasked(now, of, |stream, draft, recorder| {
+                                draft.supply(stream, now, details, recorder)
+                            });
+                        }
+                    }
+                    self.agenda.has_found = true;
+                }
+            }
+        }
+        self.streams.wake(of);
+    }
+}
+
+impl Reader<'_> {
     /// The run with a message that the index has at `position` or behind it, for a reader in order. `near` is the run that
     /// it has read before, from which it is usually a step.
     pub(super) fn fetch(
@@ -138,15 +239,15 @@ impl Store {
         // Few messages are read one by one, however near each other they are.
         let is_many = seqs.len() as u64 >= DENSE_STEP;
         let step = rest.last().filter(|_| is_many).map_or(u64::MAX, |last| (last - seq) / rest.len() as u64);
-        let position = self.stream(of).and_then(|stream| stream.place_of(seq));
+        let position = self.streams.stream(of).and_then(|stream| stream.place_of(seq));
         let fetched = self.fetch_as(Pattern::of_step(step), of, seq, position, near, waiter);
         if matches!(fetched, Fetched::Wait(_)) && Pattern::of_step(step) == Pattern::Point {
-            self.prefetch(of, rest);
+            self.by_index().prefetch(of, rest);
         }
         fetched
     }
 
-    /// As [`Store::fetch`], for any reader.
+    /// As [`Reader::fetch`], for any reader.
     pub(super) fn fetch_as(
         &mut self,
         pattern: Pattern,
@@ -157,23 +258,18 @@ impl Store {
         waiter: Wake,
     ) -> Fetched {
         let Some(position) = position else {
-            let memory = self.streams.get(&of).and_then(|slot| slot.memory.first_from(seq));
+            let memory = self.streams.slot(of).and_then(|slot| slot.memory.first_from(seq));
             return memory.map_or(Fetched::Lost(None), |run| Fetched::Run(Arc::clone(run)));
         };
         match self.fetch_here(pattern, of, seq, position, near, waiter) {
-            Fetched::Lost(_) if self.is_repairable(of, seq) && self.repairs.wait_for(of, seq, waiter) => {
+            Fetched::Lost(_) if self.streams.is_repairable(of, seq) && self.repairs.wait_for(of, seq, waiter) => {
                 Fetched::Wait(position)
             }
             fetched => fetched,
         }
     }
 
-    /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
-    fn is_repairable(&self, of: StreamId, seq: u64) -> bool {
-        self.slot(of).is_some_and(|slot| slot.has_group() && slot.stream.place_of(seq).is_some())
-    }
-
-    /// As [`Store::fetch_as`], for those who do not wait for a repair.
+    /// As [`Reader::fetch_as`], for those who do not wait for a repair.
     pub(super) fn fetch_here(
         &mut self,
         pattern: Pattern,
@@ -191,13 +287,13 @@ impl Store {
             return Fetched::Lost(Some(last));
         }
         if (pattern == Pattern::Point || self.is_sparse(of, position.segment())) && !self.cache.holds(position) {
-            match self.fetch_slice(of, seq, position, pattern, waiter) {
+            match self.by_index().fetch_slice(of, seq, position, pattern, waiter) {
                 Indexed::Known(run) => {
                     self.cache.hits += 1;
                     return Fetched::Run(run);
                 }
                 Indexed::Wait => return Fetched::Wait(position),
-                Indexed::Unknown => self.miss_index(position.segment()),
+                Indexed::Unknown => self.reads.indexes.miss_index(self.log, position.segment()),
             }
         }
         self.look_for(of, seq, position, near, waiter)
@@ -212,12 +308,15 @@ impl Store {
         near: Option<&Arc<DecodedRun>>,
         waiter: Wake,
     ) -> Fetched {
-        let begun =
-            self.searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
+        let begun = self
+            .reads
+            .searches
+            .iter()
+            .position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
         let mut search = begun
-            .and_then(|index| self.searches.remove(index))
+            .and_then(|index| self.reads.searches.remove(index))
             .unwrap_or_else(|| MessageSearch::new(of, seq, position, near.map(|run| run.position)));
-        let looked = self.cache.look(&self.log, &mut search);
+        let looked = self.cache.look(self.log, &mut search);
         for lead in self.cache.take_leads() {
             self.read_ahead(lead);
         }
@@ -227,22 +326,22 @@ impl Store {
                 Fetched::Run(run)
             }
             Looked::Missing(position, bytes) => {
-                if self.searches.len() >= SEARCHES_MAX {
-                    self.searches.pop_front();
+                if self.reads.searches.len() >= SEARCHES_MAX {
+                    self.reads.searches.pop_front();
                 }
-                self.searches.push_back(search);
+                self.reads.searches.push_back(search);
                 self.read(position, bytes, waiter);
                 Fetched::Wait(position)
             }
             Looked::Damaged { position, upto, flaw } => {
                 // Messages of other index entries lie elsewhere.
-                let last = self.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
+                let last = self.streams.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
                 let last = upto.map_or(last, |upto| upto.min(last));
                 if self.repairs.wanted_from(of, seq).is_none() {
                     self.damaged(of, position, flaw);
-                    if self.is_repairable(of, seq) {
+                    if self.streams.is_repairable(of, seq) {
                         self.repairs.want(of, seq..=last.max(seq));
-                        self.scrub.suspect(position.segment(), true);
+                        self.repairs.suspects.add(position.segment(), true);
                     }
                 }
                 Fetched::Lost(Some(last))
@@ -252,34 +351,30 @@ impl Store {
 
     /// Whether most of a segment is of no concern to a reader of this stream.
     fn is_sparse(&self, of: StreamId, segment: SegmentNo) -> bool {
-        let (own, all) = (self.stream(of).map(|stream| stream.bytes_in(segment)), self.log.segment_end(segment));
+        let (own, all) =
+            (self.streams.stream(of).map(|stream| stream.bytes_in(segment)), self.log.segment_end(segment));
         own.zip(all).is_some_and(|(own, all)| own < u64::from(all / 2))
     }
 
     fn damaged(&mut self, stream: StreamId, position: Position, flaw: Flaw) {
         // What is not there at all is told once for a segment: it may be very much.
         if matches!(flaw.defect, Defect::Absent | Defect::Blank) {
-            if self.missed.len() >= MISSED_MAX {
-                self.missed.clear();
+            if self.reads.missed.len() >= MISSED_MAX {
+                self.reads.missed.clear();
             }
-            if !self.missed.insert((stream, position.segment())) {
+            if !self.reads.missed.insert((stream, position.segment())) {
                 return;
             }
         }
-        let notice = Notice::Damaged { stream, file: self.file_of(position.segment()), flaw };
-        if self.notices.last() != Some(&notice) {
-            self.notices.push(notice);
+        let notice = Notice::Damaged { stream, file: FileOf::new(self.log, position.segment()), flaw };
+        if self.agenda.notices.last() != Some(&notice) {
+            self.agenda.notices.push(notice);
         }
-    }
-
-    /// For messages to people.
-    pub(super) fn file_of(&self, segment: SegmentNo) -> FileOf {
-        FileOf { segment, slot: self.log.slot_of(segment) }
     }
 
     /// Asks for a read, unless it is under way, and wakes `waiter` when it has ended.
     pub(super) fn read(&mut self, position: Position, bytes: u32, waiter: Wake) {
-        if let Some((_, waiters)) = self.under_way(position) {
+        if let Some((_, waiters)) = self.reads.under_way(position) {
             if !waiters.contains(&waiter) {
                 waiters.push(waiter);
             }
@@ -292,19 +387,14 @@ impl Store {
         match self.ask(position, bytes, leads_on) {
             Some(end) => {
                 self.cache.misses += u64::from(waiter != Wake::Cleaner);
-                self.waiters.insert(position, (end, vec![waiter]));
+                self.reads.waiters.insert(position, (end, vec![waiter]));
                 if leads_on {
                     self.read_ahead(end);
                 }
             }
             // The segment has gone: whoever looks again finds the new place.
-            None => self.wake(waiter),
+            None => self.agenda.wake(self.streams, waiter),
         }
-    }
-
-    /// The read that is going to bring the byte at `position`.
-    fn under_way(&mut self, position: Position) -> Option<&mut (Position, Vec<Wake>)> {
-        self.waiters.range_mut(..=position).next_back().map(|(_, read)| read).filter(|(end, _)| *end > position)
     }
 
     /// Begins a read; returns where it ends.
@@ -316,9 +406,9 @@ impl Store {
 
     /// Returns whether there is anything to read.
     fn ask_for(&mut self, position: Position, bytes: u32, reading: Reading) -> bool {
-        let id = (bytes > 0).then(|| self.log.read(position, bytes, &mut self.requests)).flatten();
+        let id = (bytes > 0).then(|| self.log.read(position, bytes, &mut self.agenda.requests)).flatten();
         if let Some(id) = id {
-            self.reads.insert(id, reading);
+            self.reads.in_flight.insert(id, reading);
         }
         id.is_some()
     }
@@ -336,7 +426,7 @@ impl Store {
                 }
                 continue;
             }
-            let there = self.cache.extent_end(at).or_else(|| self.under_way(at).map(|(end, _)| *end));
+            let there = self.cache.extent_end(at).or_else(|| self.reads.under_way(at).map(|(end, _)| *end));
             if let Some(there) = there {
                 at = there;
                 continue;
@@ -345,25 +435,25 @@ impl Store {
             if self.log.segment_after(at.segment()).is_none() && end - at.offset() < READ_BYTES {
                 return;
             }
-            let coming = self.waiters.range(at..).next().map(|(start, _)| *start);
+            let coming = self.reads.waiters.range(at..).next().map(|(start, _)| *start);
             let coming =
                 coming.filter(|start| start.segment() == at.segment()).map(|start| start.offset() - at.offset());
             let most = READ_BYTES.min(end - at.offset()).min(coming.unwrap_or(u32::MAX));
             let bytes = self.cache.gap(at, most);
             let Some(end) = self.ask(at, bytes, true) else { return };
-            self.waiters.insert(at, (end, Vec::new()));
+            self.reads.waiters.insert(at, (end, Vec::new()));
             at = end;
         }
     }
 
     fn wake_waiters(&mut self, position: Position) {
-        for waiter in self.waiters.remove(&position).into_iter().flat_map(|(_, waiters)| waiters) {
-            self.wake(waiter);
+        for waiter in self.reads.waiters.remove(&position).into_iter().flat_map(|(_, waiters)| waiters) {
+            self.agenda.wake(self.streams, waiter);
         }
     }
 
     pub(super) fn read_ended(&mut self, now: &Clock, id: RequestId, outcome: Result<Bytes, DiskFault>) {
-        let Some(reading) = self.reads.remove(&id) else { return };
+        let Some(reading) = self.reads.in_flight.remove(&id) else { return };
         match (reading, outcome) {
             (Reading::Whole(wanted), Ok(read)) if read.is_empty() => self.file_ends(wanted),
             (Reading::Whole(wanted), Ok(read)) => self.read_done(wanted, read),
@@ -377,10 +467,11 @@ impl Store {
             (Reading::Head(wanted, fault), Ok(_)) => self.salvage(wanted, fault),
             // Nor is it if another file can be read.
             (Reading::Head(wanted, _), Err(fault)) => {
-                let other =
-                    fault.is_of_the_file().then(|| self.log.read_other(wanted.position.segment(), &mut self.requests));
+                let other = fault
+                    .is_of_the_file()
+                    .then(|| self.log.read_other(wanted.position.segment(), &mut self.agenda.requests));
                 match other.flatten() {
-                    Some(id) => drop(self.reads.insert(id, Reading::Other(wanted, fault))),
+                    Some(id) => drop(self.reads.in_flight.insert(id, Reading::Other(wanted, fault))),
                     None => self.read_failed(now, wanted, fault),
                 }
             }
@@ -405,15 +496,15 @@ impl Store {
 
     /// The file is shorter than the segment: what is missing is lost, and nobody asks for it again.
     fn file_ends(&mut self, Wanted { position, .. }: Wanted) {
-        let (file, end) = (self.file_of(position.segment()), position.offset());
+        let (file, end) = (FileOf::new(self.log, position.segment()), position.offset());
         self.log.cut_short(position);
-        self.notices.push(Notice::CutShort { file, end });
+        self.agenda.notices.push(Notice::CutShort { file, end });
         self.wake_waiters(position);
     }
 
     /// There is no such file any more.
     fn file_lost(&mut self, Wanted { position, .. }: Wanted, fault: DiskFault) {
-        self.notices.push(Notice::ReadFailed { file: self.file_of(position.segment()), fault });
+        self.agenda.notices.push(Notice::ReadFailed { file: FileOf::new(self.log, position.segment()), fault });
         self.log.cut_short(Position::new(position.segment(), 0));
         self.wake_waiters(position);
     }
@@ -430,12 +521,12 @@ impl Store {
             // The segment has gone, or ends before.
             return self.wake_waiters(position);
         }
-        self.salvages.insert(position, salvage);
+        self.reads.salvages.insert(position, salvage);
     }
 
     /// Blocks that cannot be read count as damaged, so that what is around them can be read.
     fn block_ended(&mut self, of: Position, at: Position, read: Option<Bytes>) {
-        let Some(salvage) = self.salvages.get_mut(&of) else { return };
+        let Some(salvage) = self.reads.salvages.get_mut(&of) else { return };
         let from = (at.offset() - of.offset()) as usize;
         match read.filter(|read| read.len() == BLOCK_BYTES) {
             Some(read) => salvage.read[from..from + BLOCK_BYTES].copy_from_slice(&read),
@@ -445,152 +536,49 @@ impl Store {
         if salvage.left > 0 {
             return;
         }
-        let Some(Salvage { read, bad, fault, .. }) = self.salvages.remove(&of) else { return };
+        let Some(Salvage { read, bad, fault, .. }) = self.reads.salvages.remove(&of) else { return };
         if bad > 0 {
-            self.notices.push(Notice::ReadFailed { file: self.file_of(of.segment()), fault });
+            self.agenda.notices.push(Notice::ReadFailed { file: FileOf::new(self.log, of.segment()), fault });
         }
         self.read_done(Wanted { position: of, bytes: read.len() as u32, leads_on: false }, read.freeze());
     }
 
     fn read_failed(&mut self, now: &Clock, wanted: Wanted, fault: DiskFault) {
         let position = wanted.position;
-        self.notices.push(Notice::ReadFailed { file: self.file_of(position.segment()), fault });
+        self.agenda.notices.push(Notice::ReadFailed { file: FileOf::new(self.log, position.segment()), fault });
         let retry_at = now.tick() + READ_RETRY_NS;
-        self.failed_reads.push_back(FailedRead { position, end: wanted.end(), fault, retry_at });
-    }
-
-    /// How the read at this place has failed, if it is not yet time to try again.
-    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
-        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
-        Some(ReadError::Device(failed.fault))
-    }
-
-    /// When the oldest failed read may be tried again.
-    pub(super) fn next_retry(&self) -> Option<Tick> {
-        self.failed_reads.front().map(|failed| failed.retry_at)
+        self.reads.failed_reads.push_back(FailedRead { position, end: wanted.end(), fault, retry_at });
     }
 
     /// Wakes those who wait for a failed read that may be tried again.
     pub(super) fn retry_failed_reads(&mut self, now: &Clock) {
-        while self.next_retry().is_some_and(|at| at <= now.tick())
-            && let Some(failed) = self.failed_reads.pop_front()
+        while self.reads.next_retry().is_some_and(|at| at <= now.tick())
+            && let Some(failed) = self.reads.failed_reads.pop_front()
         {
             self.wake_waiters(failed.position);
-            self.has_found = true;
+            self.agenda.has_found = true;
         }
-    }
-
-    /// Lets a stream do what its limits demand.
-    pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
-        if let Some(slot) = self.streams.get_mut(&of) {
-            slot.dirty = false;
-            slot.draft.set_memory_supply(self.memory_supply);
-            if slot.is_follower() {
-                return self.forget_ids_of_follower(now, of);
-            }
-        }
-        if self.pause_for_room(of) {
-            return;
-        }
-        let was_delayed = self.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
-        self.review(now, of);
-        self.has_found |= was_delayed && self.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
-        // Each round has read one block; what is not in memory ends it.
-        let meter = WorkMeter::start();
-        for _ in (0..SETTLE_ROUNDS).take_while(|_| !meter.is_step_done()) {
-            if self.pause_for_room(of) {
-                return;
-            }
-            let Some(settled) =
-                self.decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
-            else {
-                return;
-            };
-            let slot = self.streams.get_mut(&of).expect("it has just settled");
-            self.has_found |= slot.draft.is_settled();
-            match settled {
-                Settled::Done => {
-                    slot.matches.take_if(|_| !slot.draft.is_gathering());
-                    let due = slot.draft.on(&slot.stream).next_deadline(now);
-                    return self.arm(Wake::Stream(of), due);
-                }
-                // It was committed at once.
-                Settled::AfterCommit if slot.draft.pending().is_none() => {}
-                Settled::AfterCommit => {
-                    self.expedite(of);
-                    return self.arm(Wake::Stream(of), None);
-                }
-                Settled::Again => break,
-                Settled::Needs(block) => {
-                    match self.supply_matches(now, of, &block) {
-                        Indexed::Known(()) => {}
-                        Indexed::Wait => return,
-                        Indexed::Unknown => {
-                            let Some(gathering) = self.gather(of, &block) else { return };
-                            let details = gathering.details();
-                            self.decide_unasked(now, of, |stream, draft, recorder| {
-                                draft.supply(stream, now, details, recorder)
-                            });
-                        }
-                    }
-                    self.has_found = true;
-                }
-            }
-        }
-        self.wake(Wake::Stream(of));
-    }
-
-    /// Whether a stream has to wait before it settles, because the log has no room for what it might remove.
-    fn pause_for_room(&mut self, of: StreamId) -> bool {
-        let pauses = self.access == Access::ReadWrite
-            && !self.log.admit_removals()
-            && self.slot(of).is_some_and(|slot| !slot.stream.config().is_memory());
-        if pauses {
-            self.paused.insert(of);
-        }
-        pauses
-    }
-
-    /// Whether a stream may not settle before space comes back, which may be never.
-    pub(super) fn is_stalled(&self, of: StreamId) -> bool {
-        self.paused.contains(&of) && !self.log.has_space_for(SpaceClass::RemovalStep)
-    }
-
-    /// Lets a stream make decisions of its own, which may store markers.
-    fn decide_unasked<T>(
-        &mut self,
-        now: &Clock,
-        of: StreamId,
-        decide: impl FnOnce(&mut Stream, &mut Draft, &mut StreamRecorder<'_>) -> T,
-    ) -> Option<T> {
-        let before = self.marked.len();
-        let (stream, draft, mut recorder) = self.decide(now, of)?;
-        let outcome = decide(stream, draft, &mut recorder);
-        let subjects = self.marked[before..].iter().map(|(_, marked)| marked.subject.clone()).collect::<Vec<_>>();
-        let markers = subjects.iter().map(|subject| Inbound { subject, ..Inbound::default() });
-        self.await_commit(of, &markers.collect::<Vec<_>>());
-        Some(outcome)
     }
 
     /// The runs with the needed messages of a block; `None` if they are being read. What was read before that is kept.
     fn gather(&mut self, of: StreamId, block: &Block) -> Option<Box<Gathering>> {
-        let kept = self.streams.get_mut(&of)?.gathering.take();
+        let kept = self.streams.slot_mut(of)?.gathering.take();
         let kept = kept.filter(|kept| kept.block == *block);
         let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new() });
         let mut gathering = kept.unwrap_or_else(anew);
         loop {
-            let needed = self.streams.get(&of)?.stream.next_needed(gathering.from);
+            let needed = self.streams.slot(of)?.stream.next_needed(gathering.from);
             let Some(seq) = needed.filter(|seq| *seq <= block.upto) else { return Some(gathering) };
             let near = gathering.runs.last().map(|(_, run)| run);
             let pattern = if block.from == block.upto { Pattern::Point } else { Pattern::InOrder };
             match self.fetch_as(pattern, of, seq, block.position, near, Wake::Stream(of)) {
                 Fetched::Wait(_) => {
-                    self.streams.get_mut(&of)?.gathering = Some(gathering);
+                    self.streams.slot_mut(of)?.gathering = Some(gathering);
                     return None;
                 }
                 Fetched::Lost(upto) => gathering.from = upto.unwrap_or(seq).max(seq) + 1,
                 Fetched::Run(run) => {
-                    let stream = &self.streams.get(&of)?.stream;
+                    let stream = &self.streams.slot(of)?.stream;
                     // A replica that damage has put back needs messages which cleaning had left out of this run. Each
                     // has to be looked for, so that it is repaired or given up with a record.
                     let lacking = run
@@ -603,9 +591,35 @@ impl Store {
             }
         }
     }
+}
 
-    pub(super) fn slot(&self, of: StreamId) -> Option<&StreamSlot> {
-        self.streams.get(&of).map(Box::as_ref)
+impl Streams {
+    /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
+    fn is_repairable(&self, of: StreamId, seq: u64) -> bool {
+        self.slot(of).is_some_and(|slot| slot.has_group() && slot.stream.place_of(seq).is_some())
+    }
+}
+
+impl Reads {
+    pub(super) fn new(indexes: Indexes) -> Self {
+        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, get_reads) = Default::default();
+        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, get_reads }
+    }
+
+    /// The read that is going to bring the byte at `position`.
+    fn under_way(&mut self, position: Position) -> Option<&mut (Position, Vec<Wake>)> {
+        self.waiters.range_mut(..=position).next_back().map(|(_, read)| read).filter(|(end, _)| *end > position)
+    }
+
+    /// How the read at this place has failed, if it is not yet time to try again.
+    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
+        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
+        Some(ReadError::Device(failed.fault))
+    }
+
+    /// When the oldest failed read may be tried again.
+    pub(super) fn next_retry(&self) -> Option<Tick> {
+        self.failed_reads.front().map(|failed| failed.retry_at)
     }
 }
 

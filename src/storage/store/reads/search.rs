@@ -3,13 +3,13 @@
 //! What the indexes do not know is read. Then the answer is [`Search::Later`], and whoever asks does so again in a later
 //! turn: the read brings one.
 
-use super::Fetched;
 use super::indexed::{Indexed, known};
+use super::{Fetched, Reader};
 use crate::base::clock::Time;
 use crate::base::subject::matches;
 use crate::base::work::{self, WorkMeter};
 use crate::storage::log::StreamId;
-use crate::storage::store::{Got, ReadError, Store, StreamSlot, Wake};
+use crate::storage::store::{Got, ReadError, StreamSlot, Wake};
 use crate::storage::stream::{Block, Lookup};
 
 /// Blocks that one look reads, so that it does not last.
@@ -37,11 +37,11 @@ pub(crate) struct Backwards {
     upto: Option<u64>,
 }
 
-impl Store {
+impl Reader<'_> {
     /// The last message whose subject `filter` matches. If that is replaced while older blocks are read, its successor
     /// is found.
     pub(crate) fn newest_match(&mut self, of: StreamId, filter: &[u8], search: &mut Backwards) -> Search {
-        let last = self.stream(of).map_or(0, |stream| stream.last_seq());
+        let last = self.streams.stream(of).map_or(0, |stream| stream.last_seq());
         if let Some(upto) = &mut search.upto {
             let found = self.last_match(of, filter, upto);
             if found == Search::Later || search.from > last {
@@ -58,7 +58,7 @@ impl Store {
         self.last_match(of, filter, search.upto.insert(last))
     }
 
-    /// As [`Store::search_since`], for those who wait until the device works again.
+    /// As [`Reader::search_since`], for those who wait until the device works again.
     pub(crate) fn first_since(&mut self, of: StreamId, time: Time) -> Option<u64> {
         self.search_since(of, time)?.ok()
     }
@@ -66,7 +66,7 @@ impl Store {
     /// The first message that is not older than `time` (or is damaged, and may not be), or the number that the next one
     /// will get. `None` if something has to be read first: ask again after the next turn.
     pub(crate) fn search_since(&mut self, of: StreamId, time: Time) -> Option<Result<u64, ReadError>> {
-        let Some(StreamSlot { stream, draft, .. }) = self.slot(of) else { return Some(Ok(1)) };
+        let Some(StreamSlot { stream, draft, .. }) = self.streams.slot(of) else { return Some(Ok(1)) };
         let (mut low, mut high) = match stream.locate_time(time) {
             Lookup::Found { seq, .. } => return Some(Ok(seq)),
             // What is not committed yet is later than all else.
@@ -82,7 +82,7 @@ impl Store {
             // A number without a message tells nothing: the next message does.
             let (mut from, mut candidate, mut stored) = (middle, None, None);
             while stored.is_none()
-                && let Some(Lookup::Found { seq, .. }) = self.stream(of).map(|stream| stream.next(from))
+                && let Some(Lookup::Found { seq, .. }) = self.streams.stream(of).map(|stream| stream.next(from))
                 && seq < high
             {
                 candidate.get_or_insert(seq);
@@ -99,7 +99,7 @@ impl Store {
             }
         }
         // The number behind a block may have no message.
-        match self.stream(of).map(|stream| stream.next(first)) {
+        match self.streams.stream(of).map(|stream| stream.next(first)) {
             Some(Lookup::Found { seq, .. }) => Some(Ok(seq)),
             _ => Some(Ok(first)),
         }
@@ -119,7 +119,7 @@ impl Store {
     fn find_match(&mut self, of: StreamId, filter: &[u8], cursor: &mut u64, direction: Direction) -> Search {
         let meter = WorkMeter::start();
         for _ in (0..BLOCKS).take_while(|_| !meter.is_step_done()) {
-            let Some(stream) = self.stream(of) else { return Search::Nothing };
+            let Some(stream) = self.streams.stream(of) else { return Search::Nothing };
             let lookup = match direction {
                 Direction::Forward => stream.next_match(filter, *cursor),
                 Direction::Backward => stream.prev_match(filter, *cursor),
@@ -137,7 +137,7 @@ impl Store {
                 return found;
             }
         }
-        self.has_found = true;
+        self.agenda.has_found = true;
         Search::Later
     }
 
@@ -151,15 +151,17 @@ impl Store {
         direction: Direction,
     ) -> Indexed<Option<u64>> {
         let is_forward = direction == Direction::Forward;
-        let nearest =
-            self.stream(of).map(|stream| if is_forward { stream.next(block.from) } else { stream.prev(block.upto) });
+        let nearest = self
+            .streams
+            .stream(of)
+            .map(|stream| if is_forward { stream.next(block.from) } else { stream.prev(block.upto) });
         let Some(Lookup::Found { seq, .. }) = nearest else { return Indexed::Unknown };
-        if !(block.from..=block.upto).contains(&seq) || !self.may_select(block) {
+        if !(block.from..=block.upto).contains(&seq) || !self.by_index().may_select(block) {
             return Indexed::Unknown;
         }
         *cursor = seq;
-        let selected = known!(self.select(of, [filter.into()].into(), seq, Wake::Stream(of)));
-        let stream = self.stream(of).expect("no read ends a stream");
+        let selected = known!(self.by_index().select(of, [filter.into()].into(), seq, Wake::Stream(of)));
+        let stream = self.streams.stream(of).expect("no read ends a stream");
         let found = match is_forward {
             true => selected.live(stream, seq..=u64::MAX).next(),
             false => selected.live(stream, 0..=seq).next_back(),
@@ -182,7 +184,7 @@ impl Store {
     ) -> Option<Search> {
         let (is_forward, mut near) = (direction == Direction::Forward, None);
         let (mut from, mut upto) = (block.from, block.upto);
-        while let Some(stream) = self.stream(of)
+        while let Some(stream) = self.streams.stream(of)
             && let Lookup::Found { seq, .. } = if is_forward { stream.next(from) } else { stream.prev(upto) }
             && (from..=upto).contains(&seq)
         {
@@ -190,11 +192,11 @@ impl Store {
             let run = match self.fetch(of, seq, block.position, near.as_ref(), Wake::Stream(of)) {
                 Fetched::Run(run) => run,
                 Fetched::Wait(position) => {
-                    return Some(self.failed_read(position).map_or(Search::Later, Search::Failed));
+                    return Some(self.reads.failed_read(position).map_or(Search::Later, Search::Failed));
                 }
                 Fetched::Lost(_) => return Some(Search::Failed(ReadError::Damaged(seq))),
             };
-            let stream = self.stream(of)?;
+            let stream = self.streams.stream(of)?;
             let messages = (run.index_of(from)..run.index_of(upto + 1))
                 .filter_map(|index| run.get(index))
                 .inspect(|(message, _)| work::count_subject(message.subject));

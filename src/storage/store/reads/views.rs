@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::cache::DecodedRun;
-use super::{Fetched, Pattern};
+use super::{Fetched, Pattern, Reader, Reads};
 use crate::storage::log::{Message, Pending, Request, RequestId, SegmentNo, StreamId};
 use crate::storage::store::{Got, NotFound, ReadError, Store, Wake};
 use crate::storage::stream::{Durability, Extent, Lookup, State};
@@ -100,7 +100,7 @@ impl Store {
     /// Whether everything is committed that a client may have known of when it asked: publishes that were acknowledged
     /// early, and removals that no answer waits for. If not, ask again after the next turn.
     pub(crate) fn is_current(&mut self, of: StreamId, barrier: &mut Barrier) -> bool {
-        let slot = self.slot(of);
+        let slot = self.streams.slot(of);
         if slot.is_some_and(|slot| slot.awaits_expiry()) {
             return false;
         }
@@ -111,7 +111,7 @@ impl Store {
 
     /// The same for a consumer's requests, which depend on publishes alone.
     pub(crate) fn has_acknowledged(&mut self, of: StreamId, barrier: &mut Barrier) -> bool {
-        let is_early = self.slot(of).is_some_and(|slot| slot.draft.config().durability == Durability::Interval);
+        let is_early = self.streams.slot(of).is_some_and(|slot| slot.draft.config().durability == Durability::Interval);
         !is_early || self.is_current(of, barrier)
     }
 
@@ -122,7 +122,7 @@ impl Store {
         pending: Pending,
     ) -> bool {
         let pending = *barrier.0.get_or_insert(pending);
-        self.expedite_commit(of, pending);
+        self.writer().expedite_commit(of, pending);
         self.is_committed(of, pending)
     }
 
@@ -135,9 +135,9 @@ impl Store {
     /// # Errors
     /// There is no such stream.
     pub fn state_after(&mut self, of: StreamId, barrier: &mut Barrier) -> Result<Option<State>, NotFound> {
-        let slot = self.slot(of).ok_or(NotFound)?;
+        let slot = self.streams.slot(of).ok_or(NotFound)?;
         let is_settled = slot.draft.is_settled() && !slot.doubtful.delays_state();
-        let is_decided = barrier.0.is_some() || is_settled || self.is_stalled(of);
+        let is_decided = barrier.0.is_some() || is_settled || self.commits.is_stalled(&self.log, of);
         let pending = slot.draft.pending();
         if is_decided && !self.has_passed(of, barrier, pending) {
             return Ok(None);
@@ -150,14 +150,14 @@ impl Store {
     }
 
     fn committed_state(&mut self, of: StreamId) -> Option<State> {
-        let slot = self.slot(of)?;
+        let slot = self.streams.slot(of)?;
         let mut state = slot
             .draft
             .committed_state(&slot.stream)
-            .or_else(|| self.is_stalled(of).then(|| slot.stream.rough_state()))?;
+            .or_else(|| self.commits.is_stalled(&self.log, of).then(|| slot.stream.rough_state()))?;
         if state.messages > 0 && state.first_time.is_none() {
             // A settle does not read for a message that is about to go, and under steady traffic the first one always is.
-            self.get(of, state.first_seq, |message| state.first_time = Some(message.time)).ok()?;
+            self.reader().get(of, state.first_seq, |message| state.first_time = Some(message.time)).ok()?;
             state.first_time?;
         }
         Some(state)
@@ -170,7 +170,9 @@ impl Store {
     pub fn state(&mut self, of: StreamId) -> Result<Option<State>, NotFound> {
         self.state_after(of, &mut Barrier::default())
     }
+}
 
+impl Reader<'_> {
     /// Hands a message to `take`. [`Got::Later`] if it has to be read first: ask again after the next turn.
     ///
     /// A read that fails is [`Got::Unreadable`] for a second, and begun anew for whoever asks then. One that the device
@@ -179,42 +181,31 @@ impl Store {
     ///
     /// # Errors
     /// There is no such stream.
-    pub fn get(&mut self, of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
-        let stream = self.stream(of).ok_or(NotFound)?;
+    pub(crate) fn get(&mut self, of: StreamId, seq: u64, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
+        let stream = self.streams.stream(of).ok_or(NotFound)?;
         let Lookup::Found { block, .. } = stream.locate(seq) else {
             return Ok(if stream.was_damaged(seq) { Got::Unreadable(ReadError::Damaged(seq)) } else { Got::Nothing });
         };
-        let pattern = Pattern::of_step(self.slot(of).map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
+        let pattern = Pattern::of_step(self.streams.slot(of).map_or(u64::MAX, |slot| slot.got.abs_diff(seq)));
         // Each read has a buffer, and more than the cache can keep would have to be read again.
-        if self.get_reads.bytes >= GET_READS_BYTES_MIN.max(self.cache.figures().limit / 2)
+        if self.reads.get_reads.bytes >= GET_READS_BYTES_MIN.max(self.cache.figures().limit / 2)
             && block.position.is_some_and(|position| !self.cache.holds(position))
             && self.cache.run(of, seq).is_none()
         {
             return Ok(Got::Later);
         }
-        let asked = self.requests.len();
+        let asked = self.agenda.requests.len();
         let fetched = self.fetch_as(pattern, of, seq, block.position, None, Wake::Stream(of));
-        self.get_reads.begun(&self.requests[asked..]);
-        if let (Fetched::Run(_), Some(slot)) = (&fetched, self.streams.get_mut(&of)) {
+        self.reads.get_reads.begun(&self.agenda.requests[asked..]);
+        if let (Fetched::Run(_), Some(slot)) = (&fetched, self.streams.slot_mut(of)) {
             slot.got = seq;
         }
-        Ok(self.hand_over(&fetched, seq, take))
-    }
-
-    fn hand_over(&self, fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
-        match fetched {
-            Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
-                take(&message);
-                Got::Message
-            }),
-            Fetched::Wait(position) => self.failed_read(*position).map_or(Got::Later, Got::Unreadable),
-            Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
-        }
+        Ok(self.reads.hand_over(&fetched, seq, take))
     }
 
     /// Holds these messages of a stream, which are ascending, as far as they are there; all for `None`.
     pub(crate) fn hold(&mut self, of: StreamId, seqs: Option<&[u64]>) -> Option<Hold> {
-        let slot = self.slot(of)?;
+        let slot = self.streams.slot(of)?;
         let extent = seqs.map_or_else(|| slot.stream.extent(), |seqs| slot.stream.extent_of(seqs.iter().copied()));
         let segments = match seqs {
             Some(seqs) => seqs.iter().flat_map(|seq| slot.stream.segments_of(*seq)).collect(),
@@ -225,17 +216,17 @@ impl Store {
 
     /// Holds the messages of a stream that come after `seq`.
     pub(in crate::storage::store) fn hold_after(&mut self, of: StreamId, seq: u64) -> Option<Hold> {
-        let stream = self.stream(of)?;
+        let stream = self.streams.stream(of)?;
         let mut extent = stream.extent();
         extent.skip_upto(seq);
         self.hold_extent(of, extent, stream.occupied().map(|(segment, _)| segment).collect())
     }
 
     fn hold_extent(&mut self, of: StreamId, extent: Extent, segments: BTreeSet<SegmentNo>) -> Option<Hold> {
-        let slot = self.slot(of)?;
+        let slot = self.streams.slot(of)?;
         let in_memory = slot.stream.config().is_memory().then(|| extent.seqs()).into_iter().flatten();
         let memory = in_memory.filter_map(|seq| slot.memory.first_from(seq).cloned()).collect();
-        Some(Hold { of, extent, memory, near: None, lease: self.leases.take(segments) })
+        Some(Hold { of, extent, memory, near: None, lease: self.reads.leases.take(segments) })
     }
 
     /// Hands the next message of a hold to `take`, as [`Store::get`] does. [`Got::Nothing`] at the end.
@@ -243,7 +234,7 @@ impl Store {
     /// # Errors
     /// The stream has been deleted.
     pub(crate) fn next_held(&mut self, hold: &mut Hold, take: impl FnOnce(&Message<'_>)) -> Result<Got, NotFound> {
-        self.slot(hold.of).ok_or(NotFound)?;
+        self.streams.slot(hold.of).ok_or(NotFound)?;
         let Some((seq, position)) = hold.extent.front() else { return Ok(Got::Nothing) };
         let fetched = match hold.memory.pop_front().or_else(|| hold.near.clone().filter(|run| run.find(seq).is_some()))
         {
@@ -251,15 +242,28 @@ impl Store {
             None if hold.lease.is_revoked.load(Ordering::Relaxed) => return Ok(Got::Unreadable(ReadError::Evicted)),
             None => {
                 // It may have been repaired since it was held.
-                let position = self.stream(hold.of).and_then(|stream| stream.place_of(seq)).or(position);
+                let position = self.streams.stream(hold.of).and_then(|stream| stream.place_of(seq)).or(position);
                 self.fetch(hold.of, seq, position, hold.near.as_ref(), Wake::Stream(hold.of))
             }
         };
-        let got = self.hand_over(&fetched, seq, take);
+        let got = self.reads.hand_over(&fetched, seq, take);
         if let (Got::Message, Fetched::Run(run)) = (got, fetched) {
             hold.extent.advance();
             hold.near = Some(run);
         }
         Ok(got)
+    }
+}
+
+impl Reads {
+    fn hand_over(&self, fetched: &Fetched, seq: u64, take: impl FnOnce(&Message<'_>)) -> Got {
+        match fetched {
+            Fetched::Run(run) => run.find(seq).map_or(Got::Unreadable(ReadError::Damaged(seq)), |(message, _)| {
+                take(&message);
+                Got::Message
+            }),
+            Fetched::Wait(position) => self.failed_read(*position).map_or(Got::Later, Got::Unreadable),
+            Fetched::Lost(_) => Got::Unreadable(ReadError::Damaged(seq)),
+        }
     }
 }

@@ -10,13 +10,15 @@
 use std::collections::BTreeSet;
 
 use super::entry::{Body, Control, Summary};
-use super::{Committed, Replica, Role, Unapplied, records};
+use super::{Committed, Replica, Replicator, Role, Unapplied, records};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Kind, PlacedRun, StreamId, Transaction, Urgency};
+use crate::storage::log::{Kind, Log, PlacedRun, StreamId, Transaction, Urgency};
 use crate::storage::rules::{Rule, broken};
+use crate::storage::store::cleaning::Cleaner;
 use crate::storage::store::reads::cache::DecodedRun;
+use crate::storage::store::streams::Streams;
 use crate::storage::store::{Notice, Store, StreamSlot, Wake, decode_meta};
 use crate::storage::stream::{Config, Gone, Inbound, Observer, Sizes, Stream};
 
@@ -101,7 +103,7 @@ pub(super) fn configure(stream: &mut Stream, config: Config, observer: &mut impl
 impl Store {
     /// The entries of a replica up to this index, which it has, are committed.
     pub fn commit_entries(&mut self, now: &Clock, of: StreamId, index: u64) {
-        let replica = self.replica_mut(of);
+        let replica = self.streams.replica_mut(of);
         if index > replica.commit && !replica.is_incomplete() {
             assert!(replica.id_at(index).is_some(), "entry {index} is committed before it is appended");
             replica.commit = index;
@@ -117,7 +119,7 @@ impl Store {
         runs: Vec<PlacedRun>,
     ) -> Vec<PlacedRun> {
         let Some(of) = runs.first().filter(|run| run.moved_from.is_none()).map(|run| run.stream) else { return runs };
-        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return runs };
+        let Some(replica) = self.streams.slot_mut(of).and_then(|slot| slot.replica.as_mut()) else { return runs };
         match replica.unapplied.iter_mut().find(|unapplied| unapplied.transaction == Some(transaction)) {
             Some(unapplied) => {
                 runs.iter().for_each(|run| self.replicas.pin(run));
@@ -132,28 +134,18 @@ impl Store {
     }
 
     fn apply_entries(&mut self, now: &Clock, of: StreamId) {
-        let before = self.replica_mut(of).applied;
-        while let Some(unapplied) = self.replica_mut(of).pop_applicable() {
+        let before = self.streams.replica_mut(of).applied;
+        while let Some(unapplied) = self.streams.replica_mut(of).pop_applicable() {
             self.apply_entry(now, of, unapplied);
         }
-        let applied = self.replica_mut(of).applied;
-        if applied != before && self.streams[&of].is_follower() {
-            self.note_resized(of);
-            self.forget_ids_of_follower(now, of);
+        let applied = self.streams.replica_mut(of).applied;
+        if applied != before && self.streams.existing(of).is_follower() {
+            self.streams.note_resized(of);
+            self.streams.forget_ids_of_follower(now, of);
         }
-        if applied != before && !self.streams[&of].stream.config().is_memory() {
+        if applied != before && !self.streams.existing(of).stream.config().is_memory() {
             // Before all that cleaning appends because of these entries, so that recovery meets it in this order.
             self.log.control(now, Some(of), Kind::RaftMark, &records::commit(applied), Urgency::RideAlong);
-        }
-    }
-
-    /// No entry tells a follower that ids have left the window, so it goes by its own clock, as it would if it led.
-    pub(in crate::storage::store) fn forget_ids_of_follower(&mut self, now: &Clock, of: StreamId) {
-        let Some(StreamSlot { stream, armed, .. }) = self.streams.get_mut(&of).map(|slot| &mut **slot) else { return };
-        stream.forget_ids(now);
-        // A timer that comes too early is set anew, which is cheaper than moving it with each entry.
-        if let Some(end) = stream.ids_end(now).filter(|end| armed.is_none_or(|armed| *end < armed)) {
-            self.arm(Wake::Stream(of), Some(end));
         }
     }
 
@@ -161,14 +153,14 @@ impl Store {
         let body = Body::of(&entry.data);
         for control in body.controls().filter(|control| control.kind == Kind::Mark) {
             if let Some(seq) = varint::take(&mut { control.content }) {
-                self.overwrite(now, of, seq);
+                self.cleaner.overwrite(&mut self.log, &self.streams, now, of, seq);
             }
         }
-        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let (slot, memory_bytes) = self.streams.slot_and_memory_bytes(of).expect("a group has its replica");
         let mut in_memory = Vec::new();
         if slot.stream.config().is_memory() {
             for message in body.messages().map(|record| record.message).filter(|it| it.seq > slot.stream.last_seq()) {
-                self.memory_bytes += slot.memory.insert(message.seq, DecodedRun::in_memory(&message));
+                *memory_bytes += slot.memory.insert(message.seq, DecodedRun::in_memory(&message));
                 in_memory.push(Inbound { subject: message.subject, ..Inbound::default() });
             }
         } else {
@@ -182,40 +174,52 @@ impl Store {
         let proof = leader.map(|leader| leader.committed(entry.id, entry.data.len()));
         let mut is_sound = true;
         if let Some(proof) = &proof {
-            self.commit(of, Some(proof), &in_memory);
+            self.streams.commit(&mut self.log, of, Some(proof), &in_memory);
         } else if body.has_records() {
-            let (stream, _, mut observer) = self.observe(of).expect("a group has its replica");
+            let (stream, _, mut observer) = self.streams.observe(&mut self.log, of).expect("a group has its replica");
             is_sound = replay_changes(stream, &body, &mut observer);
         }
         if body.controls().any(|control| control.kind == Kind::RaftMark) {
-            self.settle_accounts_in_memory(of);
+            self.streams.settle_accounts_in_memory(&mut self.log, of);
         }
         for run in runs.iter().flatten() {
             self.replicas.unpin(run);
             self.place(run);
         }
-        if self.streams.get_mut(&of).expect("a group has its replica").finish_entry(&body, is_sound, Some(now.tick())) {
-            self.report_divergence(of, entry.id.index);
+        if self.streams.slot_mut(of).expect("a group has its replica").finish_entry(&body, is_sound, Some(now.tick())) {
+            self.replicator().report_divergence(of, entry.id.index);
         }
         if let Some(proof) = &proof {
-            self.wake(Wake::Stream(of));
-            while let Some(key) = self.replica_mut(of).leader_mut().and_then(|leader| leader.pop_proven()) {
-                self.consumer_proven(key, proof);
+            self.streams.wake(of);
+            while let Some(key) = self.streams.replica_mut(of).leader_mut().and_then(|leader| leader.pop_proven()) {
+                self.streams.consumer_proven(key, proof);
             }
-            self.resume_deliveries(now, of);
-            self.has_found = true;
+            self.replicator().resume_deliveries(now, of);
+            self.agenda.has_found = true;
+        }
+    }
+}
+
+impl Streams {
+    /// No entry tells a follower that ids have left the window, so it goes by its own clock, as it would if it led.
+    pub(in crate::storage::store) fn forget_ids_of_follower(&mut self, now: &Clock, of: StreamId) {
+        let Some(StreamSlot { stream, armed, .. }) = self.slot_mut(of) else { return };
+        stream.forget_ids(now);
+        // A timer that comes too early is set anew, which is cheaper than moving it with each entry.
+        if let Some(end) = stream.ids_end(now).filter(|end| armed.is_none_or(|armed| *end < armed)) {
+            self.arm(Wake::Stream(of), Some(end));
         }
     }
 
     /// A new leader may never send the accounts that a follower owes. One in memory needs no transfer for them, during
     /// which it could not lead: it may have the only copy left by then.
-    fn settle_accounts_in_memory(&mut self, of: StreamId) {
-        let slot = &self.streams[&of];
+    fn settle_accounts_in_memory(&mut self, log: &mut Log, of: StreamId) {
+        let slot = self.existing(of);
         if !slot.is_follower() || !slot.stream.config().is_memory() {
             return;
         }
         let owed = Vec::from_iter(slot.stream.owed_seqs().filter_map(|seq| slot.memory.first_from(seq).cloned()));
-        let (stream, _, mut observer) = self.observe(of).expect("a group has its replica");
+        let (stream, _, mut observer) = self.observe(log, of).expect("a group has its replica");
         for (message, _) in owed.iter().filter_map(|run| run.get(0)) {
             stream.settle_account(&message, &mut observer);
         }
@@ -226,41 +230,45 @@ impl Store {
     /// is only for one that has applied an entry of its present leader: with later entries than all that could send the
     /// transfer, it would keep those from being elected.
     pub(crate) fn settle_by_transfer(&mut self, of: StreamId, leader_term: u64) {
-        let Some(replica) = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_mut()) else { return };
+        let Some(replica) = self.slot_mut(of).and_then(|slot| slot.replica.as_mut()) else { return };
         if replica.committed.owes_more && replica.applied.term == leader_term && !replica.is_incomplete() {
             reach(Branch::AccountsSettledByTransfer);
             replica.awaits_transfer = Some(replica.applied.index);
         }
     }
+}
 
+impl Replicator<'_> {
     /// Tells the operator, once until a transfer succeeds.
     pub(super) fn report_divergence(&mut self, of: StreamId, index: u64) {
-        if !std::mem::replace(&mut self.replica_mut(of).is_divergence_reported, true) {
-            self.notices.push(Notice::Diverged { stream: of, index });
+        if !std::mem::replace(&mut self.streams.replica_mut(of).is_divergence_reported, true) {
+            self.agenda.notices.push(Notice::Diverged { stream: of, index });
         }
     }
+}
 
+impl Cleaner {
     /// Has a message overwritten that is about to be removed, with the copy that cleaning may be making of it.
-    fn overwrite(&mut self, now: &Clock, of: StreamId, seq: u64) {
-        let segments = self.streams[&of].stream.segments_of(seq).collect::<Vec<_>>();
+    fn overwrite(&mut self, log: &mut Log, streams: &Streams, now: &Clock, of: StreamId, seq: u64) {
+        let segments = streams.existing(of).stream.segments_of(seq).collect::<Vec<_>>();
         if !segments.is_empty() {
-            self.log.erase(now, &segments);
-            self.cleaner.erase_copies(of, seq..=seq);
+            log.erase(now, &segments);
+            self.erase_copies(of, seq..=seq);
         }
     }
 
     /// The same for a follower that has missed an erasure, and cannot know which message that was of: it overwrites all
     /// that a transfer takes from it, with its entries.
-    pub(super) fn overwrite_gone(&mut self, now: &Clock, of: StreamId, gone: &Gone) {
-        let slot = &self.streams[&of];
+    pub(super) fn overwrite_gone(&mut self, log: &mut Log, streams: &Streams, now: &Clock, of: StreamId, gone: &Gone) {
+        let slot = streams.existing(of);
         let unapplied = slot.replica.iter().flat_map(|replica| replica.unapplied_runs());
         let mut segments = BTreeSet::from_iter(unapplied.map(|run| run.position.segment()));
         for seqs in gone.ranges().filter(|seqs| slot.stream.live_in(seqs.clone()) > 0) {
             segments.extend(slot.stream.segments_in(seqs.clone()));
-            self.cleaner.erase_copies(of, seqs);
+            self.erase_copies(of, seqs);
         }
         if !segments.is_empty() {
-            self.log.erase(now, &Vec::from_iter(segments));
+            log.erase(now, &Vec::from_iter(segments));
         }
     }
 }

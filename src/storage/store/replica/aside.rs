@@ -3,6 +3,7 @@
 use crate::base::clock::Clock;
 use crate::storage::log::StreamId;
 use crate::storage::store::Store;
+use crate::storage::store::streams::Streams;
 use crate::storage::stream::Config;
 
 /// Before the meta of such a stream, if it is no replica. A replica has an empty state instead.
@@ -11,19 +12,12 @@ const PREFIX: &[u8] = b"jetstream twin\0";
 impl Store {
     /// See the module.
     pub(crate) fn set_aside(&mut self, now: &Clock, of: StreamId) {
-        let slot = &self.streams[&of];
+        let slot = self.streams.existing(of);
         if slot.replica.is_some() {
             return self.set_replica_aside(now, of);
         }
         let (config, meta) = (Config { max_age: None, ..slot.draft.config().clone() }, [PREFIX, &slot.meta].concat());
         self.update_stream(now, of, config, &meta).expect("a stream without a group can be updated");
-    }
-
-    pub(crate) fn is_set_aside(&self, of: StreamId) -> bool {
-        self.streams.get(&of).is_some_and(|slot| match &slot.replica {
-            Some(replica) => replica.is_set_aside(),
-            None => slot.meta.starts_with(PREFIX),
-        })
     }
 
     /// The meta that a stream had when it was set aside.
@@ -32,19 +26,28 @@ impl Store {
     }
 
     fn set_replica_aside(&mut self, now: &Clock, of: StreamId) {
-        self.follow(of);
+        self.replicator().follow(of);
         // Its last entries may be acknowledged, and would pin their segments for ever.
-        let replica = self.replica_mut(of);
+        let replica = self.streams.replica_mut(of);
         let last = replica.applied.index + replica.unapplied.len() as u64;
-        self.save_replica_state(now, of, &[]);
+        self.replicator().save_replica_state(now, of, &[]);
         self.commit_entries(now, of, last);
         // Those of an incomplete replica cannot be applied. Only a checkpoint records that they are dropped.
-        if !self.replica_mut(of).unapplied.is_empty() {
-            self.replicas.unapplied_bytes -= self.streams[&of].unapplied_bytes();
-            let dropped = std::mem::take(&mut self.replica_mut(of).unapplied);
-            self.discard(dropped);
+        if !self.streams.replica_mut(of).unapplied.is_empty() {
+            self.replicas.unapplied_bytes -= self.streams.existing(of).unapplied_bytes();
+            let dropped = std::mem::take(&mut self.streams.replica_mut(of).unapplied);
+            self.replicas.discard(&mut self.log, dropped);
             self.log.request_checkpoint();
         }
-        self.forget_stranded(of);
+        self.repairs.stranded.forget_all(of);
+    }
+}
+
+impl Streams {
+    pub(crate) fn is_set_aside(&self, of: StreamId) -> bool {
+        self.slot(of).is_some_and(|slot| match &slot.replica {
+            Some(replica) => replica.is_set_aside(),
+            None => slot.meta.starts_with(PREFIX),
+        })
     }
 }

@@ -28,9 +28,9 @@ pub(in crate::storage::store) struct Committed {
     pub(super) last_erasure: u64,
     /// Other replicas may owe accounts that this one does not: a transfer brings no message that has gone.
     pub(super) may_owe_less: bool,
-    /// This replica owes accounts that a leader has not known of: see [`Store::settle_by_transfer`].
+    /// This replica owes accounts that a leader has not known of: see [`Streams::settle_by_transfer`].
     ///
-    /// [`Store::settle_by_transfer`]: crate::storage::store::Store::settle_by_transfer
+    /// [`Streams::settle_by_transfer`]: crate::storage::store::Streams::settle_by_transfer
     pub(super) owes_more: bool,
     /// A transfer has counted on ids that this replica may lack, so it asks the next one for all. Not recorded.
     pub(super) lacks_ids: bool,

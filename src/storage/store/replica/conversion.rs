@@ -16,7 +16,7 @@ impl Store {
     /// Whether opening has found damage, which may have taken the record of a conversion.
     #[must_use]
     pub(crate) fn was_damaged(&self) -> bool {
-        self.was_damaged
+        self.repairs.was_damaged
     }
 
     /// Makes a follower of a stream without a group, with its consumers and these `values`. Returns the flush that records
@@ -28,19 +28,19 @@ impl Store {
         state: &[u8],
         values: &Set,
     ) -> Option<Pending> {
-        let slot = &self.streams[&of];
+        let slot = self.streams.existing(of);
         assert!(slot.replica.is_none(), "{of:?} is converted once");
         if slot.draft.config().durability == Durability::Interval {
             let (config, meta) = (slot.draft.config().clone(), slot.meta.clone());
             self.update_stream(now, of, Config { durability: Durability::Flushed, ..config }, &meta).ok()?;
         }
-        Vec::from_iter(self.consumers(of)).into_iter().for_each(|key| self.apply_acks(now, key));
-        let draft = &self.streams[&of].draft;
+        Vec::from_iter(self.streams.consumers(of)).into_iter().for_each(|key| self.writer().apply_acks(now, key));
+        let draft = &self.streams.existing(of).draft;
         if !draft.pending().is_none() || !draft.is_accounted_for() {
             self.wake_stream(of);
             return None;
         }
-        let slot = self.streams.get_mut(&of).expect("it was there a moment ago");
+        let slot = self.streams.slot_mut(of).expect("it was there a moment ago");
         let mut replica = Replica::new(slot.stream.config(), &slot.meta, state);
         let committed = &mut replica.committed;
         (committed.consumers, committed.doubtful) =
@@ -59,7 +59,7 @@ impl Store {
         };
         self.replicas.need_format(now, Format::Replicated);
         self.scrub.start(now.tick());
-        self.note_resized(of);
+        self.streams.note_resized(of);
         // Replay drops a damaged message of a stream without a group, and no transfer could put it back between others.
         self.log.request_checkpoint();
         Some(self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))

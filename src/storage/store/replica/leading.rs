@@ -14,12 +14,14 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::entry::{Body, BodyBuilder, EntryId, Summary};
-use super::{Replicas, Role};
+use super::{Replicas, Replicator, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
-use crate::storage::log::{Durable, Kind, Message, Pending, RIDE_ALONG_NS, SpaceClass, StreamId, Urgency};
+use crate::storage::log::{Durable, Kind, Log, Message, Pending, RIDE_ALONG_NS, SpaceClass, StreamId, Urgency};
+use crate::storage::store::commits::Writer;
 use crate::storage::store::key_values::Set;
-use crate::storage::store::{ConsumerKey, Store, StreamSlot, Wake};
+use crate::storage::store::streams::Streams;
+use crate::storage::store::{ConsumerKey, Store, StreamSlot};
 use crate::storage::stream::Draft;
 
 /// An entry of so many bytes is sealed before the next decision.
@@ -33,9 +35,9 @@ const DELIVERY_LEASE_NS: i64 = 500_000_000;
 /// What a leader wants of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proposal {
-    /// An entry with this data. If it cannot be proposed, the replica has to [follow](Store::follow).
+    /// An entry with this data. If it cannot be proposed, the replica has to [follow](Replicator::follow).
     Entry(StreamId, Bytes),
-    /// Proof that it still leads: [`Store::confirm_read`].
+    /// Proof that it still leads: [`Replicator::confirm_read`].
     Read(StreamId),
 }
 
@@ -244,9 +246,9 @@ impl Store {
     /// # Panics
     /// If it has records that are not applied, or is no follower with a complete state.
     pub fn lead(&mut self, now: &Clock, of: StreamId) -> bool {
-        let Some(open) = self.open_consumers(now, of) else { return false };
+        let Some(open) = self.streams.open_consumers(&mut self.scratch, now, of) else { return false };
         self.replicas.serial += 1;
-        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let slot = self.streams.slot_mut(of).expect("a group has its replica");
         assert!(slot.is_follower(), "{of:?} is elected while it leads or gets a transfer");
         let replica = slot.replica.as_mut().expect("a follower is a replica");
         assert!(!replica.is_incomplete(), "{of:?} is elected during a transfer");
@@ -286,16 +288,70 @@ impl Store {
             leader.seal(&slot.draft);
         }
         self.wake_stream(of);
-        let numbers = self.streams[&of].consumers.keys();
-        self.dirty.extend(numbers.map(|number| Wake::Consumer(ConsumerKey { stream: of, number: *number })));
+        self.streams.enqueue_consumers(of);
         true
     }
 
+    /// As [`Store::has_room_to_grow`], for the record of a consumer that has so many bytes, and replaces one with `former`.
+    /// A majority of the stream's replicas needs that room too.
+    #[must_use]
+    pub(crate) fn has_room_for_consumer(&self, of: StreamId, bytes: usize, former: usize) -> bool {
+        let leader = self.streams.slot(of).and_then(|slot| slot.leader());
+        // The log does not know of entries before the group appends them.
+        let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
+        self.log.has_space_for(SpaceClass::Growth { record: proposed + bytes, growth: bytes.saturating_sub(former) })
+            && leader.is_none_or(|leader| !leader.has_exhausted_followers)
+    }
+
+    /// Whether a consumer may deliver as far as its group is concerned. If not, it is woken when it may.
+    pub(crate) fn has_delivery_lease(&mut self, now: &Clock, key: ConsumerKey) -> bool {
+        let leader = self.streams.slot_mut(key.stream).and_then(|slot| slot.leader_mut());
+        leader.is_none_or(|leader| leader.may_deliver(now.tick(), key.number, &mut self.replicas))
+    }
+
+    /// What an answer waits for that depends on `pending`. A leader may have been replaced without knowing, so its answer
+    /// waits for an entry or a read that is proposed after the request.
+    #[inline]
+    pub fn confirmation(&mut self, now: &Clock, of: StreamId, pending: Pending) -> Pending {
+        match self.streams.slot_mut(of).and_then(|slot| slot.leader_mut()) {
+            Some(leader) => leader.recorded(now.tick(), Urgency::Now, &mut self.replicas),
+            None => pending,
+        }
+    }
+
+    /// How far the changes of a stream are committed: by its group if it leads one, else by the log.
+    #[inline]
+    #[must_use]
+    pub fn proof_of(&self, of: StreamId) -> Option<Durable> {
+        self.streams.slot(of).and_then(|slot| slot.leader()).map_or(self.commits.proof(), |leader| leader.proof)
+    }
+
+    /// Whether a change of a stream is committed.
+    #[inline]
+    #[must_use]
+    pub fn is_committed(&self, of: StreamId, pending: Pending) -> bool {
+        if pending.is_of_group() {
+            self.proof_of(of).is_some_and(|proof| proof.covers(pending))
+        } else {
+            self.commits.is_flushed(pending)
+        }
+    }
+
+    /// Whether more may be published to a stream as far as its group is concerned. See also [`Store::has_room`].
+    #[inline]
+    #[must_use]
+    pub fn has_room_in(&self, of: StreamId) -> bool {
+        let leader = self.streams.slot(of).and_then(|slot| slot.leader());
+        leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
+    }
+}
+
+impl Replicator<'_> {
     /// A replica ceases to decide, if it does. What it has decided and is not applied yet may be committed all the same;
     /// nothing that waits for it is released any more.
-    pub fn follow(&mut self, of: StreamId) {
+    pub(crate) fn follow(&mut self, of: StreamId) {
         self.retire_consumers(of);
-        let Some(slot) = self.streams.get_mut(&of).filter(|slot| slot.leader().is_some()) else { return };
+        let Some(slot) = self.streams.slot_mut(of).filter(|slot| slot.leader().is_some()) else { return };
         let replica = slot.replica.as_mut().expect("a leader is a replica");
         replica.role = Role::Follower;
         slot.meta.clone_from(&replica.committed.meta);
@@ -304,47 +360,11 @@ impl Store {
         (slot.purged_below, slot.passed_below) = (0, 0);
     }
 
-    /// While its followers are full, a leader behaves as on a full disk; while they are exhausted, as on one that has no
-    /// room to grow.
-    pub fn set_followers_full(&mut self, of: StreamId, are_full: bool, are_exhausted: bool) {
-        if let Some(leader) = self.replica_mut(of).leader_mut() {
-            (leader.has_full_followers, leader.has_exhausted_followers) = (are_full, are_exhausted);
-        }
-    }
-
-    /// As [`Store::has_room_to_grow`], for the record of a consumer that has so many bytes, and replaces one with `former`.
-    /// A majority of the stream's replicas needs that room too.
-    #[must_use]
-    pub(crate) fn has_room_for_consumer(&self, of: StreamId, bytes: usize, former: usize) -> bool {
-        let leader = self.streams.get(&of).and_then(|slot| slot.leader());
-        // The log does not know of entries before the group appends them.
-        let proposed = leader.map_or(0, |leader| leader.sealed_bytes + leader.open.bytes());
-        self.log.has_space_for(SpaceClass::Growth { record: proposed + bytes, growth: bytes.saturating_sub(former) })
-            && leader.is_none_or(|leader| !leader.has_exhausted_followers)
-    }
-
-    /// Every later leader will record the waits of consumers too. One that did not would leave outdated ones standing.
-    pub(crate) fn allow_replicated_waits(&mut self) {
-        self.replicas.may_record_waits = true;
-    }
-
-    /// Records that have ridden along for long enough are proposed next.
-    pub(in crate::storage::store) fn end_rides(&mut self, now: &Clock) {
-        while let Some((_, of)) = self.replicas.riding.front().copied().filter(|(due, _)| *due <= now.tick()) {
-            self.replicas.riding.pop_front();
-            let leader = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut());
-            let is_due = |(since, _): (Tick, _)| since + RIDE_ALONG_NS <= now.tick();
-            if let Some(leader) = leader.filter(|leader| leader.open_since.is_some_and(is_due)) {
-                leader.expedite(leader.open_pending, &mut self.replicas);
-            }
-        }
-    }
-
     /// Adds what leaders want proposed now, in order for each.
-    pub fn take_proposals(&mut self, proposals: &mut Vec<Proposal>) {
+    pub(crate) fn take_proposals(&mut self, proposals: &mut Vec<Proposal>) {
         let is_writing = self.log.is_writing();
         self.replicas.urgent.retain(|of| {
-            let Some(slot) = self.streams.get_mut(of) else { return false };
+            let Some(slot) = self.streams.slot_mut(*of) else { return false };
             let needs_log = !slot.stream.config().is_memory();
             let Some(leader) = slot.replica.as_mut().and_then(|replica| replica.leader_mut()) else { return false };
             let is_urgent = leader.open_since.is_some_and(|(_, urgency)| urgency == Urgency::Now);
@@ -357,73 +377,69 @@ impl Store {
         });
     }
 
-    /// Whether [`Store::take_proposals`] has anything that does not wait for the log.
-    pub(in crate::storage::store) fn has_proposals(&self) -> bool {
-        let is_writing = self.log.is_writing();
-        self.replicas.urgent.iter().filter_map(|of| self.slot(*of)).any(|slot| {
-            let needs_no_log = |leader: &Leadership| leader.open.bytes() == 0 || !leader.proposals.is_empty();
-            !is_writing || slot.stream.config().is_memory() || slot.leader().is_some_and(needs_no_log)
-        })
-    }
-
     /// A quorum has confirmed the leader since its oldest [`Proposal::Read`] that was not confirmed yet.
-    pub fn confirm_read(&mut self, now: &Clock, of: StreamId) {
-        let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) else { return };
+    pub(crate) fn confirm_read(&mut self, now: &Clock, of: StreamId) {
+        let Some(leader) = self.streams.slot_mut(of).and_then(|slot| slot.leader_mut()) else { return };
         leader.confirm_read();
         self.resume_deliveries(now, of);
     }
 
-    /// Whether a consumer may deliver as far as its group is concerned. If not, it is woken when it may.
-    pub(crate) fn has_delivery_lease(&mut self, now: &Clock, key: ConsumerKey) -> bool {
-        let leader = self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut());
-        leader.is_none_or(|leader| leader.may_deliver(now.tick(), key.number, &mut self.replicas))
-    }
-
     /// Wakes the consumers that wait for the lease, if it has been renewed.
     pub(super) fn resume_deliveries(&mut self, now: &Clock, of: StreamId) {
-        let Some(leader) = self.replica_mut(of).leader_mut() else { return };
+        let Some(leader) = self.streams.replica_mut(of).leader_mut() else { return };
         for number in leader.renew(now.tick()) {
-            self.wake(Wake::Consumer(ConsumerKey { stream: of, number }));
-            self.has_found = true;
+            self.streams.wake_consumer(ConsumerKey { stream: of, number });
+            self.agenda.has_found = true;
+        }
+    }
+}
+
+impl Streams {
+    /// While its followers are full, a leader behaves as on a full disk; while they are exhausted, as on one that has no
+    /// room to grow.
+    pub(crate) fn set_followers_full(&mut self, of: StreamId, are_full: bool, are_exhausted: bool) {
+        if let Some(leader) = self.replica_mut(of).leader_mut() {
+            (leader.has_full_followers, leader.has_exhausted_followers) = (are_full, are_exhausted);
         }
     }
 
-    /// What an answer waits for that depends on `pending`. A leader may have been replaced without knowing, so its answer
-    /// waits for an entry or a read that is proposed after the request.
-    #[inline]
-    pub fn confirmation(&mut self, now: &Clock, of: StreamId, pending: Pending) -> Pending {
-        match self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
-            Some(leader) => leader.recorded(now.tick(), Urgency::Now, &mut self.replicas),
-            None => pending,
+    /// Has all replicas overwrite a message whose removal was just recorded.
+    pub(in crate::storage::store) fn record_erasure(&mut self, of: StreamId, seq: u64) {
+        let mut content = Vec::new();
+        varint::put(&mut content, seq);
+        self.replica_mut(of).leader_mut().expect("it has just decided").control(Kind::Mark, &content);
+    }
+}
+
+impl Replicas {
+    /// Every later leader will record the waits of consumers too. One that did not would leave outdated ones standing.
+    pub(crate) fn allow_replicated_waits(&mut self) {
+        self.may_record_waits = true;
+    }
+
+    /// Records that have ridden along for long enough are proposed next.
+    pub(in crate::storage::store) fn end_rides(&mut self, streams: &mut Streams, now: &Clock) {
+        while let Some((_, of)) = self.riding.front().copied().filter(|(due, _)| *due <= now.tick()) {
+            self.riding.pop_front();
+            let leader = streams.slot_mut(of).and_then(|slot| slot.leader_mut());
+            let is_due = |(since, _): (Tick, _)| since + RIDE_ALONG_NS <= now.tick();
+            if let Some(leader) = leader.filter(|leader| leader.open_since.is_some_and(is_due)) {
+                leader.expedite(leader.open_pending, self);
+            }
         }
     }
 
-    /// How far the changes of a stream are committed: by its group if it leads one, else by the log.
-    #[inline]
-    #[must_use]
-    pub fn proof_of(&self, of: StreamId) -> Option<Durable> {
-        self.slot(of).and_then(|slot| slot.leader()).map_or(self.proof, |leader| leader.proof)
+    /// Whether [`Replicator::take_proposals`] has anything that does not wait for the log.
+    pub(in crate::storage::store) fn has_proposals(&self, log: &Log, streams: &Streams) -> bool {
+        let is_writing = log.is_writing();
+        self.urgent.iter().filter_map(|of| streams.slot(*of)).any(|slot| {
+            let needs_no_log = |leader: &Leadership| leader.open.bytes() == 0 || !leader.proposals.is_empty();
+            !is_writing || slot.stream.config().is_memory() || slot.leader().is_some_and(needs_no_log)
+        })
     }
+}
 
-    /// Whether a change of a stream is committed.
-    #[inline]
-    #[must_use]
-    pub fn is_committed(&self, of: StreamId, pending: Pending) -> bool {
-        if pending.is_of_group() {
-            self.proof_of(of).is_some_and(|proof| proof.covers(pending))
-        } else {
-            self.is_flushed(pending)
-        }
-    }
-
-    /// Whether more may be published to a stream as far as its group is concerned. See also [`Store::has_room`].
-    #[inline]
-    #[must_use]
-    pub fn has_room_in(&self, of: StreamId) -> bool {
-        let leader = self.slot(of).and_then(|slot| slot.leader());
-        leader.is_none_or(|leader| leader.sealed_bytes < UNCOMMITTED_BYTES_MAX)
-    }
-
+impl Writer<'_> {
     /// Appends a record of a stream or set: to the open entry if it leads a group, else to the log.
     pub(in crate::storage::store) fn record_control(
         &mut self,
@@ -433,25 +449,18 @@ impl Store {
         content: &[u8],
         urgency: Urgency,
     ) -> Pending {
-        let Some(StreamSlot { replica: Some(replica), draft, .. }) = self.streams.get_mut(&of).map(Box::as_mut) else {
+        let Some(StreamSlot { replica: Some(replica), draft, .. }) = self.streams.slot_mut(of) else {
             return self.log.control(now, Some(of), kind, content, urgency);
         };
         let leader = replica.leader_mut().expect("only the leader of a group changes its stream");
-        leader.seal_if_large(draft, &mut self.replicas);
+        leader.seal_if_large(draft, self.replicas);
         leader.control(kind, content);
-        leader.recorded(now.tick(), urgency, &mut self.replicas)
-    }
-
-    /// Has all replicas overwrite a message whose removal was just recorded.
-    pub(in crate::storage::store) fn record_erasure(&mut self, of: StreamId, seq: u64) {
-        let mut content = Vec::new();
-        varint::put(&mut content, seq);
-        self.replica_mut(of).leader_mut().expect("it has just decided").control(Kind::Mark, &content);
+        leader.recorded(now.tick(), urgency, self.replicas)
     }
 
     /// What is committed when all that was recorded of a stream so far is.
     pub(in crate::storage::store) fn recorded_so_far(&self, of: StreamId) -> Pending {
-        self.slot(of).and_then(|slot| slot.leader()).map_or_else(|| self.log.pending(), Leadership::pending)
+        self.streams.slot(of).and_then(|slot| slot.leader()).map_or_else(|| self.log.pending(), Leadership::pending)
     }
 
     /// Somebody waits for a change of a stream: it does not ride along with a later commit.
@@ -459,16 +468,16 @@ impl Store {
     pub(in crate::storage::store) fn expedite_commit(&mut self, of: StreamId, pending: Pending) {
         if !pending.is_of_group() {
             self.log.expedite(pending);
-        } else if let Some(leader) = self.streams.get_mut(&of).and_then(|slot| slot.leader_mut()) {
-            leader.expedite(pending, &mut self.replicas);
+        } else if let Some(leader) = self.streams.slot_mut(of).and_then(|slot| slot.leader_mut()) {
+            leader.expedite(pending, self.replicas);
         }
     }
 
     /// Has a consumer hear when this is committed.
     pub(in crate::storage::store) fn await_for_consumer(&mut self, key: ConsumerKey, pending: Pending) {
-        match self.streams.get_mut(&key.stream).and_then(|slot| slot.leader_mut()) {
+        match self.streams.slot_mut(key.stream).and_then(|slot| slot.leader_mut()) {
             Some(leader) => leader.unproven.push_back((pending, key)),
-            None => self.unproven.push_back((pending, Wake::Consumer(key))),
+            None => self.commits.await_flush(key, pending),
         }
     }
 }

@@ -44,14 +44,16 @@ pub(super) use self::records::{Recovery, restore};
 use self::tenure::OpenConsumers;
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
 pub(crate) use self::watch::ValueWatch;
+use super::agenda::Agenda;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
 use super::key_values::{self, Set};
+use super::streams::Streams;
 use super::{Notice, Store, StreamSlot, decode_meta, encode_meta};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{
-    Format, Kind, Outcome, Pending, PlacedRun, RequestId, SegmentNo, SpaceClass, StreamId, Transaction, Urgency,
+    Format, Kind, Log, Outcome, Pending, PlacedRun, RequestId, SegmentNo, SpaceClass, StreamId, Transaction, Urgency,
 };
 use crate::storage::rules::{Rule, broken};
 use crate::storage::stream::{self, Durability, Stream};
@@ -65,7 +67,7 @@ const LACKING_BYTES_MAX: usize = 1 << 20;
 /// What a stream has as a member of a Raft group.
 #[derive(Debug)]
 pub struct Replica {
-    /// See [`Store::save_replica_state`].
+    /// See [`Replicator::save_replica_state`].
     state: Box<[u8]>,
     applied: EntryId,
     /// The entries after that, without a gap.
@@ -146,7 +148,7 @@ pub enum Lack {
 
 /// What the replicas of a store share.
 #[derive(Debug, Default)]
-pub(super) struct Replicas {
+pub(crate) struct Replicas {
     /// Segments with messages of entries that are not applied, and how many runs those are.
     pinned: BTreeMap<SegmentNo, u32>,
     /// The oldest segment that has ceased to be pinned since cleaning has last looked.
@@ -159,7 +161,7 @@ pub(super) struct Replicas {
     riding: VecDeque<(Tick, StreamId)>,
     /// The size of entries that have found no space, until there is.
     lacking_bytes: usize,
-    /// See [`Store::allow_replicated_waits`].
+    /// See [`Replicas::allow_replicated_waits`].
     pub(super) may_record_waits: bool,
     /// What former leaders have left to be freed.
     retired: Vec<OpenConsumers>,
@@ -172,6 +174,14 @@ pub(super) struct Replicas {
     asked_format: Format,
     /// When that was first needed.
     format_needed_at: Option<Tick>,
+}
+
+/// What a Raft group does to its replica without applying anything: proposals, entries and states.
+pub(crate) struct Replicator<'a> {
+    replicas: &'a mut Replicas,
+    log: &'a mut Log,
+    streams: &'a mut Streams,
+    agenda: &'a mut Agenda,
 }
 
 fn bytes_of(entries: &VecDeque<Unapplied>) -> u64 {
@@ -219,7 +229,7 @@ impl Replica {
         })
     }
 
-    /// What was [saved](Store::save_replica_state) last.
+    /// What was [saved](Replicator::save_replica_state) last.
     #[must_use]
     pub fn state(&self) -> &[u8] {
         &self.state
@@ -263,7 +273,7 @@ impl Replica {
         self.recorded_commit
     }
 
-    /// Whether it decides: between [`Store::lead`] and [`Store::follow`].
+    /// Whether it decides: between [`Store::lead`] and [`Replicator::follow`].
     #[must_use]
     pub fn is_leading(&self) -> bool {
         matches!(self.role, Role::Leader(_))
@@ -417,9 +427,51 @@ impl Replicas {
         let format = if let FormatState::Due(due) = self.format { Some(due) } else { None };
         format.into_iter().chain(self.riding.front().map(|(due, _)| *due)).min()
     }
+
+    /// Raises the format before anything else is written: earlier versions cannot read the states that follow.
+    pub(crate) fn allow_lineages(&mut self, now: &Clock) {
+        self.need_format(now, Format::Lineages);
+    }
+
+    /// Entries that will never be applied.
+    fn discard(&mut self, log: &mut Log, entries: VecDeque<Unapplied>) {
+        for run in entries.into_iter().flat_map(|unapplied| unapplied.runs).flatten() {
+            self.unpin(&run);
+            log.dead(run.position.segment(), run.content_bytes.into());
+        }
+    }
+
+    /// Whether a replica waits while the log is blocked: for the format, or as a leader with something to propose.
+    pub(crate) fn are_held_up(&self) -> bool {
+        self.raising_since().is_some() || !self.urgent.is_empty()
+    }
+
+    /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
+    pub(super) fn has_format(&mut self, log: &mut Log, agenda: &mut Agenda, now: &Clock) -> bool {
+        match self.format {
+            FormatState::Unneeded | FormatState::Raised => return true,
+            FormatState::Due(due) if due <= now.tick() => {
+                self.asked_format = self.needed_format;
+                self.format = FormatState::Raising(log.raise_format(self.asked_format, &mut agenda.requests));
+            }
+            FormatState::Due(_) | FormatState::Raising(_) => {}
+        }
+        false
+    }
+
+    /// The stream of a replica is deleted.
+    pub(super) fn deleted(&mut self, log: &mut Log, replica: Replica) {
+        self.discard(log, replica.unapplied);
+    }
 }
 
 impl Store {
+    #[inline]
+    pub(crate) fn replicator(&mut self) -> Replicator<'_> {
+        let Self { replicas, log, streams, agenda, .. } = self;
+        Replicator { replicas, log, streams, agenda }
+    }
+
     /// Creates a replica that follows, and has no entries. All members of its group have to begin with the same `config`
     /// and `meta`.
     pub fn create_replica(
@@ -437,54 +489,100 @@ impl Store {
         (of, self.log.control(now, Some(of), Kind::RaftMark, &record, Urgency::Now))
     }
 
-    /// Raises the format before anything else is written: earlier versions cannot read the states that follow.
-    pub(crate) fn allow_lineages(&mut self, now: &Clock) {
-        self.replicas.need_format(now, Format::Lineages);
+    /// Whether a stream has ever had a message, if only in an entry that is not applied.
+    #[must_use]
+    pub fn has_stored(&self, of: StreamId) -> bool {
+        self.streams.stream(of).is_some_and(|stream| stream.last_time().is_some())
+            || self.streams.replica(of).is_some_and(|replica| replica.unapplied_runs().next().is_some())
     }
 
+    /// Has the protocol tell the operator something of a group, with the name of its stream.
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        self.agenda.notices.push(notice);
+    }
+
+    /// The consumers of a replica as far as they are committed, each with what the protocol has stored with it. They count
+    /// no pending messages.
+    pub fn committed_consumers(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &Consumer)> {
+        let slots = self.streams.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
+        slots.map(|slot| (&slot.meta[..], &slot.consumer))
+    }
+
+    /// The numbers of those from one on, each with what the protocol has stored.
+    pub(crate) fn committed_consumers_from(&self, of: StreamId, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
+        let slots =
+            self.streams.replica(of).into_iter().flat_map(move |replica| replica.committed.consumers.range(from..));
+        slots.map(|(number, slot)| (*number, &slot.meta[..]))
+    }
+
+    /// One of them.
+    pub(crate) fn committed_consumer(&self, key: super::ConsumerKey) -> Option<(&[u8], &Consumer)> {
+        let slot = self.streams.replica(key.stream)?.committed.consumers.get(&key.number)?;
+        Some((&slot.meta, &slot.consumer))
+    }
+
+    /// What all of them take in memory, about.
+    pub(crate) fn committed_consumer_bytes(&self, of: StreamId) -> usize {
+        self.streams.replica(of).map_or(0, |replica| replica.committed.consumer_bytes)
+    }
+
+    /// The values of a replica as far as they are committed, in order of their keys.
+    pub fn committed_values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let values = self.streams.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
+        values.map(|(key, value)| (&key[..], &value[..]))
+    }
+
+    /// One of them.
+    #[must_use]
+    pub fn committed_value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
+        self.streams.replica(of)?.committed.values.get(key).map(Vec::as_slice)
+    }
+
+    /// Since when nothing else can be written: a commit is on its way, or the format is being raised.
+    pub(crate) fn blocked_since(&self) -> Option<Tick> {
+        self.log.writing_since().into_iter().chain(self.replicas.raising_since()).min()
+    }
+}
+
+impl Streams {
     /// Makes a follower in memory what it is after a start.
-    pub fn empty_replica(&mut self, of: StreamId) {
+    pub(crate) fn empty_replica(&mut self, of: StreamId) {
         let replica = self.replica_mut(of);
         let (config, meta) = decode_meta(&replica.base).expect("a replica in memory has its first configuration");
         let empty = StreamSlot::of_replica(of, config, meta, &replica.state);
-        self.memory_bytes -= self.streams.insert(of, empty).map_or(0, |former| former.memory.bytes());
+        self.insert(of, empty);
         self.note_resized(of);
     }
 
     /// `None` if there is no such stream, or it has no group.
     #[must_use]
-    pub fn replica(&self, of: StreamId) -> Option<&Replica> {
-        self.streams.get(&of)?.replica.as_deref()
+    pub(crate) fn replica(&self, of: StreamId) -> Option<&Replica> {
+        self.slot(of)?.replica.as_deref()
     }
 
     fn replica_mut(&mut self, of: StreamId) -> &mut Replica {
-        let slot = self.streams.get_mut(&of).and_then(|slot| slot.replica.as_deref_mut());
+        let slot = self.slot_mut(of).and_then(|slot| slot.replica.as_deref_mut());
         slot.expect("a group has its replica")
     }
+}
 
+impl Replicator<'_> {
     /// Records what a replica must not forget beside its entries: term, vote, members.
-    pub fn save_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) -> Pending {
-        self.replica_mut(of).state = state.into();
+    pub(crate) fn save_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) -> Pending {
+        self.streams.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
     }
 
     /// The same where nothing waits for it.
     pub(crate) fn note_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) {
-        self.replica_mut(of).state = state.into();
+        self.streams.replica_mut(of).state = state.into();
         self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::RideAlong);
-    }
-
-    /// Whether a stream has ever had a message, if only in an entry that is not applied.
-    #[must_use]
-    pub fn has_stored(&self, of: StreamId) -> bool {
-        self.stream(of).is_some_and(|stream| stream.last_time().is_some())
-            || self.replica(of).is_some_and(|replica| replica.unapplied_runs().next().is_some())
     }
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
     /// without messages may take what is kept for removals, and new or larger consumers what they may on one server.
     /// `taken` are the bytes of entries that were taken and are yet to be appended; these are added.
-    pub fn count_fitting_entries(&mut self, of: StreamId, entries: &[RaftEntry], taken: &mut usize) -> Fitting {
+    pub(crate) fn count_fitting_entries(&mut self, of: StreamId, entries: &[RaftEntry], taken: &mut usize) -> Fitting {
         for (count, entry) in entries.iter().enumerate() {
             let bytes = *taken + entry.data.len();
             if let Err(lack) = self.admit_entry(of, entry, bytes) {
@@ -513,13 +611,13 @@ impl Store {
                 return Err(Lack::Space);
             }
         }
-        let growth = self.replica_mut(of).growth_by(&body);
+        let growth = self.streams.replica_mut(of).growth_by(&body);
         if growth == 0 || self.log.admit_growth(bytes, growth) { Ok(()) } else { Err(Lack::RoomToGrow) }
     }
 
     /// Whether leaders should send no messages. The log ceases to be full with each segment that it frees; for them it is
     /// so until it would take what it has refused.
-    pub fn is_full_for_entries(&mut self) -> bool {
+    pub(crate) fn is_full_for_entries(&mut self) -> bool {
         let lacking = self.replicas.lacking_bytes;
         if lacking > 0 && !self.log.is_full() && self.log.reserve_bytes(lacking).is_ok() {
             self.replicas.lacking_bytes = 0;
@@ -528,11 +626,11 @@ impl Store {
     }
 
     /// Appends consecutive entries, in place of those that the replica has from the first one's index on. Returns the
-    /// flush that they wait for: [`Store::is_flushed`].
+    /// flush that they wait for: [`Commits::is_flushed`](super::commits::Commits::is_flushed).
     ///
     /// # Panics
     /// If they leave a gap, replace one that is committed, or the replica [is incomplete](Replica::is_incomplete).
-    pub fn append_entries(&mut self, now: &Clock, of: StreamId, entries: &[RaftEntry]) -> Pending {
+    pub(crate) fn append_entries(&mut self, now: &Clock, of: StreamId, entries: &[RaftEntry]) -> Pending {
         let mut pending = Pending::NONE;
         for entry in entries {
             pending = self.append_entry(now, of, entry);
@@ -542,7 +640,7 @@ impl Store {
 
     fn append_entry(&mut self, now: &Clock, of: StreamId, entry: &RaftEntry) -> Pending {
         let (id, body) = (entry.id, Body::of(&entry.data));
-        let replica = self.replica_mut(of);
+        let replica = self.streams.replica_mut(of);
         assert!(!replica.is_incomplete(), "{id:?} is appended during a transfer");
         assert!(id.index > replica.commit, "{id:?} is appended, and {} is committed", replica.commit);
         let before = replica.id_at(id.index - 1).expect("entries are appended without a gap");
@@ -560,10 +658,10 @@ impl Store {
             replaces: replica.take_replaces(&replaced) && !broken(Rule::ReplacedRunsIndexed),
         };
         let replaced_bytes = bytes_of(&replaced);
-        self.discard(replaced);
-        self.notices.extend(dropped);
+        self.replicas.discard(self.log, replaced);
+        self.agenda.notices.extend(dropped);
         let mut pending = Pending::NONE;
-        if !self.streams[&of].stream.config().is_memory() {
+        if !self.streams.existing(of).stream.config().is_memory() {
             self.replicas.unapplied_bytes = self.replicas.unapplied_bytes - replaced_bytes + entry.data.len() as u64;
             if unapplied.replaces {
                 // An index tells runs with the same numbers apart by their batches.
@@ -576,91 +674,7 @@ impl Store {
                 (unapplied.transaction, unapplied.runs) = (Some(transaction), None);
             }
         }
-        self.replica_mut(of).unapplied.push_back(unapplied);
+        self.streams.replica_mut(of).unapplied.push_back(unapplied);
         pending
-    }
-
-    /// Entries that will never be applied.
-    fn discard(&mut self, entries: VecDeque<Unapplied>) {
-        for run in entries.into_iter().flat_map(|unapplied| unapplied.runs).flatten() {
-            self.replicas.unpin(&run);
-            self.log.dead(run.position.segment(), run.content_bytes.into());
-        }
-    }
-
-    /// The stream of a replica is deleted.
-    pub(super) fn replica_deleted(&mut self, replica: Replica) {
-        self.discard(replica.unapplied);
-    }
-
-    /// Has the protocol tell the operator something of a group, with the name of its stream.
-    pub(crate) fn notify(&mut self, notice: Notice) {
-        self.notices.push(notice);
-    }
-
-    /// Whether the log has flushed this.
-    #[must_use]
-    pub fn is_flushed(&self, pending: Pending) -> bool {
-        pending.is_none() || self.proof.is_some_and(|proof| proof.covers(pending))
-    }
-
-    /// The consumers of a replica as far as they are committed, each with what the protocol has stored with it. They count
-    /// no pending messages.
-    pub fn committed_consumers(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &Consumer)> {
-        let slots = self.replica(of).into_iter().flat_map(|replica| replica.committed.consumers.values());
-        slots.map(|slot| (&slot.meta[..], &slot.consumer))
-    }
-
-    /// The numbers of those from one on, each with what the protocol has stored.
-    pub(crate) fn committed_consumers_from(&self, of: StreamId, from: u32) -> impl Iterator<Item = (u32, &[u8])> {
-        let slots = self.replica(of).into_iter().flat_map(move |replica| replica.committed.consumers.range(from..));
-        slots.map(|(number, slot)| (*number, &slot.meta[..]))
-    }
-
-    /// One of them.
-    pub(crate) fn committed_consumer(&self, key: super::ConsumerKey) -> Option<(&[u8], &Consumer)> {
-        let slot = self.replica(key.stream)?.committed.consumers.get(&key.number)?;
-        Some((&slot.meta, &slot.consumer))
-    }
-
-    /// What all of them take in memory, about.
-    pub(crate) fn committed_consumer_bytes(&self, of: StreamId) -> usize {
-        self.replica(of).map_or(0, |replica| replica.committed.consumer_bytes)
-    }
-
-    /// The values of a replica as far as they are committed, in order of their keys.
-    pub fn committed_values(&self, of: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let values = self.replica(of).into_iter().flat_map(|replica| &replica.committed.values);
-        values.map(|(key, value)| (&key[..], &value[..]))
-    }
-
-    /// One of them.
-    #[must_use]
-    pub fn committed_value(&self, of: StreamId, key: &[u8]) -> Option<&[u8]> {
-        self.replica(of)?.committed.values.get(key).map(Vec::as_slice)
-    }
-
-    /// Since when nothing else can be written: a commit is on its way, or the format is being raised.
-    pub(crate) fn blocked_since(&self) -> Option<Tick> {
-        self.log.writing_since().into_iter().chain(self.replicas.raising_since()).min()
-    }
-
-    /// Whether a replica waits while the log is blocked: for the format, or as a leader with something to propose.
-    pub(crate) fn holds_up_replicas(&self) -> bool {
-        self.replicas.raising_since().is_some() || !self.replicas.urgent.is_empty()
-    }
-
-    /// Asks for the format with replicas if one is about to be written. Returns whether the log may write.
-    pub(super) fn has_format(&mut self, now: &Clock) -> bool {
-        match self.replicas.format {
-            FormatState::Unneeded | FormatState::Raised => return true,
-            FormatState::Due(due) if due <= now.tick() => {
-                self.replicas.asked_format = self.replicas.needed_format;
-                self.replicas.format =
-                    FormatState::Raising(self.log.raise_format(self.replicas.asked_format, &mut self.requests));
-            }
-            FormatState::Due(_) | FormatState::Raising(_) => {}
-        }
-        false
     }
 }

@@ -10,14 +10,13 @@ use bytes::Bytes;
 
 use super::entry::{Body, EntryId, RaftEntry};
 use crate::storage::log::StreamId;
-use crate::storage::store::Store;
 
 /// Most bytes that a store keeps.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The stranded entries of a store's replicas.
 #[derive(Debug, Default)]
-pub(in crate::storage::store) struct Stranded {
+pub(crate) struct Stranded {
     /// By replica and index, each with the term of the entry before it.
     entries: BTreeMap<(StreamId, u64), (u64, RaftEntry)>,
     bytes: usize,
@@ -63,24 +62,22 @@ impl Stranded {
             self.commits.clear();
         }
     }
-}
 
-fn weight(entry: &RaftEntry) -> usize {
-    entry.data.len() + 2 * size_of::<RaftEntry>()
-}
+    /// No replica of its group needs them any more.
+    pub(crate) fn forget_all(&mut self, of: StreamId) {
+        self.forget(of, u64::MAX);
+    }
 
-impl Store {
     /// The stranded entries of a replica that follow `last` without a gap.
-    pub fn stranded_after(&self, of: StreamId, mut last: EntryId) -> impl Iterator<Item = &RaftEntry> {
+    pub(crate) fn after(&self, of: StreamId, mut last: EntryId) -> impl Iterator<Item = &RaftEntry> {
         std::iter::from_fn(move || {
-            let (term_before, entry) = self.stranded.entries.get(&(of, last.index + 1))?;
+            let (term_before, entry) = self.entries.get(&(of, last.index + 1))?;
             (*term_before == last.term).then(|| last = entry.id)?;
             Some(entry)
         })
     }
+}
 
-    /// No replica of its group needs them any more.
-    pub fn forget_stranded(&mut self, of: StreamId) {
-        self.stranded.forget(of, u64::MAX);
-    }
+fn weight(entry: &RaftEntry) -> usize {
+    entry.data.len() + 2 * size_of::<RaftEntry>()
 }

@@ -24,12 +24,13 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::applying::{UNREACHABLE_INDEX, configure};
 use super::entry::{Body, BodyBuilder, EntryId, Summary};
-use super::{Committed, Replica, Role, Unapplied, records};
+use super::{Committed, Replica, Replicator, Role, Unapplied, records};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint::{Reader, put, put_bytes};
 use crate::storage::log::{Kind, Message, Pending, SpaceClass, StreamId, Urgency};
 use crate::storage::rules::{Rule, broken};
-use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta};
+use crate::storage::store::streams::Streams;
+use crate::storage::store::{Got, Hold, Store, StreamSlot, decode_meta, encode_meta, reads};
 use crate::storage::stream::{
     Draft, Ending, EndingIds, Gone, IdWindow, IdsToSend, Inbound, Numbering, Observer, RefusalReason, Stamp, Stream,
 };
@@ -133,6 +134,66 @@ impl Outgoing {
         self.ready.extend_from_slice(&(content.len() as u32).to_le_bytes());
         self.ready.extend_from_slice(content);
     }
+
+    /// The next chunk of a transfer: a little more than 256 KiB at most.
+    pub(crate) fn next_chunk(&mut self, reader: &mut reads::Reader<'_>) -> Chunk {
+        while self.ready.len() < CHUNK_BYTES
+            && let Some(hold) = &mut self.hold
+        {
+            let got = reader.next_held(hold, |message| _ = self.messages.message(message));
+            let is_over = got == Ok(Got::Nothing);
+            match got {
+                Ok(Got::Message | Got::Nothing) => {}
+                Ok(Got::Later) if self.ready.is_empty() => return Chunk::Later,
+                Ok(Got::Later) => break,
+                Ok(Got::Unreadable(_)) | Err(_) => return Chunk::Failed,
+            }
+            if is_over || self.messages.bytes() >= CHUNK_BYTES {
+                let messages = self.messages.finish();
+                self.push(MESSAGES, &messages);
+            }
+            self.hold.take_if(|_| is_over);
+        }
+        if self.hold.is_none() && self.ready.len() < CHUNK_BYTES {
+            self.push_ids_and_end(reader.streams);
+        }
+        if self.ready.is_empty() {
+            reader.agenda.searches_ids |= self.end.is_some();
+            return if self.end.is_some() { Chunk::Later } else { Chunk::End };
+        }
+        let (mut chunk, bytes) = (Vec::new(), self.ready.len().min(CHUNK_BYTES));
+        put(&mut chunk, self.sent);
+        chunk.extend_from_slice(&self.ready[..bytes]);
+        self.ready.advance(bytes);
+        self.sent += bytes as u64;
+        Chunk::Bytes(chunk.into())
+    }
+
+    /// Goes on behind the messages, until an item of ids is full or a turn's share of them is searched.
+    fn push_ids_and_end(&mut self, streams: &Streams) {
+        if let Some(window) = self.window.take() {
+            self.push(WINDOW, &window);
+        }
+        let (stream, mut searched) = (streams.stream(self.of).expect("a group has its replica"), 0);
+        while self.ids.len() < CHUNK_BYTES
+            && let Some(ids) = &mut self.ids_to_send
+        {
+            if searched >= SEARCH_BYTES {
+                return;
+            }
+            match stream.encode_ids(ids, &mut self.ids) {
+                Some(bytes) => searched += bytes,
+                None => self.ids_to_send = None,
+            }
+        }
+        if !self.ids.is_empty() {
+            let ids = std::mem::take(&mut self.ids);
+            self.push(IDS, &ids);
+        }
+        if let Some(end) = self.end.take_if(|_| self.ids_to_send.is_none()) {
+            self.push(END, &end);
+        }
+    }
 }
 
 impl Replica {
@@ -193,20 +254,12 @@ impl StreamSlot {
 }
 
 impl Store {
-    /// The number after which a follower needs the messages of a transfer, perhaps with [`ALL_IDS`]. It has that only after a
-    /// leader has sent a window, and all later leaders know it then.
-    #[must_use]
-    pub fn transfer_start(&self, of: StreamId) -> u64 {
-        let lacks_ids = self.replica(of).is_some_and(|replica| replica.committed.lacks_ids);
-        self.stream(of).map_or(0, |stream| stream.last_seq()) | if lacks_ids { ALL_IDS } else { 0 }
-    }
-
-    /// Begins a transfer of what a leader has applied, to a follower with this [start](Store::transfer_start).
+    /// Begins a transfer of what a leader has applied, to a follower with this [start](Streams::transfer_start).
     /// `may_split_ids` says that all servers know the items for ids, and the records that are made of them.
     pub fn begin_transfer(&mut self, of: StreamId, start: u64, may_split_ids: bool) -> Outgoing {
         let (start, ids_after) = (start & !ALL_IDS, if start & ALL_IDS == 0 { start } else { 0 });
-        let hold = self.hold_after(of, start).expect("a group has its replica");
-        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let hold = self.reader().hold_after(of, start).expect("a group has its replica");
+        let slot = self.streams.slot_mut(of).expect("a group has its replica");
         let (window, ids_to_send) = may_split_ids.then(|| slot.stream.offer_ids(ids_after)).flatten().unzip();
         let end = slot.end_of_transfer(if may_split_ids { EndingIds::None } else { EndingIds::All });
         let (stream, replica) = (&slot.stream, slot.replica.as_ref().expect("a group has its replica"));
@@ -232,71 +285,11 @@ impl Store {
         outgoing
     }
 
-    /// The next chunk of a transfer: a little more than 256 KiB at most.
-    pub fn next_chunk(&mut self, outgoing: &mut Outgoing) -> Chunk {
-        while outgoing.ready.len() < CHUNK_BYTES
-            && let Some(hold) = &mut outgoing.hold
-        {
-            let got = self.next_held(hold, |message| _ = outgoing.messages.message(message));
-            let is_over = got == Ok(Got::Nothing);
-            match got {
-                Ok(Got::Message | Got::Nothing) => {}
-                Ok(Got::Later) if outgoing.ready.is_empty() => return Chunk::Later,
-                Ok(Got::Later) => break,
-                Ok(Got::Unreadable(_)) | Err(_) => return Chunk::Failed,
-            }
-            if is_over || outgoing.messages.bytes() >= CHUNK_BYTES {
-                let messages = outgoing.messages.finish();
-                outgoing.push(MESSAGES, &messages);
-            }
-            outgoing.hold.take_if(|_| is_over);
-        }
-        if outgoing.hold.is_none() && outgoing.ready.len() < CHUNK_BYTES {
-            self.push_ids_and_end(outgoing);
-        }
-        if outgoing.ready.is_empty() {
-            self.searches_ids |= outgoing.end.is_some();
-            return if outgoing.end.is_some() { Chunk::Later } else { Chunk::End };
-        }
-        let (mut chunk, bytes) = (Vec::new(), outgoing.ready.len().min(CHUNK_BYTES));
-        put(&mut chunk, outgoing.sent);
-        chunk.extend_from_slice(&outgoing.ready[..bytes]);
-        outgoing.ready.advance(bytes);
-        outgoing.sent += bytes as u64;
-        Chunk::Bytes(chunk.into())
-    }
-
-    /// Goes on behind the messages, until an item of ids is full or a turn's share of them is searched.
-    fn push_ids_and_end(&self, outgoing: &mut Outgoing) {
-        if let Some(window) = outgoing.window.take() {
-            outgoing.push(WINDOW, &window);
-        }
-        let (stream, mut searched) = (self.stream(outgoing.of).expect("a group has its replica"), 0);
-        while outgoing.ids.len() < CHUNK_BYTES
-            && let Some(ids) = &mut outgoing.ids_to_send
-        {
-            if searched >= SEARCH_BYTES {
-                return;
-            }
-            match stream.encode_ids(ids, &mut outgoing.ids) {
-                Some(bytes) => searched += bytes,
-                None => outgoing.ids_to_send = None,
-            }
-        }
-        if !outgoing.ids.is_empty() {
-            let ids = std::mem::take(&mut outgoing.ids);
-            outgoing.push(IDS, &ids);
-        }
-        if let Some(end) = outgoing.end.take_if(|_| outgoing.ids_to_send.is_none()) {
-            outgoing.push(END, &end);
-        }
-    }
-
     /// Takes the next chunk of a transfer.
     pub fn receive_chunk(&mut self, now: &Clock, of: StreamId, incoming: &mut Incoming, chunk: &[u8]) -> Received {
         let reader = &mut Reader::new(chunk);
         let Ok(offset) = reader.number() else { return Received::Invalid };
-        if offset > incoming.received || self.replica_mut(of).is_leading() {
+        if offset > incoming.received || self.streams.replica_mut(of).is_leading() {
             return Received::Invalid;
         }
         if offset == incoming.received {
@@ -326,17 +319,23 @@ impl Store {
             match (kind, incoming.begun) {
                 (BEGINNING, _) if is_first => {
                     if incoming.begun.is_none() {
-                        let is_complete = !self.replica_mut(of).is_incomplete();
-                        incoming.has_ids_upto = is_complete.then(|| self.streams[&of].stream.last_seq());
+                        let is_complete = !self.streams.replica_mut(of).is_incomplete();
+                        incoming.has_ids_upto = is_complete.then(|| self.streams.existing(of).stream.last_seq());
                     }
                     self.take_beginning(now, of, item, &mut incoming.begun)?;
                 }
                 (MESSAGES, Some(_)) => self.take_messages(now, of, item)?,
                 (WINDOW, Some(_)) => {
-                    incoming.replaced_id_bytes = Some(self.take_window(now, of, item, incoming.has_ids_upto)?);
+                    incoming.replaced_id_bytes =
+                        Some(self.replicator().take_window(now, of, item, incoming.has_ids_upto)?);
                 }
                 (IDS, Some(_)) => {
-                    self.take_ids(now, of, item, incoming.replaced_id_bytes.as_mut().ok_or(Unfinished::Invalid)?)?;
+                    self.replicator().take_ids(
+                        now,
+                        of,
+                        item,
+                        incoming.replaced_id_bytes.as_mut().ok_or(Unfinished::Invalid)?,
+                    )?;
                 }
                 (END, Some((at, _))) => {
                     let ids = if incoming.replaced_id_bytes.is_some() { EndingIds::None } else { EndingIds::All };
@@ -364,14 +363,14 @@ impl Store {
             return Err(Unfinished::Invalid);
         };
         let gone = Gone::decode(reader).map_err(|_| Unfinished::Invalid)?;
-        let slot = self.streams.get_mut(&of).expect("a group has its replica");
+        let slot = self.streams.slot_mut(of).expect("a group has its replica");
         let replica = slot.replica.as_mut().expect("a group has its replica");
         let is_receiving = matches!(replica.role, Role::Receiver);
         let is_memory = slot.stream.config().is_memory();
         if begun.is_none() {
             let has = if is_receiving { slot.draft.last_seq() } else { slot.stream.last_seq() };
             if replica.awaits_transfer == Some(UNREACHABLE_INDEX) {
-                self.report_divergence(of, at.index);
+                self.replicator().report_divergence(of, at.index);
                 return Err(Unfinished::Invalid);
             }
             let is_ahead = replica.awaits_transfer.map_or(at.index > replica.applied.index, |index| at.index >= index);
@@ -382,33 +381,33 @@ impl Store {
             *begun = Some((at, pending.unwrap_or(Pending::NONE)));
         }
         // Recovery takes the removals of a batch first, and runs of entries must not pass for those of the transfer.
-        let is_recorded = begun.is_some_and(|(_, pending)| self.is_flushed(pending));
+        let is_recorded = begun.is_some_and(|(_, pending)| self.commits.is_flushed(pending));
         require(is_recorded, Unfinished::Later)?;
-        let forgotten = self.replica_mut(of).forget_overtaken_messages(at);
+        let forgotten = self.streams.replica_mut(of).forget_overtaken_messages(at);
         self.replicas.unapplied_bytes -= if is_memory { 0 } else { forgotten };
         require(is_memory || self.log.has_space_for(SpaceClass::Removals(item.len())), Unfinished::Later)?;
         if !is_receiving {
-            self.replica_mut(of).role = Role::Receiver;
-            let slot = self.streams.get_mut(&of).expect("a group has its replica");
+            self.streams.replica_mut(of).role = Role::Receiver;
+            let slot = self.streams.slot_mut(of).expect("a group has its replica");
             slot.stream.end_stretch();
             slot.draft.replace(Draft::without_limits(&slot.stream));
             slot.awaited = Pending::NONE;
         }
-        if last_erasure > self.replica_mut(of).applied.index && !broken(Rule::ErasureNotTransferred) {
-            self.overwrite_gone(now, of, &gone);
+        if last_erasure > self.streams.replica_mut(of).applied.index && !broken(Rule::ErasureNotTransferred) {
+            self.cleaner.overwrite_gone(&mut self.log, &self.streams, now, of, &gone);
         }
-        let (stream, draft, mut recorder) = self.decide(now, of).expect("a receiver decides");
+        let (stream, draft, mut recorder) = self.writer().decide(now, of).expect("a receiver decides");
         if !broken(Rule::RemovalsNotTransferred) {
             draft.on(stream).remove_gone(&gone, &mut recorder);
         }
-        self.decided(of, &[]);
+        self.writer().decided(of, &[]);
         Ok(())
     }
 
     fn take_messages(&mut self, now: &Clock, of: StreamId, item: &[u8]) -> Result<(), Unfinished> {
         require(self.log.has_room(), Unfinished::Later)?;
         let body = Body::parse(item).filter(Body::is_sound).ok_or(Unfinished::Invalid)?;
-        let last = self.streams[&of].draft.last_seq();
+        let last = self.streams.existing(of).draft.last_seq();
         for message in body.messages().map(|record| record.message).filter(|message| message.seq > last) {
             let Message { seq, time, subject, reply, headers, payload, expires, .. } = message;
             let numbering = Numbering::Restored(Stamp { seq, time });
@@ -422,6 +421,54 @@ impl Store {
         Ok(())
     }
 
+    fn take_end(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        at: EntryId,
+        (item, ids): (&[u8], EndingIds),
+        former_bytes: &mut Option<usize>,
+    ) -> Result<Pending, Unfinished> {
+        let slot = self.streams.existing(of);
+        if !slot.draft.pending().is_none() || !slot.draft.is_accounted_for() {
+            self.writer().expedite(of);
+            return Err(Unfinished::Later);
+        }
+        let is_memory = slot.stream.config().is_memory();
+        let slot = self.streams.slot_mut(of).expect("a group has its replica");
+        if !is_memory && !self.log.has_space_for(SpaceClass::State { bytes: item.len(), former: 0 }) {
+            let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer(ids).len());
+            require(self.log.has_space_for(SpaceClass::State { bytes: item.len(), former }), Unfinished::Later)?;
+        }
+        let unapplied_bytes = slot.unapplied_bytes();
+        let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
+        if matches!(dropped, Err(Misfit::Diverged)) {
+            self.replicator().report_divergence(of, at.index);
+        }
+        self.replicas.discard(&mut self.log, dropped.map_err(|_| Unfinished::Invalid)?);
+        self.agenda.has_found = true;
+        self.streams.note_resized(of);
+        self.streams.forget_ids_of_follower(now, of);
+        if is_memory {
+            return Ok(Pending::NONE);
+        }
+        self.replicas.unapplied_bytes -= unapplied_bytes;
+        self.log.expect_growth(item.len().saturating_sub(former_bytes.unwrap_or(0)));
+        Ok(self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now))
+    }
+}
+
+impl Streams {
+    /// The number after which a follower needs the messages of a transfer, perhaps with [`ALL_IDS`]. It has that only after a
+    /// leader has sent a window, and all later leaders know it then.
+    #[must_use]
+    pub(crate) fn transfer_start(&self, of: StreamId) -> u64 {
+        let lacks_ids = self.replica(of).is_some_and(|replica| replica.committed.lacks_ids);
+        self.stream(of).map_or(0, |stream| stream.last_seq()) | if lacks_ids { ALL_IDS } else { 0 }
+    }
+}
+
+impl Replicator<'_> {
     /// Returns the bytes of the ids that the replica has given up.
     fn take_window(
         &mut self,
@@ -431,13 +478,13 @@ impl Store {
         has_ids_upto: Option<u64>,
     ) -> Result<usize, Unfinished> {
         let window = IdWindow::decode(item).ok_or(Unfinished::Invalid)?;
-        let stream = &self.streams[&of].stream;
+        let stream = &self.streams.existing(of).stream;
         if window.after > 0 && (has_ids_upto != Some(window.after) || window.is_longer_than_that_of(stream)) {
-            self.replica_mut(of).committed.lacks_ids = true;
+            self.streams.replica_mut(of).committed.lacks_ids = true;
             return Err(Unfinished::Invalid);
         }
         self.record_item(now, of, &records::window(item), 0)?;
-        Ok(self.streams.get_mut(&of).expect("a group has its replica").stream.expect_ids(window))
+        Ok(self.streams.slot_mut(of).expect("a group has its replica").stream.expect_ids(window))
     }
 
     fn take_ids(&mut self, now: &Clock, of: StreamId, item: &[u8], replaced: &mut usize) -> Result<(), Unfinished> {
@@ -445,13 +492,13 @@ impl Store {
         let (record, former) = (records::ids(item), item.len().min(*replaced));
         self.record_item(now, of, &record, former)?;
         *replaced -= former;
-        let stream = &mut self.streams.get_mut(&of).expect("a group has its replica").stream;
+        let stream = &mut self.streams.slot_mut(of).expect("a group has its replica").stream;
         stream.add_ids(item).map_err(|_| Unfinished::Invalid)
     }
 
     /// Appends the record of an item that takes the place of `former` bytes in checkpoints.
     fn record_item(&mut self, now: &Clock, of: StreamId, record: &[u8], former: usize) -> Result<(), Unfinished> {
-        if !self.streams[&of].stream.config().is_memory() {
+        if !self.streams.existing(of).stream.config().is_memory() {
             require(
                 self.log.has_room() && self.log.has_space_for(SpaceClass::State { bytes: record.len(), former }),
                 Unfinished::Later,
@@ -460,42 +507,6 @@ impl Store {
             self.log.control(now, Some(of), Kind::RaftMark, record, Urgency::Now);
         }
         Ok(())
-    }
-
-    fn take_end(
-        &mut self,
-        now: &Clock,
-        of: StreamId,
-        at: EntryId,
-        (item, ids): (&[u8], EndingIds),
-        former_bytes: &mut Option<usize>,
-    ) -> Result<Pending, Unfinished> {
-        let slot = &self.streams[&of];
-        if !slot.draft.pending().is_none() || !slot.draft.is_accounted_for() {
-            self.expedite(of);
-            return Err(Unfinished::Later);
-        }
-        let is_memory = slot.stream.config().is_memory();
-        let slot = self.streams.get_mut(&of).expect("a group has its replica");
-        if !is_memory && !self.log.has_space_for(SpaceClass::State { bytes: item.len(), former: 0 }) {
-            let former = *former_bytes.get_or_insert_with(|| slot.end_of_transfer(ids).len());
-            require(self.log.has_space_for(SpaceClass::State { bytes: item.len(), former }), Unfinished::Later)?;
-        }
-        let unapplied_bytes = slot.unapplied_bytes();
-        let dropped = slot.end_transfer(at, item, &mut crate::storage::store::opening::Unobserved);
-        if matches!(dropped, Err(Misfit::Diverged)) {
-            self.report_divergence(of, at.index);
-        }
-        self.discard(dropped.map_err(|_| Unfinished::Invalid)?);
-        self.has_found = true;
-        self.note_resized(of);
-        self.forget_ids_of_follower(now, of);
-        if is_memory {
-            return Ok(Pending::NONE);
-        }
-        self.replicas.unapplied_bytes -= unapplied_bytes;
-        self.log.expect_growth(item.len().saturating_sub(former_bytes.unwrap_or(0)));
-        Ok(self.log.control(now, Some(of), Kind::RaftMark, &records::transferred(at, item), Urgency::Now))
     }
 }
 

@@ -25,7 +25,7 @@ impl ValueWatch {
         if !self.is_behind(store, of) {
             return None;
         }
-        let replica = store.replica_mut(of);
+        let replica = store.streams.replica_mut(of);
         let changed = std::mem::take(replica.committed.changed.get_or_insert_default());
         Some(match self.applied.replace(replica.applied().index) {
             Some(_) => changed.into_iter().collect(),

@@ -3,9 +3,10 @@
 use std::task::Poll;
 
 use crate::storage::log::format::segment::SegmentHead;
-use crate::storage::log::{BLOCK_BYTES, Batch, Outcome, Position, RequestId, SegmentNo};
-use crate::storage::store::Store;
+use crate::storage::log::{BLOCK_BYTES, Batch, Log, Outcome, Position, RequestId, SegmentNo};
 use crate::storage::store::cleaning::source::Source;
+use crate::storage::store::reads::Reader;
+use crate::storage::store::replica::repair::Repairs;
 
 /// Bytes that one turn verifies.
 const STEP_BYTES: usize = 1 << 20;
@@ -65,44 +66,40 @@ impl SegmentCheck {
         };
         true
     }
-}
 
-impl Store {
     /// Verifies a turn's share of a segment, and returns how many bytes that was.
-    pub(super) fn go_on_checking(&mut self, check: &mut SegmentCheck) -> Poll<usize> {
+    pub(super) fn go_on(&mut self, reader: &mut Reader<'_>) -> Poll<usize> {
         // A segment has no head before its first flush.
-        if check.head == Head::Unread && self.log.segment_end(check.segment) > Some(BLOCK_BYTES as u32) {
-            let read = self.log.read(Position::new(check.segment, 0), BLOCK_BYTES as u32, &mut self.requests);
-            check.head = Head::Reading(read.expect("the segment is there"));
+        if self.head == Head::Unread && reader.log.segment_end(self.segment) > Some(BLOCK_BYTES as u32) {
+            let read = reader.log.read(Position::new(self.segment, 0), BLOCK_BYTES as u32, &mut reader.agenda.requests);
+            self.head = Head::Reading(read.expect("the segment is there"));
         }
-        if matches!(check.head, Head::Reading(_)) {
+        if matches!(self.head, Head::Reading(_)) {
             return Poll::Pending;
         }
         let mut bytes = 0;
         while bytes < STEP_BYTES
-            && let Poll::Ready(Some((summary, read))) = self.next_batch(&mut check.source)
+            && let Poll::Ready(Some((summary, read))) = self.source.next_batch(reader)
         {
             let batch = Batch::of(summary, &read);
-            check.is_damaged |= check.source.has_skipped() || batch.runs().any(|run| run.stored().is_err());
+            self.is_damaged |= self.source.has_skipped() || batch.runs().any(|run| run.stored().is_err());
             bytes += batch.bytes() as usize;
-            check.source.advance(batch.bytes());
+            self.source.advance(batch.bytes());
         }
-        if bytes > 0 || check.has_ended() { Poll::Ready(bytes) } else { Poll::Pending }
+        if bytes > 0 || self.has_ended() { Poll::Ready(bytes) } else { Poll::Pending }
     }
 
     /// Has the segment examined unless it is sound.
-    pub(super) fn end_check(
-        &mut self,
-        &SegmentCheck { segment, head, ref source, is_damaged }: &SegmentCheck,
-    ) -> Verdict {
+    pub(super) fn end(&self, log: &Log, repairs: &mut Repairs) -> Verdict {
+        let Self { segment, head, ref source, is_damaged } = *self;
         // A file that is cut or stale may have nothing wrong with what it holds.
-        let is_newest = self.log.is_in_service(segment) && self.log.segment_after(segment).is_none();
+        let is_newest = log.is_in_service(segment) && log.segment_after(segment).is_none();
         let is_whole = source.is_behind_seal() || is_newest && source.has_read_all();
         let is_damaged = is_damaged || matches!(head, Head::Damaged | Head::Unreadable);
         if is_whole && !is_damaged {
             return Verdict::Sound;
         }
-        self.scrub.suspect(segment, is_damaged);
+        repairs.suspects.add(segment, is_damaged);
         let is_recognised = head != Head::Unreadable && (head != Head::Damaged || source.has_read_all());
         if is_recognised { Verdict::Suspect } else { Verdict::Unrecognisable }
     }

@@ -13,8 +13,10 @@ use std::task::Poll;
 
 use super::check::{SegmentCheck, Verdict};
 use crate::base::clock::Clock;
-use crate::storage::log::{SegmentNo, StreamId};
+use crate::storage::log::{Log, SegmentNo, StreamId};
 use crate::storage::store::Store;
+use crate::storage::store::reads::Reader;
+use crate::storage::store::streams::Streams;
 
 #[derive(Debug, Default)]
 pub(super) struct Verifier {
@@ -41,6 +43,58 @@ impl Verifier {
     pub(super) fn check_mut(&mut self) -> Option<&mut SegmentCheck> {
         self.round.as_mut()?.check.as_mut()
     }
+
+    /// Takes one step, when all suspect segments are examined. Returns whether the next one can follow at once.
+    pub(super) fn go_on(&mut self, reader: &mut Reader<'_>, now: &Clock) -> bool {
+        let Some(mut round) = self.round.take().or_else(|| self.begin_round(reader.log, reader.streams)) else {
+            return false;
+        };
+        let Some(mut check) = round.check.take().or_else(|| round.segments.pop_first().map(SegmentCheck::new)) else {
+            self.end_round(reader.log, reader.streams, round);
+            return true;
+        };
+        let (step, segment) = (check.go_on(reader), check.segment);
+        if !check.has_ended() {
+            round.check = Some(check);
+        } else if let verdict @ (Verdict::Suspect | Verdict::Unrecognisable) = check.end(reader.log, reader.repairs) {
+            reader.log.seal_to_clean(now, segment);
+            round.needs_checkpoint |= reader.log.is_replayed(segment);
+            round.unrecognisable.extend((verdict == Verdict::Unrecognisable).then_some(segment));
+        }
+        self.round = Some(round);
+        step.is_ready()
+    }
+
+    fn begin_round(&mut self, log: &Log, streams: &Streams) -> Option<Round> {
+        if self.requested.is_empty() || self.awaits_checkpoint && log.owes_checkpoint() {
+            return None;
+        }
+        self.awaiting_cleaning.retain(|of, _| streams.slot(*of).is_some());
+        let replicas = std::mem::take(&mut self.requested);
+        let streams = replicas.iter().filter_map(|of| streams.stream(*of));
+        let replayed = log.segments().map(|it| it.segment).filter(|segment| log.is_replayed(*segment));
+        let mut segments = BTreeSet::from_iter(replayed);
+        segments.extend(streams.flat_map(|stream| stream.occupied()).map(|(segment, _)| segment));
+        Some(Round { replicas, segments, ..Round::default() })
+    }
+
+    fn end_round(
+        &mut self,
+        log: &mut Log,
+        streams: &Streams,
+        Round { replicas, unrecognisable, needs_checkpoint, .. }: Round,
+    ) {
+        self.awaits_checkpoint = needs_checkpoint;
+        if needs_checkpoint {
+            log.request_checkpoint();
+        } else if unrecognisable.is_empty() {
+            return;
+        }
+        for (of, slot) in replicas.into_iter().filter_map(|of| Some((of, streams.slot(of)?))) {
+            let occupied = unrecognisable.iter().copied().filter(|segment| slot.stream.occupies(*segment));
+            self.awaiting_cleaning.insert(of, occupied.collect());
+        }
+    }
 }
 
 impl Store {
@@ -50,62 +104,15 @@ impl Store {
         self.scrub.verifier.requested.insert(of);
     }
 
-    /// Whether that is done. What it has found may still [await its repair](Store::awaits_repair).
+    /// Whether that is done. What it has found may still [await its repair](super::Repairs::awaits_repair).
     pub fn poll_verification(&mut self, of: StreamId) -> Poll<()> {
         let Verifier { requested, round, awaiting_cleaning, .. } = &self.scrub.verifier;
         match awaiting_cleaning.get(&of) {
-            Some(segments) if segments.iter().any(|segment| self.streams[&of].stream.occupies(*segment)) => {}
+            Some(segments) if segments.iter().any(|segment| self.streams.existing(of).stream.occupies(*segment)) => {}
             Some(_) => self.verify(of),
             None if requested.contains(&of) || round.iter().any(|round| round.replicas.contains(&of)) => {}
             None => return Poll::Ready(()),
         }
         Poll::Pending
-    }
-
-    /// Takes one step, when all suspect segments are examined. Returns whether the next one can follow at once.
-    pub(super) fn go_on_verifying(&mut self, now: &Clock) -> bool {
-        let Some(mut round) = self.scrub.verifier.round.take().or_else(|| self.begin_round()) else { return false };
-        let Some(mut check) = round.check.take().or_else(|| round.segments.pop_first().map(SegmentCheck::new)) else {
-            self.end_round(round);
-            return true;
-        };
-        let (step, segment) = (self.go_on_checking(&mut check), check.segment);
-        if !check.has_ended() {
-            round.check = Some(check);
-        } else if let verdict @ (Verdict::Suspect | Verdict::Unrecognisable) = self.end_check(&check) {
-            self.log.seal_to_clean(now, segment);
-            round.needs_checkpoint |= self.log.is_replayed(segment);
-            round.unrecognisable.extend((verdict == Verdict::Unrecognisable).then_some(segment));
-        }
-        self.scrub.verifier.round = Some(round);
-        step.is_ready()
-    }
-
-    fn begin_round(&mut self) -> Option<Round> {
-        let verifier = &mut self.scrub.verifier;
-        if verifier.requested.is_empty() || verifier.awaits_checkpoint && self.log.owes_checkpoint() {
-            return None;
-        }
-        verifier.awaiting_cleaning.retain(|of, _| self.streams.contains_key(of));
-        let replicas = std::mem::take(&mut verifier.requested);
-        let streams = replicas.iter().filter_map(|of| self.stream(*of));
-        let replayed = self.log.segments().map(|it| it.segment).filter(|segment| self.log.is_replayed(*segment));
-        let mut segments = BTreeSet::from_iter(replayed);
-        segments.extend(streams.flat_map(|stream| stream.occupied()).map(|(segment, _)| segment));
-        Some(Round { replicas, segments, ..Round::default() })
-    }
-
-    fn end_round(&mut self, Round { replicas, unrecognisable, needs_checkpoint, .. }: Round) {
-        let verifier = &mut self.scrub.verifier;
-        verifier.awaits_checkpoint = needs_checkpoint;
-        if needs_checkpoint {
-            self.log.request_checkpoint();
-        } else if unrecognisable.is_empty() {
-            return;
-        }
-        for (of, slot) in replicas.into_iter().filter_map(|of| Some((of, self.streams.get(&of)?))) {
-            let occupied = unrecognisable.iter().copied().filter(|segment| slot.stream.occupies(*segment));
-            verifier.awaiting_cleaning.insert(of, occupied.collect());
-        }
     }
 }

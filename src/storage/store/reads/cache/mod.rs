@@ -133,7 +133,7 @@ struct Parts {
 
 /// The cache of one log.
 #[derive(Debug)]
-pub(in crate::storage::store) struct Cache {
+pub(crate) struct Cache {
     log: LogId,
     store_tag: u64,
     entries: Entries,
@@ -166,12 +166,13 @@ impl Cache {
         }
     }
 
-    pub(in crate::storage::store) fn figures(&self) -> CacheFigures {
+    pub(crate) fn figures(&self) -> CacheFigures {
         let Self { hits, misses, bytes_read_again, .. } = *self;
         CacheFigures { bytes: self.entries.bytes(), limit: self.entries.limit, hits, misses, bytes_read_again }
     }
 
-    pub(in crate::storage::store) fn set_limit(&mut self, bytes: usize) {
+    /// What is too much goes during the next turns.
+    pub(crate) fn set_limit(&mut self, bytes: usize) {
         self.entries.limit = bytes;
     }
 
@@ -452,7 +453,7 @@ impl Cache {
     }
 
     /// Forgets all that was read or written. Readers keep the runs that they hold.
-    pub(in crate::storage::store) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries = Entries::new(self.entries.limit);
     }
 }

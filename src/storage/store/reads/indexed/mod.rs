@@ -24,10 +24,13 @@ pub(in crate::storage::store) use self::selection::{Matches, Selected, Selection
 use self::slices::SliceRead;
 pub use self::upkeep::Indexing;
 use self::upkeep::{Chore, Upkeep};
-use super::cache::IndexItem;
+use super::Reader;
+use super::cache::{Cache, IndexItem};
 use crate::storage::log::index::{Bloom, Directory, Part, Slice};
-use crate::storage::log::{IndexTask, OpenSegment, Outcome, RequestId, SegmentNo};
-use crate::storage::store::{Store, Wake};
+use crate::storage::log::{IndexTask, Log, OpenSegment, Outcome, RequestId, SegmentNo};
+use crate::storage::store::agenda::Agenda;
+use crate::storage::store::streams::Streams;
+use crate::storage::store::{Access, Wake};
 
 /// Parts of an index that are so near each other are read together.
 const GAP_BYTES: u32 = 8 << 10;
@@ -55,7 +58,8 @@ pub(super) use known;
 
 /// The indexes of a store, and the reads that go by them.
 #[derive(Debug)]
-pub(in crate::storage::store) struct Indexes {
+pub(crate) struct Indexes {
+    access: Access,
     upkeep: Upkeep,
     jobs: HashMap<RequestId, Job>,
     /// What is being read, and who waits for it.
@@ -66,6 +70,15 @@ pub(in crate::storage::store) struct Indexes {
     scanned_bytes: usize,
     /// The last answer: a batch get asks for the same with each message.
     recent: Option<Selected>,
+}
+
+/// Reads by the indexes, and keeps them up to date.
+pub(in crate::storage::store) struct IndexReader<'a> {
+    indexes: &'a mut Indexes,
+    cache: &'a mut Cache,
+    log: &'a mut Log,
+    streams: &'a mut Streams,
+    agenda: &'a mut Agenda,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -104,9 +117,13 @@ struct Index {
 
 impl Indexes {
     /// `found` are the segments that may have one.
-    pub(in crate::storage::store) fn new(indexing: Indexing, found: impl Iterator<Item = OpenSegment>) -> Self {
+    pub(in crate::storage::store) fn new(
+        indexing: Indexing,
+        access: Access,
+        found: impl Iterator<Item = OpenSegment>,
+    ) -> Self {
         let (upkeep, jobs, waiters) = (Upkeep::new(indexing, found), HashMap::new(), HashMap::new());
-        Self { upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None }
+        Self { access, upkeep, jobs, waiters, slice_bytes: 0, scanned_bytes: 0, recent: None }
     }
 
     /// Whether a request is one of its own.
@@ -124,7 +141,15 @@ impl Indexes {
     }
 }
 
-impl Store {
+impl Reader<'_> {
+    #[inline]
+    pub(in crate::storage::store) fn by_index(&mut self) -> IndexReader<'_> {
+        let Self { reads, cache, log, streams, agenda, .. } = self;
+        IndexReader { indexes: &mut reads.indexes, cache, log, streams, agenda }
+    }
+}
+
+impl IndexReader<'_> {
     /// A request that [`Indexes::awaits`] has ended.
     pub(in crate::storage::store) fn index_job_ended(&mut self, id: RequestId, outcome: Outcome) {
         let (has_failed, read) = match outcome {
@@ -155,7 +180,8 @@ impl Store {
         let at_once = !self.cache.is_roomy();
         for parts in wanted.chunk_by(|one, next| at_once || is_near(&one.blocks(), &next.blocks())) {
             let (offset, end) = (parts[0].blocks().start, parts[parts.len() - 1].blocks().end);
-            let id = self.log.ask_index(slot, IndexTask::Read { offset, bytes: end - offset }, &mut self.requests);
+            let id =
+                self.log.ask_index(slot, IndexTask::Read { offset, bytes: end - offset }, &mut self.agenda.requests);
             self.indexes.jobs.insert(id, Job::Parts { index, offset, parts: parts.to_vec(), kind: kind.clone() });
             self.cache.misses += u64::from(waiter.is_some());
         }
@@ -180,7 +206,7 @@ impl Store {
             });
             match item {
                 Some(item) if is_current => self.cache.insert_index_item(index.segment, *part, item),
-                _ => self.distrust(index),
+                _ => self.indexes.distrust(index),
             }
             self.wake_for(index.segment, Awaited::Part(*part));
         }
@@ -188,7 +214,7 @@ impl Store {
 
     fn wake_for(&mut self, segment: SegmentNo, what: Awaited) {
         for waiter in self.indexes.waiters.remove(&(segment, what)).into_iter().flatten() {
-            self.wake(waiter);
+            self.agenda.wake(self.streams, waiter);
         }
     }
 }

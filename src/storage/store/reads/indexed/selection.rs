@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Index, Indexed, PartKind, known};
+use super::{Index, IndexReader, Indexed, Indexes, PartKind, known};
 use crate::base::clock::Clock;
 use crate::base::subject::has_wildcard;
 use crate::base::work;
 use crate::storage::log::index::{Directory, Posting, Section, Sizes, SubjectHash};
 use crate::storage::log::{Detail, Position, StreamId};
 use crate::storage::store::reads::cache::IndexItem;
+use crate::storage::store::streams::Streams;
 use crate::storage::store::{Store, Wake};
 use crate::storage::stream::{Block, ENTRY_LOG_BYTES, Lookup, Stream, SubjectSearch};
 
@@ -118,6 +119,67 @@ impl Selected {
 }
 
 impl Store {
+    /// Gives a stream the details of the messages that it looks for by their subject, if it does, from `block` on.
+    pub(in crate::storage::store) fn supply_matches(
+        &mut self,
+        now: &Clock,
+        of: StreamId,
+        block: &Block,
+    ) -> Indexed<()> {
+        let Some(slot) = self.streams.slot(of) else { return Indexed::Unknown };
+        let Some(search) = slot.draft.subject_search(&slot.stream) else { return Indexed::Unknown };
+        let SubjectSearch { filters, seqs, is_backward } = search;
+        let (mut from, mut upto) = seqs.into_inner();
+        let nearest = match is_backward.then(|| slot.stream.prev(upto)) {
+            Some(Lookup::Found { seq, .. }) => Some(seq),
+            Some(_) => None,
+            None => slot.stream.next_needed(from),
+        };
+        let Some(nearest) = nearest else { return Indexed::Unknown };
+        if !(block.from..=block.upto).contains(&nearest) || !self.reader().by_index().may_select(block) {
+            return Indexed::Unknown;
+        }
+        let span = known!(self.reader().by_index().span(of, &filters, nearest, Wake::Stream(of)));
+        if is_backward {
+            from = from.max(*span.seqs.start());
+        } else {
+            upto = upto.min(*span.seqs.end());
+        }
+        let matches = known!(self.reader().by_index().matches_in(of, &span, filters.into(), from..=upto));
+        let found = matches.within(from..=upto);
+        if found.len() > STEP_MATCHES && is_backward {
+            from = found[found.len() - STEP_MATCHES].0.seq.min(nearest);
+        } else if found.len() > STEP_MATCHES {
+            upto = found[STEP_MATCHES - 1].0.seq.max(nearest);
+        }
+        let (has_more, found) = (found.len() > STEP_MATCHES, matches.within(from..=upto));
+        // A message in pieces has to be read for its size, so the answer ends before the nearest one.
+        let stream = self.streams.stream(of).expect("no read ends a stream");
+        let mut in_pieces =
+            found.iter().filter(|(posting, _)| posting.sizes.is_none() && stream.is_needed(posting.seq));
+        match if is_backward { in_pieces.next_back() } else { in_pieces.next() } {
+            Some((posting, _)) if posting.seq == nearest => return Indexed::Unknown,
+            Some((posting, _)) if is_backward => from = posting.seq + 1,
+            Some((posting, _)) => upto = posting.seq - 1,
+            None => {}
+        }
+        let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
+            let Sizes { record, reply, headers, payload } = (*sizes)?;
+            let (reply_bytes, headers_bytes, payload_bytes, record_bytes) = (reply, headers, payload, record);
+            let subject = &matches.subjects[subject.clone()];
+            Some(Detail { seq: *seq, time: 0, subject, reply_bytes, headers_bytes, payload_bytes, record_bytes })
+        });
+        self.writer().decide_unasked(now, of, |stream, draft, recorder| {
+            draft.supply_matches(stream, now, from..=upto, details, recorder);
+        });
+        if has_more {
+            *self.streams.kept_matches(of) = Some(matches);
+        }
+        Indexed::Known(())
+    }
+}
+
+impl IndexReader<'_> {
     /// Whether it is worth asking what filters select of a block.
     pub(in crate::storage::store) fn may_select(&mut self, block: &Block) -> bool {
         let Some(position) = block.position else { return false };
@@ -127,7 +189,7 @@ impl Store {
             Indexed::Unknown => false,
         };
         if !may && !self.cache.holds(position) {
-            self.miss_index(position.segment());
+            self.indexes.miss_index(self.log, position.segment());
         }
         may
     }
@@ -158,7 +220,7 @@ impl Store {
                 let mut seqs = Vec::new();
                 let parts = known!(self.subject_parts(&span, &key.filters, waiter));
                 known!(self.await_scan_budget(waiter));
-                known!(self.scan(&span, &parts, &key.filters, |_, posting| seqs.push(posting.seq)));
+                known!(self.indexes.scan(&span, &parts, &key.filters, |_, posting| seqs.push(posting.seq)));
                 seqs.sort_unstable();
                 seqs.shrink_to_fit();
                 let selection = Arc::new(Selection { key, seqs });
@@ -167,69 +229,6 @@ impl Store {
             }
         };
         Indexed::Known(self.indexes.recent.insert(Selected { span: span.seqs, selection }).clone())
-    }
-
-    /// Gives a stream the details of the messages that it looks for by their subject, if it does, from `block` on.
-    pub(in crate::storage::store) fn supply_matches(
-        &mut self,
-        now: &Clock,
-        of: StreamId,
-        block: &Block,
-    ) -> Indexed<()> {
-        let Some(slot) = self.slot(of) else { return Indexed::Unknown };
-        let Some(search) = slot.draft.subject_search(&slot.stream) else { return Indexed::Unknown };
-        let SubjectSearch { filters, seqs, is_backward } = search;
-        let (mut from, mut upto) = seqs.into_inner();
-        let nearest = match is_backward.then(|| slot.stream.prev(upto)) {
-            Some(Lookup::Found { seq, .. }) => Some(seq),
-            Some(_) => None,
-            None => slot.stream.next_needed(from),
-        };
-        let Some(nearest) = nearest else { return Indexed::Unknown };
-        if !(block.from..=block.upto).contains(&nearest) || !self.may_select(block) {
-            return Indexed::Unknown;
-        }
-        let span = known!(self.span(of, &filters, nearest, Wake::Stream(of)));
-        if is_backward {
-            from = from.max(*span.seqs.start());
-        } else {
-            upto = upto.min(*span.seqs.end());
-        }
-        let matches = known!(self.matches_in(of, &span, filters.into(), from..=upto));
-        let found = matches.within(from..=upto);
-        if found.len() > STEP_MATCHES && is_backward {
-            from = found[found.len() - STEP_MATCHES].0.seq.min(nearest);
-        } else if found.len() > STEP_MATCHES {
-            upto = found[STEP_MATCHES - 1].0.seq.max(nearest);
-        }
-        let (has_more, found) = (found.len() > STEP_MATCHES, matches.within(from..=upto));
-        // A message in pieces has to be read for its size, so the answer ends before the nearest one.
-        let stream = self.stream(of).expect("no read ends a stream");
-        let mut in_pieces =
-            found.iter().filter(|(posting, _)| posting.sizes.is_none() && stream.is_needed(posting.seq));
-        match if is_backward { in_pieces.next_back() } else { in_pieces.next() } {
-            Some((posting, _)) if posting.seq == nearest => return Indexed::Unknown,
-            Some((posting, _)) if is_backward => from = posting.seq + 1,
-            Some((posting, _)) => upto = posting.seq - 1,
-            None => {}
-        }
-        let details = found.iter().filter_map(|(Posting { seq, sizes }, subject)| {
-            let Sizes { record, reply, headers, payload } = (*sizes)?;
-            let (reply_bytes, headers_bytes, payload_bytes, record_bytes) = (reply, headers, payload, record);
-            let subject = &matches.subjects[subject.clone()];
-            Some(Detail { seq: *seq, time: 0, subject, reply_bytes, headers_bytes, payload_bytes, record_bytes })
-        });
-        self.decide_unasked(now, of, |stream, draft, recorder| {
-            draft.supply_matches(stream, now, from..=upto, details, recorder);
-        });
-        if has_more {
-            *self.kept_matches(of) = Some(matches);
-        }
-        Indexed::Known(())
-    }
-
-    fn kept_matches(&mut self, of: StreamId) -> &mut Option<Box<Matches>> {
-        &mut self.streams.get_mut(&of).expect("no read ends a stream").matches
     }
 
     /// At least what the filters select of some numbers of a span.
@@ -244,13 +243,13 @@ impl Store {
         let key = span.key(of, filters);
         let waiter = Wake::Stream(of);
         let covers = |it: &Matches| it.key == key && it.seqs.contains(seqs.start()) && it.seqs.contains(seqs.end());
-        if let Some(complete) = self.kept_matches(of).take_if(|it| covers(it) && it.unscanned.is_empty()) {
+        if let Some(complete) = self.streams.kept_matches(of).take_if(|it| covers(it) && it.unscanned.is_empty()) {
             return Indexed::Known(complete);
         }
         if span.section.is_some() {
             known!(self.await_scan_budget(waiter));
         }
-        let mut matches = match self.kept_matches(of).take_if(|it| covers(it)) {
+        let mut matches = match self.streams.kept_matches(of).take_if(|it| covers(it)) {
             Some(begun) => begun,
             None => {
                 let unscanned = known!(self.subject_parts(span, &key.filters, waiter));
@@ -261,9 +260,9 @@ impl Store {
         // A small cache would not keep the directory for the next step. Two scans that displace each other would never end.
         let is_divided = unscanned.len() > STEP_PARTS
             && self.cache.is_roomy()
-            && self.kept_matches(of).take().is_none_or(|displaced| displaced.unscanned.is_empty());
+            && self.streams.kept_matches(of).take().is_none_or(|displaced| displaced.unscanned.is_empty());
         let later = if is_divided { unscanned.split_off(STEP_PARTS) } else { Vec::new() };
-        known!(self.scan(span, &std::mem::replace(unscanned, later), &key.filters, |subject, posting| {
+        known!(self.indexes.scan(span, &std::mem::replace(unscanned, later), &key.filters, |subject, posting| {
             if seqs.contains(&posting.seq) {
                 if !subjects.ends_with(subject) {
                     subjects.extend_from_slice(subject);
@@ -272,7 +271,7 @@ impl Store {
             }
         }));
         if is_divided {
-            *self.kept_matches(of) = Some(matches);
+            *self.streams.kept_matches(of) = Some(matches);
             return self.await_next_turn(waiter);
         }
         found.sort_unstable_by_key(|(posting, _)| posting.seq);
@@ -280,7 +279,7 @@ impl Store {
     }
 
     fn span(&mut self, of: StreamId, filters: &[Box<[u8]>], seq: u64, waiter: Wake) -> Indexed<Span> {
-        let position = self.stream(of).and_then(|stream| stream.place_of(seq));
+        let position = self.streams.stream(of).and_then(|stream| stream.place_of(seq));
         let Some(position) = position.filter(|_| self.cache.has_plain_subjects(of)) else { return Indexed::Unknown };
         let index = known!(self.index_of(position.segment(), Some(waiter)));
         if !covers(index, position) {
@@ -297,7 +296,7 @@ impl Store {
             within = found.first_seq..=found.last_seq;
             section = may_match(Some(&found)).then_some((directory, found));
         }
-        let stream = self.stream(of).expect("no read ends a stream");
+        let stream = self.streams.stream(of).expect("no read ends a stream");
         let seqs = stream.placed_around(seq, within, |position| covers(index, position));
         Indexed::Known(Span { index, section, seqs })
     }
@@ -355,11 +354,19 @@ impl Store {
     }
 
     fn await_next_turn<T>(&mut self, waiter: Wake) -> Indexed<T> {
-        self.wake(waiter);
-        self.has_found = true;
+        self.agenda.wake(self.streams, waiter);
+        self.agenda.has_found = true;
         Indexed::Wait
     }
+}
 
+impl Streams {
+    fn kept_matches(&mut self, of: StreamId) -> &mut Option<Box<Matches>> {
+        &mut self.slot_mut(of).expect("no read ends a stream").matches
+    }
+}
+
+impl Indexes {
     /// Visits what the filters select of some parts of a section, subject by subject.
     fn scan(
         &mut self,
@@ -370,7 +377,7 @@ impl Store {
     ) -> Indexed<()> {
         let Some((_, section)) = &span.section else { return Indexed::Known(()) };
         for bytes in parts {
-            self.indexes.scanned_bytes += bytes.len();
+            self.scanned_bytes += bytes.len();
             work::count(bytes.len() as u64 * work::STEP / TURN_BYTES as u64);
             if section.visit(bytes, filters, &mut each).is_err() {
                 self.distrust(span.index);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Awaited, Index, Indexed, Job, PartKind, is_near, known};
+use super::{Awaited, Index, IndexReader, Indexed, Job, PartKind, is_near, known};
 use crate::storage::log::index::Slice;
 use crate::storage::log::{Position, StreamId};
+use crate::storage::store::Wake;
 use crate::storage::store::reads::Pattern;
 use crate::storage::store::reads::cache::{DecodedRun, IndexItem, Queue, READ_BYTES};
-use crate::storage::store::{Store, Wake};
 use crate::storage::stream::entry_covers;
 
 /// Slices that one look-up tries. Those of a torn transaction have the same numbers as valid ones.
@@ -36,7 +36,7 @@ struct Located {
     place: usize,
 }
 
-impl Store {
+impl IndexReader<'_> {
     /// The slice with a message that the stream has at `position` or behind it.
     pub(in crate::storage::store) fn fetch_slice(
         &mut self,
@@ -79,7 +79,7 @@ impl Store {
     pub(in crate::storage::store) fn prefetch(&mut self, of: StreamId, seqs: &[u64]) {
         let mut wanted: Vec<(Index, Vec<Slice>)> = Vec::new();
         for seq in seqs.iter().copied() {
-            let Some(position) = self.stream(of).and_then(|stream| stream.place_of(seq)) else { continue };
+            let Some(position) = self.streams.stream(of).and_then(|stream| stream.place_of(seq)) else { continue };
             if !self.cache.holds(position)
                 && let Indexed::Known(Located { index, slices, place }) = self.locate(of, seq, position, None)
                 && self.claim_ahead(of, index, &slices[place])
@@ -96,7 +96,7 @@ impl Store {
     /// Whether a slice that nobody waits for is to be read; it counts as under way then.
     fn claim_ahead(&mut self, of: StreamId, index: Index, slice: &Slice) -> bool {
         // Only a run in which some message is valid may enter the cache: others may hold what a crash has taken back.
-        let is_valid = self.stream(of).is_some_and(|stream| {
+        let is_valid = self.streams.stream(of).is_some_and(|stream| {
             let needed = stream.next_needed(slice.first_seq).filter(|seq| *seq <= slice.last_seq);
             needed.is_some_and(|seq| stream.is_valid_at(seq, slice.position(index.segment)))
         });
@@ -135,11 +135,11 @@ impl Store {
             // The file may have been found shorter than it was.
             let at = Position::new(index.segment, offset);
             let is_there = self.log.segment_end(index.segment).is_some_and(|there| there >= end);
-            match is_there.then(|| self.log.read(at, read.bytes, &mut self.requests)).flatten() {
+            match is_there.then(|| self.log.read(at, read.bytes, &mut self.agenda.requests)).flatten() {
                 Some(id) => drop(self.indexes.jobs.insert(id, Job::Slices(read))),
                 None => {
                     self.slices_read(read, &[]);
-                    self.has_found = true;
+                    self.agenda.has_found = true;
                 }
             }
         }
@@ -155,7 +155,7 @@ impl Store {
             let content = slice.content.within(read, offset).filter(|_| self.indexes.upkeep.is_current(index));
             if content.is_none_or(|content| self.cache.insert_slice(of, index.segment, &slice, content, queue).is_err())
             {
-                self.distrust(index);
+                self.indexes.distrust(index);
             }
             self.wake_for(index.segment, Awaited::Slice(slice.content));
         }

@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Awaited, Index, Indexed, Job};
+use super::{Awaited, Index, IndexReader, Indexed, Indexes, Job};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::index::{Header, Source};
-use crate::storage::log::{BLOCK_BYTES, IndexTask, OpenSegment, Position, SegmentNo, Slot, head_crc_of};
-use crate::storage::store::{Access, Stopping, Store, Wake};
+use crate::storage::log::{BLOCK_BYTES, IndexTask, Log, OpenSegment, Position, SegmentNo, Slot, head_crc_of};
+use crate::storage::store::{Access, Wake};
 
 const QUIET_BYTES_PER_SECOND: u64 = 1 << 20;
 const BUSY_BYTES_PER_SECOND: u64 = 32 << 20;
@@ -124,7 +124,7 @@ impl Upkeep {
     }
 }
 
-impl Store {
+impl IndexReader<'_> {
     /// The index of a segment.
     pub(super) fn index_of(&mut self, segment: SegmentNo, waiter: Option<Wake>) -> Indexed<Index> {
         if let Some(index) = self.indexes.upkeep.index_of(segment) {
@@ -138,45 +138,20 @@ impl Store {
         Indexed::Unknown
     }
 
-    /// A reader has had to read more of a segment than it would with a whole index.
-    pub(in crate::storage::store) fn miss_index(&mut self, segment: SegmentNo) {
-        if self.log.slot_of(segment).is_some() {
-            let upkeep = &mut self.indexes.upkeep;
-            upkeep.has_news |= !std::mem::replace(&mut upkeep.segments.entry(segment).or_default().is_missed, true);
-        }
-    }
-
-    /// An index does not say what its checksums or the segment do, or cannot be read.
-    pub(super) fn distrust(&mut self, index: Index) {
-        let upkeep = &mut self.indexes.upkeep;
-        if upkeep.is_current(index)
-            && let Some(state) = upkeep.segments.get_mut(&index.segment)
-        {
-            (state.header, state.failures, upkeep.has_news) = (None, state.failures.saturating_add(1), true);
-        }
-    }
-
-    /// The log has written so many bytes there.
-    pub(in crate::storage::store) fn note_written(&mut self, position: Position, bytes: usize) {
-        self.indexes.upkeep.written += bytes as u64;
-        // The segment before is sealed then.
-        self.indexes.upkeep.has_news |= position.offset() == BLOCK_BYTES as u32;
-    }
-
     /// The log has a segment no longer.
     pub(in crate::storage::store) fn remove_index(&mut self, segment: SegmentNo) {
         self.indexes.upkeep.unchecked.remove(&segment);
         if let Some((slot, _)) = self.indexes.upkeep.segments.remove(&segment).and_then(|state| state.file) {
             self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
-            self.count_index_bytes();
+            self.indexes.count_index_bytes(self.log);
         }
     }
 
     /// Begins the next chore, if it is time. Returns when to call again at the latest.
-    pub(in crate::storage::store) fn tend_indexes(&mut self, now: &Clock) -> Option<Tick> {
+    pub(in crate::storage::store) fn tend_indexes(&mut self, now: &Clock, may_write: bool) -> Option<Tick> {
         self.indexes.scanned_bytes = 0;
         let upkeep = &mut self.indexes.upkeep;
-        if upkeep.chores > 0 || self.access != Access::ReadWrite || self.stopping != Stopping::No {
+        if upkeep.chores > 0 || !may_write {
             return None;
         }
         if let Some(segment) = upkeep.unchecked.last().copied() {
@@ -212,7 +187,7 @@ impl Store {
             {
                 state.header = None;
                 self.begin_chore(slot, IndexTask::Remove, Chore::Remove);
-                self.count_index_bytes();
+                self.indexes.count_index_bytes(self.log);
             }
         } else if room >= ROOM_BYTES {
             let needs = self.log.segments().filter_map(|segment| {
@@ -235,7 +210,7 @@ impl Store {
     }
 
     fn begin_chore(&mut self, slot: Slot, task: IndexTask, chore: Chore) {
-        let id = self.log.ask_index(slot, task, &mut self.requests);
+        let id = self.log.ask_index(slot, task, &mut self.agenda.requests);
         self.indexes.jobs.insert(id, Job::Chore(chore));
         self.indexes.upkeep.chores += 1;
     }
@@ -243,7 +218,7 @@ impl Store {
     /// Begins to find out whether a segment that was there at the start has an index. Tools go by the segments alone.
     fn check_index(&mut self, segment: SegmentNo) {
         if self.indexes.upkeep.unchecked.remove(&segment)
-            && self.access == Access::ReadWrite
+            && self.indexes.access == Access::ReadWrite
             && let Some(slot) = self.log.slot_of(segment)
         {
             self.indexes.wait_for(segment, Awaited::Check, None);
@@ -280,7 +255,8 @@ impl Store {
         // Recovery may have cut the segment, and written on from there.
         let last_batch = header.and_then(|header| header.last_batch).map(|(offset, _)| Position::new(segment, offset));
         let is_there = |at: &Position| self.log.segment_end(segment).is_some_and(|end| at.offset() < end);
-        let id = last_batch.filter(is_there).and_then(|at| self.log.read(at, BLOCK_BYTES as u32, &mut self.requests));
+        let id =
+            last_batch.filter(is_there).and_then(|at| self.log.read(at, BLOCK_BYTES as u32, &mut self.agenda.requests));
         let Some((id, header)) = id.zip(header) else { return self.index_checked(segment, None) };
         self.indexes.jobs.insert(id, Job::Chore(Chore::ReadLastBatch(segment, header)));
         self.indexes.upkeep.chores += 1;
@@ -291,7 +267,7 @@ impl Store {
             state.header = header;
         }
         if self.indexes.upkeep.unchecked.is_empty() {
-            self.count_index_bytes();
+            self.indexes.count_index_bytes(self.log);
         }
         self.wake_for(segment, Awaited::Check);
     }
@@ -306,20 +282,47 @@ impl Store {
             Some(header) => {
                 (state.header, state.file) = (None, Some((slot, header.file_bytes())));
                 self.begin_chore(slot, IndexTask::Write(content), Chore::Write(segment, slot, header));
-                self.count_index_bytes();
+                self.indexes.count_index_bytes(self.log);
             }
         }
     }
+}
 
-    fn count_index_bytes(&mut self) {
-        let files = self.indexes.upkeep.segments.values().filter_map(|state| state.file);
-        self.indexes.upkeep.file_bytes = files.map(|(_, bytes)| u64::from(bytes)).sum();
-        self.log.set_index_bytes(self.indexes.upkeep.file_bytes);
+impl Indexes {
+    /// A reader has had to read more of a segment than it would with a whole index.
+    pub(in crate::storage::store) fn miss_index(&mut self, log: &Log, segment: SegmentNo) {
+        if log.slot_of(segment).is_some() {
+            let upkeep = &mut self.upkeep;
+            upkeep.has_news |= !std::mem::replace(&mut upkeep.segments.entry(segment).or_default().is_missed, true);
+        }
+    }
+
+    /// An index does not say what its checksums or the segment do, or cannot be read.
+    pub(super) fn distrust(&mut self, index: Index) {
+        let upkeep = &mut self.upkeep;
+        if upkeep.is_current(index)
+            && let Some(state) = upkeep.segments.get_mut(&index.segment)
+        {
+            (state.header, state.failures, upkeep.has_news) = (None, state.failures.saturating_add(1), true);
+        }
+    }
+
+    /// The log has written so many bytes there.
+    pub(in crate::storage::store) fn note_written(&mut self, position: Position, bytes: usize) {
+        self.upkeep.written += bytes as u64;
+        // The segment before is sealed then.
+        self.upkeep.has_news |= position.offset() == BLOCK_BYTES as u32;
+    }
+
+    fn count_index_bytes(&mut self, log: &mut Log) {
+        let files = self.upkeep.segments.values().filter_map(|state| state.file);
+        self.upkeep.file_bytes = files.map(|(_, bytes)| u64::from(bytes)).sum();
+        log.set_index_bytes(self.upkeep.file_bytes);
     }
 
     /// How many segments have an index that can be used.
     #[cfg(test)]
     pub(crate) fn indexed_segments(&self) -> usize {
-        self.indexes.upkeep.segments.values().filter(|state| state.header.is_some()).count()
+        self.upkeep.segments.values().filter(|state| state.header.is_some()).count()
     }
 }
