@@ -91,7 +91,7 @@ pub(crate) use listening::TAGS;
 pub(crate) use records::KnownStream;
 pub(crate) use service::JetStream;
 pub(crate) use start::{Instances, Known, known_streams, restoring_streams};
-pub(crate) use twins::{name_in_meta, pass_over_twins, set_twins_aside};
+pub(crate) use twins::{choose_among_twins, name_in_meta};
 
 use crate::config::jetstream::Options;
 use crate::shard::memory::Budget;

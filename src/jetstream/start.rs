@@ -17,7 +17,7 @@ use crate::base::subject::OverlapSet;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
 use crate::storage::log::{LogId, StreamId};
-use crate::storage::shared::{PlaceKey, Places, SharedLog};
+use crate::storage::shared::{PlaceKey, Places, SharedLog, split_twins_within_logs};
 use crate::streaming;
 
 /// A stream of before.
@@ -39,7 +39,9 @@ pub(crate) fn known_streams(options: &Options, logs: &[SharedLog]) -> Vec<Known>
     });
     // Those of a cluster are told apart by their numbers.
     let (numbered, own): (Vec<_>, Vec<_>) = own.partition(|known| known.stream.number.is_some());
-    let mut own = newest_of_each_name(own);
+    let (mut own, older) =
+        split_twins_within_logs(own, |it| (it.stream.account.clone(), it.stream.config.name.clone()));
+    older.into_iter().for_each(warn_of_older);
     own.extend(numbered);
     if !options.serves_channels {
         return own;
@@ -68,22 +70,12 @@ pub(crate) fn restoring_streams(options: &Options, logs: &[SharedLog]) -> impl I
     })
 }
 
-/// If damage has taken the record of a deletion, or has hidden a stream for a while, that is back beside its successor.
-/// It is kept, and not served. `streams` of one name are in one log and in the order of their numbers, which is that of
-/// their age: the creation time of a restored stream is that of its backup.
-fn newest_of_each_name(streams: Vec<Known>) -> Vec<Known> {
-    let name = |known: &Known| (known.stream.account.clone(), known.stream.config.name.clone());
-    let newest: HashMap<_, _> = streams.iter().map(|known| (name(known), known.of)).collect();
-    let is_served = |known: &Known| newest[&name(known)] == known.of;
-    let (served, kept): (Vec<_>, Vec<_>) = streams.into_iter().partition(is_served);
-    for Known { log, of, stream, .. } in kept {
-        let (of, log, account, name) = (of.get(), log.0, stream.account, stream.config.name);
-        tracing::warn!(
-            "JetStream: an older stream '{account} > {name}' is kept and not served: a newer one has its name; \
-             to read it, stop the server and run: leat store dump DIR {of} --log {log}"
-        );
-    }
-    served
+fn warn_of_older(Known { log, of, stream, .. }: Known) {
+    let (of, log, account, name) = (of.get(), log.0, stream.account, stream.config.name);
+    tracing::warn!(
+        "JetStream: an older stream '{account} > {name}' is kept and not served: a newer one has its name; \
+         to read it, stop the server and run: leat store dump DIR {of} --log {log}"
+    );
 }
 
 /// The streams that have their names, each with the deliver subjects that another stream of its account has too. Those

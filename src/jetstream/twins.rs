@@ -1,63 +1,39 @@
-//! Streams that a store has twice.
-//!
-//! A server of a cluster creates the streams again that a missing file has taken. When the file is put back, one of each
-//! pair is *set aside* for good: it keeps its messages for `leat store dump`, and nothing takes it for the stream again.
-
-use std::collections::HashMap;
+//! The streams of JetStream in a store, as the rule for those of one name (`storage/shared/twins.rs`) needs them.
 
 use super::records::KnownStream;
 use crate::base::clock::Clock;
 use crate::config::jetstream::Options;
-use crate::storage::log::StreamId;
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::GroupId;
-use crate::storage::shared::{Namesake, SharedLog, pass_over_namesakes, set_strays_aside};
+use crate::storage::shared::{LocalStream, SharedLog, set_twins_aside, skip_twins_across_logs};
 use crate::storage::store::Store;
 
-/// Comes before anything else looks at the streams. The later of two counts, unless only the earlier has had messages.
-pub(crate) fn set_twins_aside(now: &Clock, options: &Options, logs: &mut [SharedLog]) {
-    let (mut twins, mut left) = (Vec::new(), Vec::new());
-    for (log, SharedLog { store, groups, .. }) in logs.iter_mut().enumerate() {
-        twins.extend(groups.set_twins_aside(now, store).into_iter().map(|of| (log, of)));
-        let rank = |of| (store.replica(of).is_some(), store.has_stored(of), of);
-        let mut chosen = HashMap::new();
-        for (of, stream) in streams_of(store) {
-            let Some(number) = stream.number else { continue };
-            let (other, _) =
-                chosen.entry(number).or_insert((of, GroupId { place: stream.place_key(options).hash, number }));
-            if *other != of {
-                twins.push((log, if rank(of) > rank(*other) { std::mem::replace(other, of) } else { of }));
-            }
-        }
-        left.extend(chosen.into_values().map(|(of, group)| ((log, of), group)));
-    }
-    twins.extend(set_strays_aside(now, logs, left));
-    for (log, of) in twins {
-        let SharedLog { store, groups, .. } = &mut logs[log];
-        let meta = store.stream_meta(of).expect("it was found in this store");
-        if let Some(KnownStream { account, config, .. }) = KnownStream::decode(meta) {
-            let (of, name) = (of.get(), config.name);
-            tracing::warn!(
-                "JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside; \
-                 to read it, stop the server and run: leat store dump DIR {of} --log {log}"
-            );
-        }
-        if store.replica(of).is_none() {
-            groups.set_aside(now, store, of);
-        }
-    }
-}
-
-/// Leaves each name that no cluster has to one log.
-pub(crate) fn pass_over_twins(options: &Options, logs: &mut [SharedLog]) {
+/// Leaves each stream of a cluster one twin, and each other name one log. Comes before anything else looks at the streams.
+pub(crate) fn choose_among_twins(now: &Clock, options: &Options, logs: &mut [SharedLog]) {
+    let numbered = |(of, stream): (StreamId, KnownStream)| {
+        stream.number.map(|number| (number, of, GroupId { place: stream.place_key(options).hash, number }))
+    };
+    set_twins_aside(now, logs, |log| streams_of(&log.store).filter_map(numbered).collect(), warn_of_twin);
     let streams = logs.iter().enumerate().flat_map(|(log, SharedLog { store, .. })| {
         let own = streams_of(store).filter(|(_, stream)| stream.number.is_none() && !stream.is_restoring);
         own.map(move |(of, stream)| {
             let (hash, made) = (stream.place_key(options).hash, stream.restored.unwrap_or(stream.created));
-            Namesake { log, of, hash, made: Some(made), name: stream.config.name }
+            LocalStream { log, of, hash, made: Some(made), name: stream.config.name }
         })
     });
     let streams = streams.collect();
-    pass_over_namesakes("JetStream", logs, streams);
+    skip_twins_across_logs("JetStream", logs, streams);
+}
+
+fn warn_of_twin(SharedLog { id: LogId(log), store, .. }: &SharedLog, of: StreamId) {
+    let meta = store.stream_meta(of).expect("it was found in this store");
+    if let Some(KnownStream { account, config, .. }) = KnownStream::decode(meta) {
+        let (of, name) = (of.get(), config.name);
+        tracing::warn!(
+            "JetStream: '{account} > {name}' is there twice: stream {of} of log {log} is set aside; \
+             to read it, stop the server and run: leat store dump DIR {of} --log {log}"
+        );
+    }
 }
 
 /// What the log calls the stream with this meta; `None` if it is not of JetStream.

@@ -1,6 +1,5 @@
 //! From the logs of a store to an instance for each shard.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,7 +11,9 @@ use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Options, StoreType};
 use crate::storage::log::{LogId, StreamId};
-use crate::storage::shared::{Namesake, Places, SharedLog, pass_over_namesakes, set_strays_aside};
+use crate::storage::shared::{
+    LocalStream, Places, SharedLog, set_twins_aside, skip_twins_across_logs, skip_twins_of_replicas,
+};
 
 /// The store is not one for a server with these options.
 #[derive(Debug)]
@@ -81,7 +82,12 @@ impl Recovered {
             channels => tracing::info!("STREAM: Recovered {channels} channel(s) and {} client(s)", clients.len()),
         }
         let node = options.clustering.as_ref().map(|clustering| {
-            set_twins_aside(now, logs);
+            set_twins_aside(
+                now,
+                logs,
+                |log| log.replicas().map(|(of, group)| (group, of, group)).collect(),
+                warn_of_twin,
+            );
             let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)), added);
             tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
             (ServerId::of(&identity.name), Some(StreamingNode::new(now, options, identity, Found::in_logs(logs))))
@@ -107,42 +113,21 @@ pub(crate) fn pass_over_twins(logs: &mut [SharedLog]) {
     let channels = logs.iter().enumerate().flat_map(|(log, shared @ SharedLog { store, .. })| {
         shared.unreplicated().filter_map(move |of| {
             let name = channel_of(store.stream_meta(of)?)?;
-            Some(Namesake { log, of, hash: Places::hash(name.as_bytes()), made: None, name })
+            Some(LocalStream { log, of, hash: Places::hash(name.as_bytes()), made: None, name })
         })
     });
-    let replicas =
-        logs.iter().enumerate().flat_map(|(log, it)| it.replicas().map(move |(_, group)| (group.place, log)));
-    let replicas = BTreeSet::from_iter(replicas);
-    // The twin that was chosen when the cluster was founded is a replica now.
-    let (left_behind, channels): (Vec<_>, Vec<_>) = channels.partition(|&Namesake { hash, log, .. }| {
-        replicas.range((hash, 0)..=(hash, usize::MAX)).next().is_some() && !replicas.contains(&(hash, log))
-    });
-    for Namesake { log, of, .. } in left_behind {
-        warn_of_twin(logs, log, of);
-        logs[log].passed_over.insert(of);
-    }
-    pass_over_namesakes("STREAM", logs, channels);
+    let channels = channels.collect();
+    let channels = skip_twins_of_replicas(logs, channels, warn_of_twin);
+    skip_twins_across_logs("STREAM", logs, channels);
 }
 
-fn warn_of_twin(logs: &[SharedLog], log: usize, of: StreamId) {
-    let channel = logs[log].store.meta_before_aside(of).and_then(super::channel_of);
+fn warn_of_twin(SharedLog { id: LogId(log), store, .. }: &SharedLog, of: StreamId) {
+    let channel = store.meta_before_aside(of).and_then(channel_of);
     let (name, of) = (channel.map_or_else(|| "cluster metadata".to_owned(), |it| format!("channel {it:?}")), of.get());
     tracing::warn!(
         "STREAM: a second copy of {name} is kept and not served; \
          to read it, stop the server and run: leat store dump DIR {of} --log {log}"
     );
-}
-
-/// Leaves each group of a node one replica.
-fn set_twins_aside(now: &Clock, logs: &mut [SharedLog]) {
-    let (mut twins, mut left) = (Vec::new(), Vec::new());
-    for (place, log) in logs.iter_mut().enumerate() {
-        twins.extend(log.groups.set_twins_aside(now, &mut log.store).into_iter().map(|of| (place, of)));
-        left.extend(log.replicas().map(|(of, group)| ((place, of), group)));
-    }
-    for (log, of) in twins.into_iter().chain(set_strays_aside(now, logs, left)) {
-        warn_of_twin(logs, log, of);
-    }
 }
 
 impl Instances<'_> {

@@ -251,8 +251,7 @@ pub(crate) fn assemble(
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs, added));
     let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if let Some(options) = protocols.jetstream {
-        jetstream::set_twins_aside(now, options, &mut logs);
-        jetstream::pass_over_twins(options, &mut logs);
+        jetstream::choose_among_twins(now, options, &mut logs);
     }
     let streams = protocols.jetstream.map(|options| jetstream::known_streams(options, &logs)).unwrap_or_default();
     // The clock may be wrong. By the time that its cluster confirms a stream, it has been compared with those of the others.

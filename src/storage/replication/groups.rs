@@ -142,24 +142,11 @@ impl Groups {
         }
     }
 
-    /// Leaves each group one replica, before the start, and returns the others. A file that is put back brings replicas that
-    /// were created again meanwhile. The later one has the later votes, so it counts; unless it had nobody to be refilled by,
-    /// and is still empty.
-    pub(crate) fn set_twins_aside(&mut self, now: &Clock, store: &mut Store) -> Vec<StreamId> {
+    /// Sets `twins` aside, which leaves each group one replica.
+    pub(crate) fn set_aside_at_start(&mut self, now: &Clock, store: &mut Store, twins: &[StreamId]) {
         assert!(self.me.is_none(), "no replica takes part yet");
-        self.by_id.clear();
-        let mut twins = Vec::new();
-        for (&of, state) in &self.dormant {
-            let Some(earlier) = self.by_id.insert(state.id, of) else { continue };
-            if self.is_alone_since(of, (self, earlier)) && !store.has_stored(of) && store.has_stored(earlier) {
-                self.by_id.insert(state.id, earlier);
-                twins.push(of);
-            } else {
-                twins.push(earlier);
-            }
-        }
         twins.iter().for_each(|of| self.set_aside(now, store, *of));
-        twins
+        self.by_id = self.dormant.iter().map(|(of, state)| (state.id, *of)).collect();
     }
 
     /// Before the start: whether a replica is the only member of its group, and knows of no later members than its twin.

@@ -5,16 +5,16 @@ mod aside;
 mod channels;
 mod loads;
 mod log;
-mod namesakes;
 mod pins;
 mod places;
 mod quiet;
-mod strays;
+mod twins;
 
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use log::SharedLog;
-pub(crate) use namesakes::{Namesake, pass_over_namesakes};
 pub(crate) use places::{PlaceKey, Places};
 pub(crate) use quiet::Quiet;
-pub(crate) use strays::set_strays_aside;
+pub(crate) use twins::{
+    LocalStream, set_twins_aside, skip_twins_across_logs, skip_twins_of_replicas, split_twins_within_logs,
+};
