@@ -25,7 +25,7 @@ pub(crate) struct Candidate {
 
 impl Candidate {
     fn of(no: SegmentNo, segment: &Segment) -> Self {
-        Self { segment: no, live: segment.records.saturating_sub(segment.dead) }
+        Self { segment: no, live: segment.live() }
     }
 }
 
@@ -244,7 +244,7 @@ impl Log {
         let movable = self.movable_from();
         // Moving comes before recycling: a segment with more live bytes than there is room for could be moved in part
         // only, and would give nothing back.
-        let sealed = sealed.filter(|(no, segment)| segment.records.saturating_sub(segment.dead) <= movable(**no));
+        let sealed = sealed.filter(|(no, segment)| segment.live() <= movable(**no));
         // Erased messages must leave the disk soon, whatever that gains.
         let to_erase = sealed.clone().find(|(_, segment)| segment.erase);
         if let Some((no, segment)) = to_erase {
@@ -288,7 +288,7 @@ impl Log {
             slot: segment.slot,
             bytes: segment.bytes,
             end: segment.end,
-            live: segment.records.saturating_sub(segment.dead),
+            live: segment.live(),
         })
     }
 }

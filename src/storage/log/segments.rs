@@ -70,12 +70,33 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    pub(super) fn empty(slot: Slot, bytes: u32) -> Self {
+        Self {
+            slot,
+            bytes,
+            end: BLOCK_BYTES as u32,
+            sealed: false,
+            records: 0,
+            dead: 0,
+            moved_entries: 0,
+            dying: 0,
+            erase: false,
+            spared_at: None,
+            unmoved_bytes: 0,
+        }
+    }
+
+    /// Bytes of records of messages that are probably live.
+    pub(super) fn live(&self) -> u64 {
+        self.records.saturating_sub(self.dead)
+    }
+
     /// Written bytes that are no records of live messages. What was never written because the next batch did not fit is
     /// no reason to clean: the same would come of it again. Nor are the entries of live runs that cleaning has written,
     /// which are most of a segment where many streams have one small message each.
     pub(super) fn reclaimable(&self) -> u64 {
         let written = u64::from(self.end).saturating_sub(BLOCK_BYTES as u64);
-        let live = self.records.saturating_sub(self.dead);
+        let live = self.live();
         written.saturating_sub(live + self.moved_entries * live / self.records.max(1))
     }
 }
@@ -90,7 +111,7 @@ pub(super) struct Spare {
     pub(super) bytes: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Segments {
     sizes: Sizes,
     pub(super) in_use: BTreeMap<SegmentNo, Segment>,
@@ -139,31 +160,7 @@ pub(super) struct Segments {
 
 impl Segments {
     pub(super) fn new(sizes: Sizes, limit: u64) -> Self {
-        Self {
-            sizes,
-            in_use: BTreeMap::new(),
-            missing: BTreeSet::new(),
-            gathered: BTreeSet::new(),
-            with_originals: BTreeSet::new(),
-            spare: VecDeque::new(),
-            preparing: None,
-            erases: false,
-            tainted: VecDeque::new(),
-            erasing: VecDeque::new(),
-            failed: VecDeque::new(),
-            next_slot: 0,
-            next_no: 1,
-            next_bytes: sizes.min,
-            largest: sizes.max,
-            used: 0,
-            free: u64::MAX,
-            limit,
-            out_of_space: false,
-            wanted: false,
-            for_checkpoints: 0,
-            small_bytes: None,
-            index_bytes: 0,
-        }
+        Self { sizes, next_no: 1, next_bytes: sizes.min, largest: sizes.max, free: u64::MAX, limit, ..Self::default() }
     }
 
     /// Takes over a segment that recovery has found.
@@ -246,7 +243,7 @@ impl Segments {
     /// Goes over to small files. Three of them still take the checkpoints that give space back, should another program
     /// fill the disk.
     pub(super) fn shrink(&mut self) {
-        let live = self.in_use.values().map(|segment| segment.records.saturating_sub(segment.dead)).sum::<u64>();
+        let live = self.in_use.values().map(Segment::live).sum::<u64>();
         let for_checkpoints = (self.for_checkpoints / 3).min(QUICK_BYTES.into());
         let bytes = (live / 16).min(SMALL_BYTES).max(live / 256).max(for_checkpoints);
         self.small_bytes = Some(self.size_within(bytes).min(self.largest));
@@ -439,19 +436,6 @@ impl Segments {
         let spare = self.spare.pop_front()?;
         let no = SegmentNo(self.next_no);
         self.next_no += 1;
-        let segment = Segment {
-            slot: spare.slot,
-            bytes: spare.bytes,
-            end: BLOCK_BYTES as u32,
-            sealed: false,
-            records: 0,
-            dead: 0,
-            moved_entries: 0,
-            dying: 0,
-            erase: false,
-            spared_at: None,
-            unmoved_bytes: 0,
-        };
         assert!(
             self.in_use.values().all(|other| other.slot != spare.slot),
             "{:?} is spare, and a segment in use lies in it",
@@ -459,7 +443,7 @@ impl Segments {
         );
         self.used += u64::from(spare.bytes);
         self.in_use.values_mut().for_each(|segment| segment.dying /= 2);
-        let before = self.in_use.insert(no, segment);
+        let before = self.in_use.insert(no, Segment::empty(spare.slot, spare.bytes));
         assert!(before.is_none(), "{no:?} is begun, and in use already");
         Some((no, spare))
     }

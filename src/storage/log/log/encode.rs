@@ -90,20 +90,7 @@ impl Encoder {
     /// While another commit is on its way there is time for what needs no place yet: gathering and summing up.
     pub(super) fn encode_early(&mut self, builder: BatchBuilder, epoch: u32) -> EncodedBatch {
         let this = Next { batch: BatchNo(1), chain: 0, epoch };
-        let position = Position::new(SegmentNo(1), BLOCK_BYTES as u32);
-        let head = Head {
-            log: self.log,
-            store_tag: self.store.tag(),
-            position,
-            batch: this.batch,
-            flushed_upto: BatchNo(0),
-            time: 0,
-            checkpoint: None,
-            chain: this.chain,
-            epoch: this.epoch,
-        };
-        let (image, sealed) = self.lay_out(builder, &head);
-        EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }
+        self.lay_out(builder, &self.head(Position::new(SegmentNo(1), BLOCK_BYTES as u32), this)).0
     }
 
     /// Encodes a batch for the place `after`, and advances that. The log is flushed up to `tail`.
@@ -117,24 +104,15 @@ impl Encoder {
     ) -> EncodedBatch {
         let position = Position::new(after.segment, after.end);
         let head = Head {
-            log: self.log,
-            store_tag: self.store.tag(),
-            position,
-            batch: after.next.batch,
             // Batches of this commit do not prove each other. A power cut may keep the second and lose the first: that
             // is a torn tail, and would be reported as damage if the second said that the first had been flushed.
             flushed_upto: BatchNo(tail.next.batch.0 - 1),
             time: now.time(),
             checkpoint,
-            chain: after.next.chain,
-            epoch: after.next.epoch,
+            ..self.head(position, after.next)
         };
         let (batch, head_crc) = match body {
-            Body::Filled(builder) => {
-                let (image, sealed) = self.lay_out(builder, &head);
-                let this = after.next;
-                (EncodedBatch { image, position, this, runs: sealed.runs, parts: sealed.parts }, sealed.head_crc)
-            }
+            Body::Filled(builder) => self.lay_out(builder, &head),
             Body::Encoded(mut batch) => {
                 let head_crc = place_again(&head, &mut Arc::make_mut(&mut batch.image)[..]);
                 (batch.position, batch.this) = (position, after.next);
@@ -147,13 +125,21 @@ impl Encoder {
         batch
     }
 
-    fn lay_out(&mut self, mut builder: BatchBuilder, head: &Head) -> (Arc<AlignedBuf>, Sealed) {
+    /// A head that tells only the place of its batch.
+    fn head(&self, position: Position, Next { batch, chain, epoch }: Next) -> Head {
+        let (log, store_tag) = (self.log, self.store.tag());
+        Head { log, store_tag, position, batch, flushed_upto: BatchNo(0), time: 0, checkpoint: None, chain, epoch }
+    }
+
+    /// Also returns the checksum of the head.
+    fn lay_out(&mut self, mut builder: BatchBuilder, head: &Head) -> (EncodedBatch, u32) {
         let mut image = self.buffers.take_for(builder.bytes());
-        let sealed = builder.seal(head, &mut image);
+        let Sealed { runs, parts, head_crc, .. } = builder.seal(head, &mut image);
         if self.builders.len() < KEPT_BUILDERS {
             self.builders.push(builder);
         }
-        (Arc::new(image), sealed)
+        let this = Next { batch: head.batch, chain: head.chain, epoch: head.epoch };
+        (EncodedBatch { image: Arc::new(image), position: head.position, this, runs, parts }, head_crc)
     }
 }
 

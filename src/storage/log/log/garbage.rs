@@ -146,13 +146,12 @@ impl Garbage<'_> {
 
     /// Tells whether a segment is about to be empty: it has had a quarter of the latest removals.
     fn emptying(&self) -> impl Fn(&Segment) -> bool {
-        let live = |segment: &Segment| segment.records.saturating_sub(segment.dead);
         // A few messages that outlive the others are moved at once.
-        let has_many = move |segment: &Segment| live(segment) * 64 > u64::from(segment.end);
+        let has_many = |segment: &Segment| segment.live() * 64 > u64::from(segment.end);
         let dying = self.segments.in_use.values().filter(|segment| has_many(segment)).map(|segment| segment.dying);
         let all = (!self.segments.is_full()).then(|| dying.sum::<u64>());
         move |segment| {
-            has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= live(segment))
+            has_many(segment) && all.is_some_and(|all| segment.dying * 4 >= all && segment.dying * 32 >= segment.live())
         }
     }
 

@@ -9,20 +9,7 @@ use crate::storage::log::segments::{Segment, Spare};
 fn no_file_holds_two_segments() {
     let mut segments = Segments::new(Sizes::default(), u64::MAX);
     segments.found_spare(Spare { slot: Slot(3), bytes: 1 << 20 }, true);
-    let in_use = Segment {
-        slot: Slot(3),
-        bytes: 1 << 20,
-        end: 8192,
-        sealed: true,
-        records: 0,
-        dead: 0,
-        moved_entries: 0,
-        dying: 0,
-        erase: false,
-        spared_at: None,
-        unmoved_bytes: 0,
-    };
-    segments.found(SegmentNo(1), in_use);
+    segments.found(SegmentNo(1), Segment::empty(Slot(3), 1 << 20));
     segments.begin();
 }
 

@@ -331,22 +331,9 @@ impl<'a, F: Files, V: Visitor> Opening<'a, F, V> {
                     self.repairs.push(Repair::ShortFile { slot: found.slot, bytes: found.file_bytes, end });
                 }
             }
-            table.found(
-                no,
-                Segment {
-                    slot: found.slot,
-                    bytes,
-                    end: last.map_or(plan.end.min(found.file_bytes), |end| end.offset),
-                    sealed: last.is_none_or(|end| end.sealed),
-                    records: 0,
-                    dead: 0,
-                    moved_entries: 0,
-                    dying: 0,
-                    erase: false,
-                    spared_at: None,
-                    unmoved_bytes: 0,
-                },
-            );
+            let end = last.map_or(plan.end.min(found.file_bytes), |end| end.offset);
+            let sealed = last.is_none_or(|end| end.sealed);
+            table.found(no, Segment { end, sealed, ..Segment::empty(found.slot, bytes) });
         }
         for spare in self.spare.drain(..) {
             // Whether it is zero-filled to its end is not known.
