@@ -13,6 +13,7 @@ pub(super) mod push;
 pub(super) mod resets;
 pub(super) mod shared_pulls;
 pub(super) mod start;
+pub(super) mod tenures;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, hash_map};
 use std::ops::Bound;
 
-use super::consumers::pull::status;
-use super::leadership::LEADERSHIP_CHANGE;
-use super::{Context, Home, StreamEntry};
+use super::pull::status;
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::cluster;
+use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
+use crate::jetstream::home::{Context, Home, StreamEntry};
 use crate::jetstream::records::{KnownConsumer, KnownStream};
 use crate::storage::log::StreamId;
 use crate::storage::store::{CONSUMERS_PER_TURN, ConsumerKey};
@@ -21,7 +21,7 @@ const ANNOUNCEMENTS_PER_TURN: usize = 64;
 
 /// What is left to do for the streams of one home.
 #[derive(Debug, Default)]
-pub(super) struct Tenures {
+pub(in crate::jetstream::home) struct Tenures {
     openings: BTreeMap<StreamId, Opening>,
     /// The numbers of the consumers that have yet to be forgotten.
     closings: BTreeMap<StreamId, hash_map::IntoValues<Box<[u8]>, u32>>,
@@ -46,16 +46,16 @@ struct Announcement {
 
 impl Tenures {
     /// The account of a stream whose consumers are being opened.
-    pub(super) fn opening_in(&self, of: StreamId) -> Option<AccountNo> {
+    pub(in crate::jetstream::home) fn opening_in(&self, of: StreamId) -> Option<AccountNo> {
         self.openings.get(&of).map(|opening| opening.account)
     }
 
-    pub(super) fn goes_on(&self) -> bool {
+    pub(in crate::jetstream::home) fn goes_on(&self) -> bool {
         !self.openings.is_empty() || !self.closings.is_empty() || !self.announcements.is_empty()
     }
 
     /// Begins to tell that this server was elected for a stream, or that nobody can be.
-    pub(super) fn announce(&mut self, context: &mut Context<'_>, of: StreamId, is_elected: bool) {
+    pub(in crate::jetstream::home) fn announce(&mut self, context: &mut Context<'_>, of: StreamId, is_elected: bool) {
         self.announcements.remove(&of);
         let rest = announce_slice(context, of, Announcement { is_elected, from: 0 });
         self.announcements.extend(rest.map(|rest| (of, rest)));
@@ -64,7 +64,7 @@ impl Tenures {
 
 impl Home {
     /// Does one slice, and first of what clients wait for.
-    pub(super) fn go_on_with_tenures(&mut self, context: &mut Context<'_>) {
+    pub(in crate::jetstream::home) fn go_on_with_tenures(&mut self, context: &mut Context<'_>) {
         let Tenures { openings, closings, announcements } = &mut self.leader.tenures;
         openings.retain(|of, _| self.streams.contains_key(of));
         if let Some(&of) = openings.keys().next() {
@@ -78,7 +78,12 @@ impl Home {
     }
 
     /// Opens a slice of the consumers of a replica, if more than that are left. Returns whether it has.
-    pub(super) fn open_some_consumers(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) -> bool {
+    pub(in crate::jetstream::home) fn open_some_consumers(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        account: AccountNo,
+    ) -> bool {
         let mut keys = self.unopened(context, of, CONSUMERS_PER_TURN + 1);
         let Some(next) = keys.pop().filter(|_| keys.len() == CONSUMERS_PER_TURN && context.is_replica(of)) else {
             return false;
@@ -101,7 +106,7 @@ impl Home {
     }
 
     /// The stream is served now.
-    pub(super) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
+    pub(in crate::jetstream::home) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
         self.unopened(context, of, usize::MAX).into_iter().for_each(|key| self.open_consumer(context, key));
         self.leader.touched.extend(self.leader.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
         if context.store.consumer_count(of) > 0 && context.server.membership.mode != cluster::Mode::Standalone {
@@ -109,7 +114,7 @@ impl Home {
         }
     }
 
-    pub(super) fn abandon_opening(&mut self, context: &mut Context<'_>, of: StreamId) {
+    pub(in crate::jetstream::home) fn abandon_opening(&mut self, context: &mut Context<'_>, of: StreamId) {
         if self.leader.tenures.openings.remove(&of).is_some() {
             self.consumers_of(of).into_iter().for_each(|key| _ = self.forget_consumer(context, key));
         }
@@ -145,14 +150,24 @@ impl Home {
     }
 
     /// Begins to forget the consumers of a stream that has lost its entry. Those of a plain stream could still deliver.
-    pub(super) fn begin_closing(&mut self, context: &mut Context<'_>, of: StreamId, entry: StreamEntry) {
+    pub(in crate::jetstream::home) fn begin_closing(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        entry: StreamEntry,
+    ) {
         self.leader.tenures.openings.remove(&of);
         self.leader.tenures.closings.insert(of, entry.consumers.into_values());
         self.close_consumers(context, of, if entry.is_replica { CONSUMERS_PER_TURN } else { usize::MAX });
     }
 
     /// Forgets so many more, and ends their pull requests.
-    pub(super) fn close_consumers(&mut self, context: &mut Context<'_>, stream: StreamId, count: usize) {
+    pub(in crate::jetstream::home) fn close_consumers(
+        &mut self,
+        context: &mut Context<'_>,
+        stream: StreamId,
+        count: usize,
+    ) {
         let Some(mut numbers) = self.leader.tenures.closings.remove(&stream) else { return };
         for number in numbers.by_ref().take(count) {
             let consumer =
@@ -167,7 +182,7 @@ impl Home {
     }
 
     /// Whether the stream of a consumer is neither being opened nor closed.
-    pub(super) fn is_served(&self, key: ConsumerKey) -> bool {
+    pub(in crate::jetstream::home) fn is_served(&self, key: ConsumerKey) -> bool {
         self.streams.get(&key.stream).is_some_and(|entry| entry.account.is_some())
     }
 }
