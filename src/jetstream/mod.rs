@@ -33,7 +33,7 @@
 //!    intake. If the stream is at home on another shard, the message goes there like any other, and is found there.
 //! 2. At the end of the turn `run_service` (`shard/service/hosted.rs`) hands it to the service
 //!    (`server/persistence/service.rs`), and that to JetStream (`jetstream/service/mod.rs`).
-//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers, and `Home::append` checks the quotas and
+//! 3. `Home::publish` (`jetstream/home/publish/mod.rs`) reads the headers, and `Writer::append` checks the quotas and
 //!    calls [`Store::append`](crate::storage::store::Store::append). The stream's
 //!    [`Draft`](crate::storage::stream::Draft) decides (limits, duplicates, the next sequence number), and the message
 //!    is appended to the log's open batch, in one entry with what it removes. The result is a

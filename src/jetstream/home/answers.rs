@@ -12,10 +12,10 @@ use foldhash::fast::RandomState;
 
 use super::{Context, Requester};
 use crate::auth::AccountNo;
-use crate::jetstream::advisories::Advisory;
+use crate::jetstream::advisories::{Advisory, StreamEvent};
 use crate::jetstream::api::answers;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::reply_address;
+use crate::jetstream::{advisories, reply_address};
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{Store, WaitingAnswers};
@@ -258,6 +258,21 @@ impl Answers {
         self.waiting.rest();
         self.replicated.rest();
         self.changes.shrink_to_fit();
+    }
+
+    /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
+    pub(super) fn announce_stream(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        pending: Pending,
+        account: AccountNo,
+        name: &str,
+        event: StreamEvent,
+    ) -> Pending {
+        let pending = self.stream_changed(account, name, of, pending);
+        self.announce(context, of, pending, &advisories::stream(context, account, name, event));
+        pending
     }
 }
 

@@ -4,12 +4,14 @@
 //! leads brings the stream's record up to it. That record is replicated, so each revision is announced by one leader.
 //! A stream that has never had more than one server is a plain stream of the store, and is always led here.
 
-use super::forwarding::Offer;
+use super::assignments::Assigned;
+use super::consumers::tenures::Tenures;
+use super::forwarding::Forwarding;
 use super::operations::Operation;
-use super::quota::Held;
 use super::relocation::{group_of, has_stored_since};
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
+use super::table::Streams;
 use super::{Context, Home, Requester, StreamEntry, Task, Timer, Widenings};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
@@ -17,53 +19,34 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
-use crate::jetstream::cluster::{self, Assignment, Fence, LostUpdate, Origin};
+use crate::jetstream::cluster::{self, Assignment, Fence, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Birth;
-use crate::storage::store::Set;
 
 /// How long a stream that is to be restored waits for whoever has asked for that.
 const UNCLAIMED_NS: i64 = 5_000_000_000;
 
-/// A stream of the cluster that this log has.
-#[derive(Debug)]
-pub(super) struct Assigned {
-    pub(super) number: u64,
-    /// The latest since the start.
-    pub(super) assignment: Option<Box<Assignment>>,
-    /// No directory that can be believed has it.
-    pub(super) is_unlisted: bool,
-    /// The present directory has confirmed its members since the start.
-    pub(super) is_confirmed: bool,
-    pub(super) held: Held,
-    /// While it is about to become a replica: its notes.
-    pub(super) conversion: Option<Set>,
-    /// What commits its inheritance, if it has got one since the start.
-    pub(super) inherited: Pending,
-    pub(super) offer: Option<Offer>,
-}
-
-impl Assigned {
-    pub(super) fn new(number: u64) -> Self {
-        Self {
-            number,
-            assignment: None,
-            is_unlisted: false,
-            is_confirmed: false,
-            held: Held::default(),
-            conversion: None,
-            inherited: Pending::NONE,
-            offer: None,
+impl Streams {
+    /// Tells the cluster that a stream is led here, unless it cannot answer yet. In a handover the news would pass for
+    /// that of the successor.
+    pub(super) fn tell_lead(
+        &self,
+        context: &mut Context<'_>,
+        tenures: &Tenures,
+        forwarding: &Forwarding,
+        of: StreamId,
+    ) {
+        let is_opening = tenures.opening_in(of).is_some() || forwarding.is_taking_over(of);
+        if !self[of].is_restoring_consumers() && !is_opening && !context.groups.has_handover(of) {
+            cluster::leads(context.out, self.assignments[of].number, true);
         }
     }
 
-    /// The configuration of its stream, if that is later than the one of the assignment.
-    fn lost_update(&self, entry: &StreamEntry) -> Option<LostUpdate> {
-        let assignment = self.assignment.as_ref()?;
-        let revision =
-            entry.revision.filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
-        Some(LostUpdate { number: assignment.number, revision, config: StreamConfig::clone(&entry.config) })
+    fn newer_config(&self, of: StreamId) -> Option<(&StreamConfig, u64)> {
+        let (entry, assignment) = (&self[of], self.assignments.get(of)?.assignment.as_ref()?);
+        let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.revision;
+        is_newer.then_some((&assignment.config, assignment.config_revision()))
     }
 }
 
@@ -82,17 +65,16 @@ impl Home {
             return Pending::NONE;
         }
         self.set_aside_if_outgrown(context, &assignment);
-        let (of, pending) = match self.numbers.get(&number) {
-            Some(of) => (*of, Pending::NONE),
+        let (of, pending) = match self.streams.assignments.find(number) {
+            Some(of) => (of, Pending::NONE),
             None => {
                 let adopted = self.adopt_own(context, &assignment);
                 let (of, pending) = adopted.unwrap_or_else(|| self.create_assigned(context, &assignment, birth));
-                self.numbers.insert(number, of);
-                self.assigned.insert(of, Assigned::new(number));
+                self.streams.assignments.insert(of, Assigned::new(number));
                 (of, pending)
             }
         };
-        let known = &mut self.assigned.get_mut(&of).expect("a number stands for a stream").assignment;
+        let known = &mut self.streams.assignments.get_mut(of).expect("a number stands for a stream").assignment;
         let is_revised = known.as_ref().is_some_and(|known| known.revision < assignment.revision);
         if known.as_ref().is_none_or(|known| known.version() <= assignment.version()) {
             context.store.set_compression(of, assignment.config.is_compressed());
@@ -104,34 +86,25 @@ impl Home {
             context.store.release_aging(of);
         }
         // A follower knows only now whom to charge.
-        self.note_growth(of);
+        self.streams.note_growth(of);
         self.follow_relocation(context, of);
-        self.check_members(context, of);
-        if !self.streams.contains_key(&of) {
+        self.streams.assignments.check_members(context, &mut self.agenda.timers, of);
+        if !self.streams.contains(of) {
             return pending;
         }
         self.take_up(context, of);
         // It is asked again when it leads as a replica.
-        if self.awaits_conversion(of) {
+        if self.streams.awaits_conversion(of) {
             return pending;
         }
         if is_revised {
-            self.report_lag(context, of);
+            self.streams.assignments.report_lag(context, of);
         }
         match requester {
             Some(requester) => self.answer_assigned(context, requester, of, number),
-            None => self.tell_lead(context, of),
+            None => self.streams.tell_lead(context, &self.consumers.tenures, &self.forwarding, of),
         }
         pending
-    }
-
-    /// Tells the cluster that a stream is led here, unless it cannot answer yet. In a handover the news would pass for
-    /// that of the successor.
-    pub(super) fn tell_lead(&self, context: &mut Context<'_>, of: StreamId) {
-        let is_opening = self.leader.tenures.opening_in(of).is_some() || self.forwarding.is_taking_over(of);
-        if !self.streams[&of].is_restoring_consumers() && !is_opening && !context.groups.has_handover(of) {
-            cluster::leads(context.out, self.assigned[&of].number, true);
-        }
     }
 
     /// Gives its number to a stream that this server had before it joined the cluster.
@@ -139,7 +112,7 @@ impl Home {
         if assignment.origin != Origin::Adopted {
             return None;
         }
-        let (of, entry) = self.streams.iter_mut().find(|(_, entry)| {
+        let (&of, _) = self.streams.iter().find(|(_, entry)| {
             let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
             is_named
                 && entry.created == assignment.created
@@ -149,13 +122,13 @@ impl Home {
         })?;
         if assignment.voters() != [ServerId::of(&context.server.name)] {
             // The volume was set back to a time before the cluster.
-            let of = *of;
             self.close(context, of);
             self.set_aside(context, of);
             return None;
         }
+        let entry = &mut self.streams[of];
         (entry.number, entry.revision) = (Some(assignment.number), Some(0));
-        Some((*of, save_record(context, *of, entry)))
+        Some((of, save_record(context, of, entry)))
     }
 
     fn create_assigned(
@@ -196,19 +169,22 @@ impl Home {
         entry.is_replica = context.is_replica(of);
         entry.schedules = super::Schedules::from_notes(self.schedule_notes.of_stream(&context.store, of));
         if entry.is_restoring {
-            self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
+            self.agenda.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
         }
         self.streams.insert(of, entry);
     }
 
     /// Serves a stream that is led here, as its latest assignment has it.
     pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        let Assigned { number, ref assignment, .. } = self.assigned[&of];
-        match assignment.as_ref().map(|assignment| assignment.origin) {
+        let (number, origin) = (
+            self.streams.assignments[of].number,
+            self.streams.assignments.latest(of).map(|assignment| assignment.origin),
+        );
+        let entry = &mut self.streams[of];
+        match origin {
             // A stream begins as it was created on an empty store, and in memory when all its servers have started again.
             // That is no failed restore: deleting it would also take it from a store that was only not mounted.
-            Some(Origin::Restored) if entry.is_restoring && !self.leader.restores.has(of) => {
+            Some(Origin::Restored) if entry.is_restoring && !self.restores.has(of) => {
                 entry.is_restoring = false;
                 let (config, meta) = (entry.config.engine(None), &entry.record().encode());
                 context.store.force(context.now, Operation::UpdateStream { of, config, meta });
@@ -226,23 +202,23 @@ impl Home {
         }
         self.review(context, of);
         self.reconcile(context, of);
-        self.pursue_relocation(context, of);
+        self.streams.assignments.pursue_relocation(context, of);
     }
 
     /// Tells the cluster that a restore is complete, when `pending` has committed that and the consumers would outlast it.
     pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending) {
-        let entry = self.streams.get(&of).filter(|entry| entry.intake.restorer.is_some());
+        let entry = self.streams.get(of).filter(|entry| entry.intake.restorer.is_some());
         let is_written = entry.is_some_and(|entry| entry.has_written_definitions());
         match entry.and_then(|entry| entry.number) {
             Some(number) if is_written && context.is_committed(of, pending) => cluster::restored(context.out, number),
-            Some(_) => self.leader.tasks.push(Task::ReportRestore(of, pending)),
+            Some(_) => self.agenda.tasks.push(Task::ReportRestore(of, pending)),
             None => {}
         }
     }
 
     /// Serves a stream of the cluster, and announces it if no leader has done that.
     pub(super) fn serve_assigned(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let entry = &mut self.streams[of];
         let is_first = entry.fence == Fence::default();
         (entry.fence, entry.widenings) = (context.server.fences.raise(context.out), Widenings::default());
         if entry.revision.is_some() {
@@ -252,33 +228,27 @@ impl Home {
             entry.revision = Some(0);
             let (config, pending) = (entry.config.clone(), save_record(context, of, entry));
             self.serve(context, of, account, Occasion::Configured(pending));
-            self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
+            self.agenda.answers.announce_stream(context, of, pending, account, &config.name, StreamEvent::Created);
         }
         if is_first {
-            self.begin_takeover(context, of, account);
+            self.forwarding.begin_takeover(context, &mut self.streams, of, account);
         }
         self.reconcile(context, of);
     }
 
     /// Updates a stream that is served to the latest revision of its assignment, or has that updated if it is older.
     pub(super) fn reconcile(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if let Some(((config, revision), account)) = self.newer_config(of).zip(self.streams[&of].account) {
+        if let Some(((config, revision), account)) = self.streams.newer_config(of).zip(self.streams[of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
-        } else if let Some(update) = self.assigned.get(&of).and_then(|it| it.lost_update(&self.streams[&of])) {
+        } else if let Some(update) = self.streams.assignments.get(of).and_then(|it| it.lost_update(&self.streams[of])) {
             cluster::lost_update(context.out, update);
         }
     }
 
-    fn newer_config(&self, of: StreamId) -> Option<(&StreamConfig, u64)> {
-        let (entry, assignment) = (&self.streams[&of], self.assigned.get(&of)?.assignment.as_ref()?);
-        let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.revision;
-        is_newer.then_some((&assignment.config, assignment.config_revision()))
-    }
-
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
     fn answer_assigned(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, number: u64) {
-        let entry = &self.streams[&of];
-        let is_unclaimed = entry.is_restoring && !self.leader.restores.has(of) && context.draft(of).messages() == 0;
+        let entry = &self.streams[of];
+        let is_unclaimed = entry.is_restoring && !self.restores.has(of) && context.draft(of).messages() == 0;
         let error = match &*requester.answer_type {
             "stream_restore_response" if is_unclaimed => {
                 return self.receive_archive(context, requester, of, Owner::Cluster { number }, Pending::NONE);
@@ -290,25 +260,25 @@ impl Home {
             "stream_create_response" => errors::STREAM_NAME_IN_USE,
             _ => errors::STREAM_NOT_FOUND,
         };
-        self.leader.answers.refuse(context, &requester, &error);
+        self.agenda.answers.refuse(context, &requester, &error);
     }
 
     /// Has a stream deleted whose restore has not begun, or has ended with an earlier leader.
     pub(super) fn abandon_if_unclaimed(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let entry = self.streams.get(&of).filter(|entry| entry.is_restoring);
+        let entry = self.streams.get(of).filter(|entry| entry.is_restoring);
         let Some(number) = entry.and_then(|entry| entry.number) else { return };
-        if !self.leader.restores.has(of) {
+        if !self.restores.has(of) {
             cluster::abandon(context.out, number);
         }
-        self.leader.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
+        self.agenda.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
     }
 
     /// Ceases to serve a stream that the cluster does not list: another one may have its name and subjects by now.
     pub(super) fn unlist(&mut self, context: &mut Context<'_>, number: u64) {
-        let Some(of) = self.numbers.get(&number).copied() else { return };
-        let assigned = self.assigned.get_mut(&of).expect("a number stands for a stream");
+        let Some(of) = self.streams.assignments.find(number) else { return };
+        let assigned = self.streams.assignments.get_mut(of).expect("a number stands for a stream");
         (assigned.is_unlisted, assigned.is_confirmed, assigned.assignment) = (true, false, None);
-        let Some(unlisted) = self.streams.get(&of) else { return };
+        let Some(unlisted) = self.streams.get(of) else { return };
         let hidden =
             self.streams.iter().filter(|(_, it)| it.account.is_none() && it.config.name == unlisted.config.name);
         for of in Vec::from_iter(std::iter::once(of).chain(hidden.map(|(of, _)| *of))) {
@@ -318,46 +288,39 @@ impl Home {
 
     /// Deletes the stream with this number, if it is here. Returns the place in the log that commits that.
     pub(super) fn withdraw(&mut self, context: &mut Context<'_>, number: u64, absent_since: Option<Time>) -> Pending {
-        let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
-        self.end_forwarding(context, of);
+        let Some(of) = self.streams.assignments.find(number) else { return Pending::NONE };
+        self.forwarding.end(context, &self.streams, of);
         if has_stored_since(&context.store, &self.positions, of, absent_since) {
-            self.end_sourcing(context, of, Pending::NONE);
+            self.sourcing().end(context, of, Pending::NONE);
             self.supersede(context, of);
             return context.store.log().pending();
         }
-        if !self.streams.contains_key(&of) {
+        if !self.streams.contains(of) {
             return self.discard(context, of);
         }
-        self.unassign(context, of);
+        self.streams.assignments.remove(context, of);
         if !context.is_replica(of) {
             return self.remove_stream(context, of);
         }
         // Its group commits nothing more, so all that is said of the deletion waits for the log.
         let restored_for = self.end_restore(context, of);
         self.refuse_backlog(context, of);
-        if let Some(entry) = self.streams.get(&of)
+        if let Some(entry) = self.streams.get(of)
             && let Some(account) = entry.account.or(restored_for)
         {
-            self.leader.answers.refuse_deleted(context.out, &entry.config.name, of);
-            self.leader.answers.close_replica(account, &entry.config.name);
+            self.agenda.answers.refuse_deleted(context.out, &entry.config.name, of);
+            self.agenda.answers.close_replica(account, &entry.config.name);
         }
-        self.leader.held.abandon(context, of);
-        self.end_throttle(context, of);
+        self.consumers.held.abandon(context, of);
+        self.throttles.end(context, of);
         context.groups.remove(of);
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
-        for key in self.consumers_of(of) {
-            let entry = self.forget_consumer(context, key).expect("the stream has named it");
-            self.announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
+        for key in self.streams.consumers_of(of) {
+            let entry = self.consumer_handler().forget_consumer(context, key).expect("the stream has named it");
+            self.consumer_handler().announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
         }
         self.forget_stream(context, of, pending);
         pending
-    }
-
-    pub(super) fn unassign(&mut self, context: &Context<'_>, of: StreamId) -> u64 {
-        let mut assigned = self.assigned.remove(&of).expect("a number stands for a stream");
-        self.numbers.remove(&assigned.number);
-        assigned.held.release(context.server);
-        assigned.number
     }
 }
 

@@ -3,12 +3,13 @@
 //! What comes behind them waits too, so that the order of arrival holds: a publish that overtook the creation of its consumer would
 //! be dropped by a stream with interest retention. Other streams go on.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::publish::{Publish, Undecided, WaitingPublish};
 use super::requests::WaitingRequest;
+use super::table::Streams;
 use super::update_barriers::UpdateBarrier;
 use super::{Context, Home, Kept};
 use crate::auth::accounts::load::MemoryCharge;
@@ -18,7 +19,7 @@ use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::shard::memory::Budget;
-use crate::shard::service::Source;
+use crate::shard::service::{Backpressure, Source};
 use crate::storage::log::{Pending, StreamId};
 
 /// So many may wait on a stream, with so many bytes.
@@ -81,10 +82,6 @@ impl Backlog {
 
     pub(super) fn has_request_of(&self, source: Source) -> bool {
         self.requests.contains_key(&source)
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Whether its senders are suspended. What they have on its way by then still finds room.
@@ -197,50 +194,119 @@ impl BacklogBudget {
     }
 }
 
-impl Home {
-    /// Whether its last turn has served a request that had waited.
-    pub(in crate::jetstream) fn has_served_backlog(&self) -> bool {
-        self.leader.backlog_budget.has_served
+/// Which streams of one home have a [`Backlog`], and who waits for those.
+#[derive(Debug, Default)]
+pub(in crate::jetstream) struct Backlogs {
+    /// In the order in which they go on.
+    undecided: Vec<StreamId>,
+    pub(super) budget: BacklogBudget,
+    /// Senders that wait until the backlog of a plain stream is short.
+    pressure: BTreeMap<StreamId, Backpressure>,
+}
+
+impl Backlogs {
+    pub(super) fn has(&self, of: StreamId) -> bool {
+        self.undecided.contains(&of)
     }
 
-    pub(in crate::jetstream) fn has_backlogs(&self) -> bool {
-        !self.leader.undecided.is_empty()
+    pub(super) fn bytes(&self, streams: &Streams) -> usize {
+        streams.intakes(&self.undecided).map(|intake| intake.backlog.bytes).sum()
+    }
+
+    pub(super) fn resume_senders(&mut self, context: &mut Context<'_>, streams: &Streams) {
+        self.pressure.retain(|of, suspended| {
+            let is_long = streams.get(*of).is_some_and(|entry| !entry.is_replica && entry.intake.backlog.is_long());
+            suspended.resume_if(context.out, |_| !is_long);
+            is_long
+        });
+    }
+
+    /// Whether its last turn has served a request that had waited.
+    pub(in crate::jetstream) fn has_served(&self) -> bool {
+        self.budget.has_served
+    }
+
+    pub(in crate::jetstream) fn is_empty(&self) -> bool {
+        self.undecided.is_empty()
     }
 
     /// The clients are about to be closed.
     pub(in crate::jetstream) fn defer_no_more(&mut self) {
-        self.leader.backlog_budget.is_stopping = true;
+        self.budget.is_stopping = true;
     }
 
+    /// Right behind those. It needs no room, since a stream gets one at a time.
+    pub(super) fn insert_barrier(
+        &mut self,
+        context: &Context<'_>,
+        streams: &mut Streams,
+        of: StreamId,
+        barrier: UpdateBarrier,
+    ) {
+        let index = streams.put_consumers_first(of);
+        self.insert(context, streams, of, index, Waiting::Barrier(Box::new(barrier)));
+    }
+
+    /// For requests that have waited elsewhere, and so are older than the backlog.
+    pub(super) fn put_first(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &mut Streams,
+        of: StreamId,
+        requests: Vec<WaitingRequest>,
+    ) {
+        if streams.contains(of) {
+            return requests
+                .into_iter()
+                .rev()
+                .for_each(|it| self.insert(context, streams, of, 0, Waiting::Request(it)));
+        }
+        let error = if context.store.stream(of).is_some() { errors::UNAVAILABLE } else { errors::STREAM_NOT_FOUND };
+        requests.iter().for_each(|request| request.refuse(context, &error));
+    }
+
+    fn insert(&mut self, context: &Context<'_>, streams: &mut Streams, of: StreamId, index: usize, waiting: Waiting) {
+        let entry = &mut streams[of];
+        entry.intake.backlog.usage = entry.intake.backlog.usage.take().or_else(|| Some(entry.usage(context)));
+        let backlog = &mut entry.intake.backlog;
+        self.undecided.extend(backlog.is_empty().then_some(of));
+        backlog.insert(index, waiting);
+        backlog.charge.set(backlog.bytes, || context.server.accounts.load(entry.account?));
+    }
+
+    fn take(&mut self, streams: &mut Streams, of: StreamId) -> Vec<Waiting> {
+        self.undecided.retain(|other| *other != of);
+        std::iter::from_fn(|| streams.get_mut(of)?.intake.backlog.pop()).collect()
+    }
+}
+
+impl Streams {
     /// Lets the requests about consumers go first, since an update waits for them. Returns how many they are.
     pub(super) fn put_consumers_first(&mut self, of: StreamId) -> usize {
-        let backlog = &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.backlog;
+        let backlog = &mut self[of].intake.backlog;
         let is_urgent = |it: &Waiting| {
             matches!(it, Waiting::Barrier(_) | Waiting::Request(WaitingRequest { is_about_consumer: true, .. }))
         };
         backlog.waiting.make_contiguous().sort_by_key(|it| !is_urgent(it));
         backlog.waiting.partition_point(is_urgent)
     }
+}
 
-    /// Right behind those. It needs no room, since a stream gets one at a time.
-    pub(super) fn insert_barrier(&mut self, context: &Context<'_>, of: StreamId, barrier: UpdateBarrier) {
-        let index = self.put_consumers_first(of);
-        self.insert_waiting(context, of, index, Waiting::Barrier(Box::new(barrier)));
-    }
-
+impl Home {
     /// Adds to the backlog of a stream, or refuses for want of room.
     pub(super) fn keep_waiting(&mut self, context: &mut Context<'_>, of: StreamId, source: Source, new: Waiting) {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         if entry.intake.backlog.is_long() && !matches!(new, Waiting::Copy(_)) {
             if entry.is_replica {
-                self.throttle(context, of, source, new.bytes());
+                self.throttles.admits(context, of, source, new.bytes());
             } else {
-                self.leader.backlog_pressure.entry(of).or_default().suspend(source, 0, context.out);
+                self.backlogs.pressure.entry(of).or_default().suspend(source, 0, context.out);
             }
         }
-        let backlog = &self.streams[&of].intake.backlog;
+        let backlog = &self.streams[of].intake.backlog;
         if backlog.has_room_for(&new, &context.server.budget) {
-            self.insert_waiting(context, of, backlog.waiting.len(), new);
+            let end = backlog.waiting.len();
+            self.backlogs.insert(context, &mut self.streams, of, end, new);
         } else {
             self.overflow(context, of, &new);
         }
@@ -251,7 +317,7 @@ impl Home {
         if matches!(waiting, Waiting::Copy(_)) {
             return;
         }
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let entry = &mut self.streams[of];
         let load = entry.account.and_then(|account| context.server.accounts.load(account));
         load.iter().for_each(|it| _ = it.dropped_messages.fetch_add(1, Relaxed));
         if entry.intake.backlog.next_warning <= context.now.tick() {
@@ -264,46 +330,28 @@ impl Home {
         self.refuse_waiting(context, of, waiting, &errors::TOO_MANY_REQUESTS);
     }
 
-    /// For requests that have waited elsewhere, and so are older than the backlog.
-    pub(super) fn put_first(&mut self, context: &mut Context<'_>, of: StreamId, requests: Vec<WaitingRequest>) {
-        if self.streams.contains_key(&of) {
-            return requests.into_iter().rev().for_each(|it| self.insert_waiting(context, of, 0, Waiting::Request(it)));
-        }
-        let error = if context.store.stream(of).is_some() { errors::UNAVAILABLE } else { errors::STREAM_NOT_FOUND };
-        requests.iter().for_each(|request| request.refuse(context, &error));
-    }
-
-    fn insert_waiting(&mut self, context: &Context<'_>, of: StreamId, index: usize, waiting: Waiting) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        entry.intake.backlog.usage = entry.intake.backlog.usage.take().or_else(|| Some(entry.usage(context)));
-        let backlog = &mut entry.intake.backlog;
-        self.leader.undecided.extend(backlog.is_empty().then_some(of));
-        backlog.insert(index, waiting);
-        backlog.charge.set(backlog.bytes, || context.server.accounts.load(entry.account?));
-    }
-
     /// Goes on with what has waited. Streams that the budget does not reach come first in the next turn,
     /// and those of the account that has used it up come last.
     pub(super) fn decide_backlogs(&mut self, context: &mut Context<'_>) {
         let (mut unreached, mut spender) = (Vec::new(), None);
-        self.leader.backlog_budget.renew();
+        self.backlogs.budget.renew();
         self.release_barriers(context);
-        for of in std::mem::take(&mut self.leader.undecided) {
-            for purge in self.streams.get_mut(&of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
+        for of in std::mem::take(&mut self.backlogs.undecided) {
+            for purge in self.streams.get_mut(of).map(|entry| entry.intake.backlog.relieve()).unwrap_or_default() {
                 self.overflow(context, of, &purge);
             }
-            let first = self.streams.get(&of).and_then(|entry| entry.intake.backlog.waiting.front());
-            if first.is_some_and(|first| self.leader.backlog_budget.defers_again(of, first)) {
+            let first = self.streams.get(of).and_then(|entry| entry.intake.backlog.waiting.front());
+            if first.is_some_and(|first| self.backlogs.budget.defers_again(of, first)) {
                 unreached.push(of)
             } else {
-                spender = if self.leader.backlog_budget.is_spent() { spender } else { Some(of) };
+                spender = if self.backlogs.budget.is_spent() { spender } else { Some(of) };
                 self.decide(context, of)
             }
         }
         if let Some(spender) = spender.filter(|_| !unreached.is_empty()) {
-            let account = |of: &StreamId| self.streams.get(of).and_then(|entry| entry.account);
-            self.leader.undecided.splice(..0, unreached);
-            self.leader.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
+            let account = |of: &StreamId| self.streams.get(*of).and_then(|entry| entry.account);
+            self.backlogs.undecided.splice(..0, unreached);
+            self.backlogs.undecided.sort_by_cached_key(|of| account(of) == account(&spender));
         }
     }
 
@@ -311,51 +359,54 @@ impl Home {
     fn decide(&mut self, context: &mut Context<'_>, of: StreamId) {
         let meter = WorkMeter::start();
         let has_found = context.store.advance_searches(of);
-        self.leader.backlog_budget.charge(of, meter);
+        self.backlogs.budget.charge(of, meter);
         if !has_found {
-            return self.leader.undecided.push(of);
+            return self.backlogs.undecided.push(of);
         }
-        while let Some(waiting) = self.streams.get_mut(&of).and_then(|entry| entry.intake.backlog.pop()) {
+        while let Some(waiting) = self.streams.get_mut(of).and_then(|entry| entry.intake.backlog.pop()) {
             let outcome = match &waiting {
-                _ if self.leader.backlog_budget.defers_again(of, &waiting) => Err(Undecided),
+                _ if self.backlogs.budget.defers_again(of, &waiting) => Err(Undecided),
                 Waiting::Copy(copy) => self.copy_again(context, of, &copy.mail()),
                 Waiting::Publish(publish) => self.store_metered(context, of, &publish.publish()),
-                _ if self.leader.backlog_budget.is_stopping => {
+                _ if self.backlogs.budget.is_stopping => {
                     self.refuse_waiting(context, of, &waiting, &errors::UNAVAILABLE);
                     Ok(())
                 }
                 Waiting::Barrier(barrier) => {
-                    self.pass_barrier(context, of, barrier).inspect(|()| self.leader.backlog_budget.has_served = true)
+                    self.pass_barrier(context, of, barrier).inspect(|()| self.backlogs.budget.has_served = true)
                 }
                 Waiting::Request(request) => {
-                    self.leader.backlog_budget.has_served = true;
+                    self.backlogs.budget.has_served = true;
                     self.serve_metered(context, of, request.request());
                     Ok(())
                 }
             };
             if outcome.is_err() {
-                self.streams.get_mut(&of).expect("no publish deletes its stream").intake.backlog.insert(0, waiting);
-                return self.leader.undecided.push(of);
+                self.streams.get_mut(of).expect("no publish deletes its stream").intake.backlog.insert(0, waiting);
+                return self.backlogs.undecided.push(of);
             }
             context.store.forget_old_searches(of);
         }
     }
 
-    fn take_backlog(&mut self, of: StreamId) -> Vec<Waiting> {
-        self.leader.undecided.retain(|other| *other != of);
-        std::iter::from_fn(|| self.streams.get_mut(&of)?.intake.backlog.pop()).collect()
-    }
-
     /// Refuses what waits on a stream which is being deleted.
     pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.take_backlog(of).iter().for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
+        self.backlogs
+            .take(&mut self.streams, of)
+            .iter()
+            .for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
     }
 
     /// Empties the backlog of a stream that gets another leader. In a handover that goes on with it, in the same order.
     pub(super) fn give_up_backlog(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let made = if self.forwarding.is_forwarding(of) { self.take_unanswered_creations(of) } else { Vec::new() };
-        let creations = made.into_iter().chain(self.take_creations(of)).map(Waiting::Request);
-        for waiting in creations.chain(self.take_backlog(of)).rev() {
+        let made = if self.forwarding.is_forwarding(of) {
+            self.consumers.take_unanswered_creations(&mut self.agenda.tasks, of)
+        } else {
+            Vec::new()
+        };
+        let creations =
+            made.into_iter().chain(self.scans.take_creations(&mut self.agenda.tasks, of)).map(Waiting::Request);
+        for waiting in creations.chain(self.backlogs.take(&mut self.streams, of)).rev() {
             let (source, kept) = match &waiting {
                 Waiting::Publish(publish) => (publish.mail().source, Kept::of_message(0, &publish.mail())),
                 Waiting::Request(request) if self.forwarding.is_forwarding(of) => {
@@ -372,9 +423,11 @@ impl Home {
 
     fn refuse_waiting(&mut self, context: &mut Context<'_>, of: StreamId, waiting: &Waiting, error: &ApiError) {
         match waiting {
-            Waiting::Publish(publish) => self.refuse_publish(context, of, &publish.publish(), Pending::NONE, error),
+            Waiting::Publish(publish) => {
+                self.writer().refuse_publish(context, of, &publish.publish(), Pending::NONE, error)
+            }
             Waiting::Copy(_) => {}
-            Waiting::Barrier(barrier) => self.fail_barrier(context, of, barrier),
+            Waiting::Barrier(barrier) => barrier.fail(context, &self.streams, &self.forwarding, of),
             Waiting::Request(request) => request.refuse(context, error),
         }
     }

@@ -134,7 +134,7 @@ impl Backup {
 
 impl Home {
     /// A request for a copy of a stream.
-    pub(in crate::jetstream) fn asked_for_snapshot(
+    pub(super) fn asked_for_snapshot(
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
@@ -147,13 +147,13 @@ impl Home {
             if document::is_empty(body) {
                 return Err(errors::BAD_REQUEST);
             }
-            let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+            let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
             if !is_valid_literal(request.deliver_subject.as_bytes()) {
                 return Err(errors::SNAPSHOT_SUBJECT);
             }
             limits::check_subjects([("deliver subject", &request.deliver_subject)])
                 .map_err(|text| ApiError::snapshot(&text))?;
-            if self.leader.tasks.iter().filter(|task| matches!(task, Task::Snapshot(..))).count() >= BACKUPS_MAX {
+            if self.agenda.tasks.iter().filter(|task| matches!(task, Task::Snapshot(..))).count() >= BACKUPS_MAX {
                 return Err(ApiError::snapshot(TOO_MANY));
             }
             Ok((of, request))
@@ -161,11 +161,11 @@ impl Home {
         match found {
             Ok((of, request)) => {
                 let progress = context.store.progress_of_consumers(context.now, of);
-                let positions = self.streams[&of].intake.sourcers.positions(context.draft(of).last_seq());
+                let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
                 let options = BackupOptions { request, barrier: Barrier::default(), progress, positions };
                 self.begin_backup(context, requester, of, Box::new(options));
             }
-            Err(error) => self.leader.answers.refuse(context, &requester, &error),
+            Err(error) => self.agenda.answers.refuse(context, &requester, &error),
         }
     }
 
@@ -177,27 +177,27 @@ impl Home {
         of: StreamId,
         mut options: Box<BackupOptions>,
     ) {
-        let Some(entry) = self.streams.get(&of) else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+        let Some(entry) = self.streams.get(of) else {
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut options.barrier) else {
-            return self.leader.tasks.push(Task::Snapshot(requester, of, options));
+            return self.agenda.tasks.push(Task::Snapshot(requester, of, options));
         };
         let BackupOptions { request, progress, positions, .. } = *options;
         let (last_seq, is_memory) = (state.last_seq, context.draft(of).config().is_memory());
-        let mut others = self.leader.backups.by_number.values();
+        let mut others = self.backups.by_number.values();
         // A backup keeps what a stream in memory removes, and no limit counts that: so only one state of it is kept.
         if others.len() >= BACKUPS_MAX || is_memory && others.any(|other| other.of == of && other.last_seq != last_seq)
         {
-            return self.leader.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
+            return self.agenda.answers.refuse(context, &requester, &ApiError::snapshot(TOO_MANY));
         }
         let (state, messages) = (entry.state(state), context.store.hold(of, None).expect("the stream has a state"));
         let (stream, mut config, created) =
             (entry.config.name.clone(), StreamConfig::clone(&entry.config), entry.shown_created());
-        if self.has_deferred_interest(context, of) {
+        if self.streams.has_deferred_interest(context, of) {
             config.retention = RetentionPolicy::Limits;
         }
-        self.leader.answers.answer(context, of, Pending::NONE, &requester, &Begun { config: &config, state: &state });
+        self.agenda.answers.answer(context, of, Pending::NONE, &requester, &Begun { config: &config, state: &state });
         advisories::snapshot_begun(context, requester.account, &stream, &state);
         let mut archive = ArchiveWriter::new();
         let archived = ArchivedState { state: &state, created: WireTime(Some(created)), positions };
@@ -205,7 +205,7 @@ impl Home {
         let time = context.now.time();
         archive.add(&ArchiveEntry { name: STATE, time, payload: &json, ..ArchiveEntry::default() });
         if !request.no_consumers {
-            for (name, json) in self.archived_consumers(context, of, progress) {
+            for (name, json) in self.consumers.archive(context, of, progress) {
                 let name = [CONSUMERS, name.as_bytes()].concat();
                 archive.add(&ArchiveEntry { name: &name, time, payload: &json, ..ArchiveEntry::default() });
             }
@@ -213,7 +213,7 @@ impl Home {
         let number = context.random.u32(..);
         let acks = format!("$JS.SNAPSHOT.ACK.{stream}.{number}");
         let pattern = format!("{acks}.*.*").into_bytes();
-        let tag = self.copies_tag(of);
+        let tag = self.streams.copies_tag(of);
         context.out.subscribe(&Subscription { account: requester.account, pattern, tag, of_own_shard: false });
         let chunk_bytes = request.chunk_bytes();
         let backup = Backup {
@@ -235,7 +235,7 @@ impl Home {
             heard_at: context.now.tick(),
             begun: time,
         };
-        self.leader.backups.begin(&mut self.leader.timers, number, backup);
+        self.backups.begin(&mut self.agenda.timers, number, backup);
     }
 }
 

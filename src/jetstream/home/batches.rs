@@ -11,6 +11,7 @@ use super::leadership::LEADERSHIP_CHANGE;
 use super::messages::{send, status_of};
 use super::multi_last::MultiLast;
 use super::scans::Lane;
+use super::table::Streams;
 use super::{Context, Home, Requester, StoreView, Task};
 use crate::base::clock::Time;
 use crate::base::work::WorkMeter;
@@ -92,25 +93,15 @@ impl Home {
     /// Looks for the messages of a batch, as far as nothing has to be read for that. Once they are held, it is sent or
     /// waits for its client.
     pub(super) fn batch(&mut self, context: &mut Context<'_>, mut batch: Box<Batch>) {
-        if self.streams.contains_key(&batch.of) {
+        if self.streams.contains(batch.of) {
             match batch.search(context) {
-                None => return self.leader.tasks.push(Task::Batch(batch)),
+                None => return self.agenda.tasks.push(Task::Batch(batch)),
                 Some(Ok(())) => batch.found.hold(&mut context.store, batch.of, 1),
                 Some(Err(line)) => batch.sought = Sought::Failed(line),
             }
             batch.found.seqs = Vec::new();
         }
-        self.pace_batch(context, batch);
-    }
-
-    /// Sends messages of a batch, as far as nothing has to be read for that, and until the outbox has `out_max` bytes.
-    /// Returns whether the batch has ended.
-    pub(super) fn send_batch(&self, context: &mut Context<'_>, batch: &mut Batch, out_max: usize) -> bool {
-        let Some(entry) = self.streams.get(&batch.of).filter(|_| !batch.is_cut_off) else {
-            batch.refuse(context, if batch.is_cut_off { LEADERSHIP_CHANGE } else { "404 Message Not Found" });
-            return true;
-        };
-        batch.go_on(context, &entry.config.name, out_max).is_some()
+        self.pacing.pace_batch(context, &self.streams, &mut self.agenda.tasks, batch);
     }
 }
 
@@ -342,6 +333,16 @@ impl Batch {
             Some(error) if *left == 0 => Err(status_of(error)),
             _ => Ok(self.more + *left),
         })
+    }
+
+    /// Sends messages of a batch, as far as nothing has to be read for that, and until the outbox has `out_max` bytes.
+    /// Returns whether the batch has ended.
+    pub(super) fn resume(&mut self, context: &mut Context<'_>, streams: &Streams, out_max: usize) -> bool {
+        let Some(entry) = streams.get(self.of).filter(|_| !self.is_cut_off) else {
+            self.refuse(context, if self.is_cut_off { LEADERSHIP_CHANGE } else { "404 Message Not Found" });
+            return true;
+        };
+        self.go_on(context, &entry.config.name, out_max).is_some()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::jetstream::relay::RelayMessage;
 use crate::shard::service::Source;
 use crate::storage::log::StreamId;
 use crate::storage::shared::ChannelChange;
-use crate::storage::store::{ConsumerKey, Store};
+use crate::storage::store::Store;
 
 /// What clients of JetStream see of a channel; `None` if the stream is none.
 pub(in crate::jetstream) fn channel_config(store: &Store, of: StreamId) -> Option<StreamConfig> {
@@ -28,7 +28,7 @@ impl Home {
                 ChannelNews::Made { of: of.get(), created, config: Box::new(config) }
             }
             ChannelChange::Deleted(of) => {
-                let Some(entry) = self.streams.get(&of) else { return };
+                let Some(entry) = self.streams.get(of) else { return };
                 let name = entry.config.name.clone();
                 self.forget_channel(context, of);
                 ChannelNews::Deleted { name }
@@ -41,7 +41,7 @@ impl Home {
     /// Serves a channel as a stream, with this configuration.
     pub(super) fn adopt(&mut self, context: &mut Context<'_>, of: u64, created: i64, config: StreamConfig) {
         let of = StreamId::new(of).filter(|of| context.store.stream(*of).is_some());
-        let Some(of) = of.filter(|of| !self.streams.contains_key(of)) else { return };
+        let Some(of) = of.filter(|of| !self.streams.contains(*of)) else { return };
         let domain = context.server.options.domain.as_deref();
         let mut entry = StreamEntry::new(None, Arc::from(DEFAULT_ACCOUNT), config, created, domain);
         entry.is_channel = true;
@@ -51,16 +51,13 @@ impl Home {
 
     /// A channel has been deleted, and its stream with it.
     fn forget_channel(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values().copied());
-        for number in numbers.collect::<Vec<_>>() {
-            self.forget_consumer(context, ConsumerKey { stream: of, number });
+        for key in self.streams.consumers_of(of) {
+            self.consumer_handler().forget_consumer(context, key);
         }
-        let Some(mut entry) = self.streams.remove(&of) else { return };
+        let Some(mut entry) = self.streams.remove(of) else { return };
         entry.charge.set(context.server, 0);
         let Some(account) = entry.account else { return };
-        self.resubscribe(context, account, of, Some(&entry.config), None);
-        if let Some(names) = self.names.get_mut(&account) {
-            names.remove(entry.config.name.as_bytes());
-        }
+        self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);
+        self.streams.remove_name(account, &entry.config.name);
     }
 }

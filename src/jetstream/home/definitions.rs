@@ -11,8 +11,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde::{Deserialize, Serialize};
 
 use super::assigned::save_record;
+use super::consumers::ConsumerHandler;
 use super::operations::{Applied, Operation, Outcome};
-use super::{Context, Home, Requester, StreamEntry, Task, Timer};
+use super::table::Streams;
+use super::{Agenda, Context, Home, Requester, StreamEntry, Task, Timer};
 use crate::base::clock::{Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::accounts::Usage;
@@ -25,7 +27,7 @@ use crate::jetstream::records::KnownConsumer;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::store::ConsumerKey;
+use crate::storage::store::{Barrier, ConsumerKey};
 
 /// Writes are counted, in decimal digits. This is the key of the count among the values of a replica, which has none until its
 /// consumers are restored. It is also its name among the definitions: no consumer may have it, and it is on the first page.
@@ -167,10 +169,10 @@ impl StreamEntry {
     }
 }
 
-impl Home {
+impl Streams {
     /// Begins to read the definitions of a stream of the cluster, if it is in memory.
     pub(super) fn read_definitions(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(entry) = self.streams.get_mut(&of).filter(|it| it.config.storage == StorageType::Memory) else {
+        let Some(entry) = self.get_mut(of).filter(|it| it.config.storage == StorageType::Memory) else {
             return;
         };
         let own = context.store.consumers(of).filter_map(|key| {
@@ -204,18 +206,129 @@ impl Home {
 
     /// The cluster keeps definitions from now on.
     pub(in crate::jetstream) fn read_all_definitions(&mut self, context: &mut Context<'_>) {
-        let streams = self.streams.iter().filter(|(_, entry)| entry.definitions.is_some()).map(|(of, _)| *of);
+        let streams = self.iter().filter(|(_, entry)| entry.definitions.is_some()).map(|(of, _)| *of);
         let mut streams = Vec::from_iter(streams);
         streams.sort_unstable();
         streams.into_iter().for_each(|of| self.read_definitions(context, of));
     }
 
+    /// Goes on writing what has changed.
+    pub(super) fn write_definitions(&mut self, context: &mut Context<'_>, agenda: &mut Agenda, of: StreamId) {
+        let Some(entry) = self.get_mut(of) else { return };
+        let Some(definitions) = &mut entry.definitions else { return };
+        if matches!(definitions.phase, Phase::Idle) && !definitions.unwritten.is_empty() {
+            definitions.serial += 1;
+            definitions.note_serial(context, of);
+            let pending = context.store.confirmation(context.now, of, Pending::NONE);
+            definitions.phase = Phase::Committing(pending, definitions.next_write(context, of));
+        }
+        match std::mem::replace(&mut definitions.phase, Phase::Writing) {
+            Phase::Committing(pending, action) if context.is_committed(of, pending) => {
+                entry.ask_meta_leader(context, action);
+            }
+            phase => {
+                agenda.redefined.extend(matches!(phase, Phase::Committing(..)).then_some(of));
+                definitions.phase = phase;
+            }
+        }
+    }
+}
+
+impl ConsumerHandler<'_> {
+    /// Records the origin that a mirror has its first messages from. If that was another before, it numbers them anew.
+    pub(super) fn review_numbering(&mut self, context: &mut Context<'_>, of: StreamId) {
+        let Some(entry) = self.streams.get_mut(of).filter(|entry| entry.config.mirror.is_some()) else { return };
+        let is_read = |it: &&mut Definitions| !matches!(it.phase, Phase::Restoring | Phase::Comparing);
+        let Some(definitions) = entry.definitions.as_deref_mut().filter(is_read) else { return };
+        let known = definitions.numbering.as_ref().map(|numbering| &numbering.origin);
+        let origin = entry.intake.sourcers.all_positions().next().map(|(_, position)| &position.identity);
+        let Some(origin) = origin.filter(|it| !it.is_empty() && Some(*it) != known).cloned() else { return };
+        let is_renumbered = known.is_some();
+        if is_renumbered && context.store.has_stored(of) {
+            return;
+        }
+        entry.began = is_renumbered.then(|| context.now.time()).or(entry.began);
+        definitions.numbering = Some(MirrorOrigin { origin, began: entry.began });
+        definitions.unwritten.insert(NUMBERING.to_owned());
+        self.agenda.redefined.insert(of);
+        if is_renumbered {
+            save_record(context, of, entry);
+            self.make_copiers_ask_again(context, of);
+        }
+    }
+
+    /// A consumer that is served was created or changed, or is about to be deleted.
+    pub(super) fn note_definition(&mut self, context: &Context<'_>, key: ConsumerKey, exists: bool) {
+        let definitions = self.streams.get_mut(key.stream).and_then(|entry| entry.definitions.as_mut());
+        let Some((consumer, definitions)) = self.consumers.get(key).zip(definitions) else { return };
+        if exists && consumer.config.is_durable() {
+            definitions.own.insert(consumer.name.to_string(), key.number);
+            let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
+            definitions.backlog.set(definitions.backlog.bytes + bytes);
+        } else if definitions.own.remove(&*consumer.name).is_none() {
+            return;
+        }
+        definitions.unwritten.insert(consumer.name.to_string());
+        self.agenda.redefined.insert(key.stream);
+    }
+
+    /// Answers a request that has changed the consumer of this name, or found it as it was asked for.
+    pub(super) fn answer_change(
+        &mut self,
+        context: &mut Context<'_>,
+        (of, name): (StreamId, &str),
+        requester: Requester,
+        pending: Pending,
+        answer: Answer,
+    ) {
+        let (name, until) = (name.into(), context.now.tick() + TIMEOUT_NS);
+        self.release_answer(
+            context,
+            Box::new(HeldAnswer { of, name, requester, pending, answer, until, is_change: true }),
+        );
+    }
+
+    /// Answers a request for the consumer of this name. A client may take that for the confirmation which it has missed.
+    pub(super) fn answer_read(
+        &mut self,
+        context: &mut Context<'_>,
+        (of, name): (StreamId, &str),
+        requester: Requester,
+    ) {
+        let answer = self.streams.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
+        let (name, pending, until) = (name.into(), Pending::NONE, context.now.tick() + TIMEOUT_NS);
+        let held = HeldAnswer { of, name, requester, pending, answer, until, is_change: false };
+        self.release_answer(context, Box::new(held));
+    }
+
+    pub(super) fn release_answer(&mut self, context: &mut Context<'_>, held: Box<HeldAnswer>) {
+        let definitions = self.streams.get(held.of).and_then(|entry| entry.definitions.as_ref());
+        // Copies go on without a meta leader.
+        let is_copier = |key: &ConsumerKey| self.consumers.get(*key).is_some_and(|consumer| consumer.config.copies());
+        let waits = definitions.is_some_and(|definitions| definitions.holds(&held))
+            && !matches!(&held.answer, Answer::Info(key) if is_copier(key));
+        if waits && context.now.tick() < held.until {
+            self.agenda.timers.insert((held.until, Timer::Definition));
+            return self.agenda.tasks.push(Task::Answer(held));
+        }
+        let HeldAnswer { of, requester, pending, answer, .. } = *held;
+        match answer {
+            _ if waits => self.agenda.answers.refuse(context, &requester, &errors::UNAVAILABLE),
+            Answer::Info(key) => self.consumer_info(context, requester, key, pending, Barrier::default()),
+            Answer::NotFound => self.agenda.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND),
+            Answer::Deleted => self.agenda.answers.answer(context, of, pending, &requester, &Done { success: true }),
+            Answer::Paused(answer) => self.agenda.answers.answer(context, of, pending, &requester, &answer),
+        }
+    }
+}
+
+impl Home {
     pub(super) fn take_definitions(&mut self, context: &mut Context<'_>, Reply { number, ticket, page }: Reply) {
-        let Some(of) = self.numbers.get(&number).copied() else { return };
+        let Some(of) = self.streams.assignments.find(number) else { return };
         if let Some((_, serial)) = page.iter().flatten().find(|(name, _)| name == SERIAL) {
             self.take_serial(context, of, ticket, serial.parse().unwrap_or(0));
         }
-        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let Some(entry) = self.streams.get_mut(of) else { return };
         let was_restoring = entry.is_restoring_consumers();
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket) else { return };
         let Some(page) = page else {
@@ -249,39 +362,17 @@ impl Home {
             entry.began = if entry.config.mirror.is_some() { of_mirror } else { Some(context.now.time()) };
             save_record(context, of, entry);
         }
-        self.review_numbering(context, of);
-        self.write_definitions(context, of);
+        self.consumer_handler().review_numbering(context, of);
+        self.streams.write_definitions(context, &mut self.agenda, of);
         if was_restoring {
             self.take_up(context, of);
-            self.tell_lead(context, of);
-        }
-    }
-
-    /// Records the origin that a mirror has its first messages from. If that was another before, it numbers them anew.
-    pub(super) fn review_numbering(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.config.mirror.is_some()) else { return };
-        let is_read = |it: &&mut Definitions| !matches!(it.phase, Phase::Restoring | Phase::Comparing);
-        let Some(definitions) = entry.definitions.as_deref_mut().filter(is_read) else { return };
-        let known = definitions.numbering.as_ref().map(|numbering| &numbering.origin);
-        let origin = entry.intake.sourcers.all_positions().next().map(|(_, position)| &position.identity);
-        let Some(origin) = origin.filter(|it| !it.is_empty() && Some(*it) != known).cloned() else { return };
-        let is_renumbered = known.is_some();
-        if is_renumbered && context.store.has_stored(of) {
-            return;
-        }
-        entry.began = is_renumbered.then(|| context.now.time()).or(entry.began);
-        definitions.numbering = Some(MirrorOrigin { origin, began: entry.began });
-        definitions.unwritten.insert(NUMBERING.to_owned());
-        self.leader.redefined.insert(of);
-        if is_renumbered {
-            save_record(context, of, entry);
-            self.make_copiers_ask_again(context, of);
+            self.streams.tell_lead(context, &self.consumers.tenures, &self.forwarding, of);
         }
     }
 
     /// Ceases to serve a replica that has missed writes: all that had them have restarted.
     fn take_serial(&mut self, context: &mut Context<'_>, of: StreamId, ticket: u64, serial: u64) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
+        let Some(entry) = self.streams.get_mut(of) else { return };
         let Some(definitions) = entry.definitions.as_mut().filter(|it| it.ticket == ticket && it.serial < serial)
         else {
             return;
@@ -293,91 +384,6 @@ impl Home {
             }
             (definitions.phase, definitions.is_behind) = (Phase::Restoring, true);
             self.withhold(context, of);
-        }
-    }
-
-    /// A consumer that is served was created or changed, or is about to be deleted.
-    pub(super) fn note_definition(&mut self, context: &Context<'_>, key: ConsumerKey, exists: bool) {
-        let definitions = self.streams.get_mut(&key.stream).and_then(|entry| entry.definitions.as_mut());
-        let Some((consumer, definitions)) = self.consumers.get(&key).zip(definitions) else { return };
-        if exists && consumer.config.is_durable() {
-            definitions.own.insert(consumer.name.to_string(), key.number);
-            let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
-            definitions.backlog.set(definitions.backlog.bytes + bytes);
-        } else if definitions.own.remove(&*consumer.name).is_none() {
-            return;
-        }
-        definitions.unwritten.insert(consumer.name.to_string());
-        self.leader.redefined.insert(key.stream);
-    }
-
-    /// Goes on writing what has changed.
-    pub(super) fn write_definitions(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
-        let Some(definitions) = &mut entry.definitions else { return };
-        if matches!(definitions.phase, Phase::Idle) && !definitions.unwritten.is_empty() {
-            definitions.serial += 1;
-            definitions.note_serial(context, of);
-            let pending = context.store.confirmation(context.now, of, Pending::NONE);
-            definitions.phase = Phase::Committing(pending, definitions.next_write(context, of));
-        }
-        match std::mem::replace(&mut definitions.phase, Phase::Writing) {
-            Phase::Committing(pending, action) if context.is_committed(of, pending) => {
-                entry.ask_meta_leader(context, action);
-            }
-            phase => {
-                self.leader.redefined.extend(matches!(phase, Phase::Committing(..)).then_some(of));
-                definitions.phase = phase;
-            }
-        }
-    }
-
-    /// Answers a request that has changed the consumer of this name, or found it as it was asked for.
-    pub(super) fn answer_change(
-        &mut self,
-        context: &mut Context<'_>,
-        (of, name): (StreamId, &str),
-        requester: Requester,
-        pending: Pending,
-        answer: Answer,
-    ) {
-        let (name, until) = (name.into(), context.now.tick() + TIMEOUT_NS);
-        self.release_answer(
-            context,
-            Box::new(HeldAnswer { of, name, requester, pending, answer, until, is_change: true }),
-        );
-    }
-
-    /// Answers a request for the consumer of this name. A client may take that for the confirmation which it has missed.
-    pub(super) fn answer_read(
-        &mut self,
-        context: &mut Context<'_>,
-        (of, name): (StreamId, &str),
-        requester: Requester,
-    ) {
-        let answer = self.find_consumer(of, name.as_bytes()).map_or(Answer::NotFound, Answer::Info);
-        let (name, pending, until) = (name.into(), Pending::NONE, context.now.tick() + TIMEOUT_NS);
-        let held = HeldAnswer { of, name, requester, pending, answer, until, is_change: false };
-        self.release_answer(context, Box::new(held));
-    }
-
-    pub(super) fn release_answer(&mut self, context: &mut Context<'_>, held: Box<HeldAnswer>) {
-        let definitions = self.streams.get(&held.of).and_then(|entry| entry.definitions.as_ref());
-        // Copies go on without a meta leader.
-        let is_copier = |key| self.consumers.get(key).is_some_and(|consumer| consumer.config.copies());
-        let waits = definitions.is_some_and(|definitions| definitions.holds(&held))
-            && !matches!(&held.answer, Answer::Info(key) if is_copier(key));
-        if waits && context.now.tick() < held.until {
-            self.leader.timers.insert((held.until, Timer::Definition));
-            return self.leader.tasks.push(Task::Answer(held));
-        }
-        let HeldAnswer { of, requester, pending, answer, .. } = *held;
-        match answer {
-            _ if waits => self.leader.answers.refuse(context, &requester, &errors::UNAVAILABLE),
-            Answer::Info(key) => self.consumer_info_after(context, requester, key, pending),
-            Answer::NotFound => self.leader.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND),
-            Answer::Deleted => self.leader.answers.answer(context, of, pending, &requester, &Done { success: true }),
-            Answer::Paused(answer) => self.leader.answers.answer(context, of, pending, &requester, &answer),
         }
     }
 }

@@ -6,7 +6,8 @@
 use std::ops::RangeInclusive;
 
 use super::assigned::save_record;
-use super::{Context, Home, Task, Timer};
+use super::table::Streams;
+use super::{Agenda, Context, Task, Timer, Timers};
 use crate::base::work::{self, WorkMeter};
 use crate::jetstream::api::headers::{PublishHeaders, Ttl};
 use crate::storage::log::StreamId;
@@ -26,24 +27,24 @@ pub(super) struct TtlScan {
     found: Option<RangeInclusive<u64>>,
 }
 
-impl Home {
+impl Streams {
     /// A stream is served, or has just begun to allow TTLs.
-    pub(super) fn begin_ttl_scan(&mut self, context: &Context<'_>, of: StreamId) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+    pub(super) fn begin_ttl_scan(&mut self, context: &Context<'_>, timers: &mut Timers, of: StreamId) {
+        let entry = &mut self[of];
         if let Some(unread) = entry.earlier_ttls.clone() {
             entry.intake.ttl_scan = Some(Box::new(TtlScan { unread, found: None }));
-            self.leader.timers.insert((context.now.tick(), Timer::ScanTtls(of)));
+            timers.insert((context.now.tick(), Timer::ScanTtls(of)));
         }
     }
 
-    pub(super) fn queue_ttl_scan(&mut self, of: StreamId) {
-        let account = self.streams.get(&of).and_then(|entry| entry.account);
-        self.leader.tasks.extend(account.map(|account| Task::ScanTtls(account, of)));
+    pub(super) fn queue_ttl_scan(&self, tasks: &mut Vec<Task>, of: StreamId) {
+        let account = self.get(of).and_then(|entry| entry.account);
+        tasks.extend(account.map(|account| Task::ScanTtls(account, of)));
     }
 
     /// Takes a step.
-    pub(super) fn scan_ttls(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(entry) = self.streams.get_mut(&of).filter(|it| it.account.is_some() && !it.has_yielded) else {
+    pub(super) fn scan_ttls(&mut self, context: &mut Context<'_>, agenda: &mut Agenda, of: StreamId) {
+        let Some(entry) = self.get_mut(of).filter(|it| it.account.is_some() && !it.has_yielded) else {
             return;
         };
         let Some(scan) = &mut entry.intake.ttl_scan else { return };
@@ -65,7 +66,7 @@ impl Home {
             });
             match got.expect("the stream was just found") {
                 Got::Message | Got::Nothing | Got::Unreadable(ReadError::Damaged(_)) => {}
-                Got::Later => return self.queue_ttl_scan(of),
+                Got::Later => return self.queue_ttl_scan(&mut agenda.tasks, of),
                 Got::Unreadable(_) => break,
             }
             if let Some(deadline) = deadline {
@@ -74,9 +75,9 @@ impl Home {
             }
             scan.unread = seq + 1..=*scan.unread.end();
             if meter.is_step_done() {
-                return self.queue_ttl_scan(of);
+                return self.queue_ttl_scan(&mut agenda.tasks, of);
             }
         }
-        self.leader.timers.insert((context.now.tick() + RETRY_NS, Timer::ScanTtls(of)));
+        agenda.timers.insert((context.now.tick() + RETRY_NS, Timer::ScanTtls(of)));
     }
 }

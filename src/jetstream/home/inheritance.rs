@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 
-use super::assigned::Assigned;
+use super::assignments::Assigned;
 use super::consumers::start::StartSearch;
 use super::operations::{Denied, Operation};
 use super::{Context, Home, Task};
@@ -45,13 +45,13 @@ impl Home {
         let is_own = |inheritance: &&Inheritance| inheritance.heir == ServerId::of(&context.server.name);
         let Some(inheritance) = assignment.inheritance.as_deref().filter(is_own) else { return true };
         let Assignment { account, config, number, .. } = assignment;
-        if let Some(of) = self.numbers.get(number) {
-            if context.is_flushed(self.assigned[of].inherited) {
+        if let Some(of) = self.streams.assignments.find(*number) {
+            if context.is_flushed(self.streams.assignments[of].inherited) {
                 cluster::inherited(context.out, *number);
             }
             return true;
         }
-        let of = match self.candidate(account, &config.name) {
+        let of = match self.streams.candidate(account, &config.name) {
             Some((of, salt)) if salt == inheritance.salt => of,
             other if inheritance.is_empty && assignment.members_version == 0 => {
                 other.into_iter().for_each(|(of, _)| _ = self.remove_stream(context, of));
@@ -72,13 +72,12 @@ impl Home {
             ..Preparation::default()
         });
         if !self.prepare(context, of) {
-            self.leader.tasks.extend(is_new.then_some(Task::Prepare(of)));
+            self.agenda.tasks.extend(is_new.then_some(Task::Prepare(of)));
             return false;
         }
         let consumers = self.preparations.remove(&of).map(|preparation| preparation.ready).unwrap_or_default();
         let inherited = self.take_over(context, of, assignment, consumers);
-        self.numbers.insert(*number, of);
-        self.assigned.insert(of, Assigned { inherited, ..Assigned::new(*number) });
+        self.streams.assignments.insert(of, Assigned { inherited, ..Assigned::new(*number) });
         true
     }
 
@@ -90,7 +89,7 @@ impl Home {
         salt: u64,
         is_listed: bool,
     ) {
-        let Some((of, _)) = self.candidate(account, name).filter(|(_, own)| *own == salt) else { return };
+        let Some((of, _)) = self.streams.candidate(account, name).filter(|(_, own)| *own == salt) else { return };
         let dropped = format!("JetStream stream '{account} > {name}': the copy that was imported here is dropped");
         if is_listed {
             tracing::info!("{dropped}, as the cluster has another");
@@ -99,13 +98,6 @@ impl Home {
         }
         self.preparations.remove(&of);
         self.remove_stream(context, of);
-    }
-
-    /// The one of that name, and its salt.
-    fn candidate(&self, account: &str, name: &str) -> Option<(StreamId, u64)> {
-        let mut candidates = self.streams.iter().filter(|(_, entry)| entry.is_candidate);
-        let (of, entry) = candidates.find(|(_, entry)| *entry.account_name == *account && entry.config.name == name)?;
-        Some((*of, entry.salt?))
     }
 
     fn create_candidate(&mut self, context: &mut Context<'_>, assignment: &Assignment, salt: u64) -> StreamId {
@@ -147,7 +139,7 @@ impl Home {
         consumers: Vec<(InheritedConsumer, Origin)>,
     ) -> Pending {
         let Assignment { ref account, ref config, created, number, revision, .. } = *assignment;
-        let mut entry = self.streams.remove(&of).expect("the caller has found the candidate");
+        let mut entry = self.streams.remove(of).expect("the caller has found the candidate");
         entry.charge.set(context.server, 0);
         // When it gets its retention back, the store removes what these consumers have no interest in.
         let unswept = stream::Config { retention: Retention::Limits, ..context.draft(of).config().clone() };

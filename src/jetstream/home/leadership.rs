@@ -5,7 +5,8 @@
 //! still commit their messages.
 
 use super::consumers::pull::status;
-use super::{Context, Home, Leader, Requester, Task, post};
+use super::table::Streams;
+use super::{Context, Home, Requester, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::document;
@@ -20,191 +21,7 @@ use crate::storage::store::CONSUMERS_PER_TURN;
 /// Ends what a client waits for at a server that leads no longer.
 pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
 
-impl Home {
-    /// Something has happened to the group of a stream.
-    pub(in crate::jetstream) fn group_event(&mut self, context: &mut Context<'_>, event: Event) {
-        let of = event.of();
-        let Some(assigned) = self.assigned.get_mut(&of) else { return };
-        let number = assigned.number;
-        match event {
-            Event::Leads(_) => {
-                assigned.held.release(context.server);
-                self.close_consumers(context, of, usize::MAX);
-                self.open_assigned(context, of);
-                self.take_up(context, of);
-                self.tell_lead(context, of);
-                self.leader.tenures.announce(context, of, true);
-            }
-            Event::HandoverPlanned(_) => self.plan_handover(context, of),
-            Event::Yields(_) => {
-                self.abandon_opening(context, of);
-                self.stop_taking(context, of);
-                if self.forwarding.is_forwarding(of) {
-                    self.give_up_backlog(context, of);
-                }
-            }
-            Event::Drained(_) => self.hand_over_pulls(context, of),
-            Event::Follows(_) => {
-                if self.streams.contains_key(&of) {
-                    self.close(context, of);
-                }
-                cluster::leads(context.out, number, false);
-            }
-            Event::MembersChanged(_) => self.check_members(context, of),
-            Event::QuorumLost(_) => {
-                self.end_forwarding(context, of);
-                cluster::stalled(context.out, number, true);
-                self.leader.tenures.announce(context, of, false);
-            }
-            Event::GoalReached { goal: revision, members_version, .. } => {
-                let history = context.groups.history(of);
-                cluster::relocated(context.out, Arrival { number, revision, members_version, history });
-            }
-            Event::Superseded(_) => {
-                let assignment = assigned.assignment.clone();
-                self.supersede(context, of);
-                assignment.into_iter().for_each(|assignment| _ = self.assign(context, assignment, Birth::Late, None));
-            }
-            Event::LeaderChanged(_) => {
-                let Some(leader) = context.groups.leader(of) else { return };
-                cluster::stalled(context.out, number, false);
-                if leader == ServerId::of(&context.server.name)
-                    && context.store.committed_consumers(of).nth(CONSUMERS_PER_TURN).is_some()
-                {
-                    cluster::prolong_pause(context.out, number);
-                }
-            }
-        }
-    }
-
-    /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
-    pub(super) fn close(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let (restored_for, entry) = (self.end_restore(context, of), &self.streams[&of]);
-        let (served_in, config) = (entry.account, entry.config.clone());
-        if let Some(account) = served_in.or(restored_for) {
-            self.leader.answers.close_replica(account, &config.name);
-        }
-        if let Some(account) = served_in {
-            self.resubscribe(context, account, of, Some(&config), None);
-            self.names.get_mut(&account).expect("the account has the stream").remove(config.name.as_bytes());
-        }
-        self.leader.held.abandon(context, of);
-        self.revoke_pulls(context, of);
-        self.abandon_sourcing(context, of);
-        self.drop_work(context, of);
-        let mut entry = self.streams.remove(&of).expect("it was there a moment ago");
-        entry.charge.set(context.server, 0);
-        entry.schedules.set_timer(&mut self.leader.timers, of, None);
-        self.begin_closing(context, of, *entry);
-        self.note_growth(of);
-    }
-
-    /// Drops what waits on a stream and cannot be forwarded, and resumes its publishers.
-    pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.give_up_backlog(context, of);
-        let Some(entry) = self.streams.get_mut(&of) else { return };
-        entry.intake.batches = Default::default();
-        let scans = self.leader.scans.queue.extract(|task| task.is_about(of, entry));
-        let queued = self.leader.scans.purges.abandon(of, context.out);
-        let tasks = self.leader.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued);
-        let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
-        tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
-        self.leader.marked.retain(|(other, _)| *other != of);
-        self.leader.pacing.cut_off(of);
-        self.leader.backups.end_all(context, of, LEADERSHIP_CHANGE);
-        self.end_throttle(context, of);
-    }
-
-    /// Refuses a request, unless another server may answer it. Without a handover, a later leader may have got a read too.
-    fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
-        let requester = match task {
-            Task::Purge(requester, ..) => requester,
-            Task::Pull(asked) => return status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
-            Task::Batch(batch) => return batch.refuse(context, LEADERSHIP_CHANGE),
-            Task::Describe { gather, index, .. } => return catalog::described(context.out, gather, index, b""),
-            _ if !has_yielded => return,
-            Task::Get(get) => return self.refuse_get(context, &get, &errors::UNAVAILABLE, LEADERSHIP_CHANGE),
-            Task::ConsumerList(requester, ..) | Task::Snapshot(requester, ..) | Task::Erase(requester, ..) => requester,
-            Task::ConsumerInfo(requester, ..) => requester,
-            Task::StreamInfo(requester, ..) if requester.wants_info() => requester,
-            _ => return,
-        };
-        self.leader.answers.refuse(context, &requester, &errors::UNAVAILABLE);
-    }
-
-    /// Stops the deliveries of a stream, and has its clients paused.
-    pub(super) fn plan_handover(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if self.streams.contains_key(&of) {
-            self.leader.held.drain(of);
-        }
-        cluster::plan_handover(context.out, self.assigned[&of].number);
-    }
-
-    /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.
-    pub(super) fn clients_paused(&mut self, context: &mut Context<'_>, number: u64) {
-        let Some(of) = self.numbers.get(&number).copied() else { return };
-        if self.awaits_conversion(of) {
-            self.forward_to_replica(context, of);
-        } else if context.groups.has_handover(of) {
-            self.stop_taking(context, of);
-        } else {
-            return;
-        }
-        self.leader.yielding.push(of);
-    }
-
-    fn stop_taking(&mut self, context: &mut Context<'_>, of: StreamId) {
-        context.groups.group_of(of).into_iter().for_each(|group| self.begin_forwarding(context, of, group));
-    }
-
-    /// Lets the handovers go on that would drop no work.
-    pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
-        for of in std::mem::take(&mut self.leader.yielding) {
-            if self.has_unfinished_work(of) {
-                self.leader.yielding.push(of);
-            } else if context.is_replica(of) {
-                context.groups.continue_handover(of);
-            } else {
-                self.begin_conversion(context, of);
-            }
-        }
-    }
-
-    fn has_unfinished_work(&self, of: StreamId) -> bool {
-        let Leader { undecided, tasks, scans, held, .. } = &self.leader;
-        let has_tasks = self
-            .streams
-            .get(&of)
-            .is_some_and(|entry| tasks.iter().chain(scans.tasks()).any(|task| task.is_about(of, entry)));
-        has_tasks || undecided.contains(&of) || held.has(of) || self.forwarding.is_taking_over(of)
-    }
-
-    /// Has another server lead a stream, if that is possible now. The cluster repeats its request.
-    pub(super) fn hand_over(&self, context: &mut Context<'_>, number: u64, successor: ServerId) {
-        if let Some(of) = self.numbers.get(&number) {
-            context.groups.hand_over(context.now, &context.store, *of, successor);
-        }
-    }
-
-    /// A request that another replica lead a stream. Its consumers are led with it.
-    pub(in crate::jetstream) fn asked_to_step_down(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        consumer: Option<&str>,
-        body: &[u8],
-    ) {
-        match self.step_down(context, requester, stream, consumer, body) {
-            // At once: no confirmation of this leadership may come any more.
-            Ok(()) => {
-                let answer = answers::success(&requester.answer_type, &Done { success: true });
-                post(context.out, requester.account, &requester.reply, 0, &answer);
-            }
-            Err(error) => self.leader.answers.refuse(context, requester, &error),
-        }
-    }
-
+impl Streams {
     fn step_down(
         &self,
         context: &mut Context<'_>,
@@ -246,6 +63,188 @@ impl Home {
         }
         let stepped = context.groups.step_down(context.now, of, preferred);
         stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))
+    }
+}
+
+impl Home {
+    /// Something has happened to the group of a stream.
+    pub(in crate::jetstream) fn group_event(&mut self, context: &mut Context<'_>, event: Event) {
+        let of = event.of();
+        let Some(assigned) = self.streams.assignments.get_mut(of) else { return };
+        let number = assigned.number;
+        match event {
+            Event::Leads(_) => {
+                assigned.held.release(context.server);
+                self.consumer_handler().close_consumers(context, of, usize::MAX);
+                self.open_assigned(context, of);
+                self.take_up(context, of);
+                self.streams.tell_lead(context, &self.consumers.tenures, &self.forwarding, of);
+                self.consumers.tenures.announce(context, of, true);
+            }
+            Event::HandoverPlanned(_) => self.plan_handover(context, of),
+            Event::Yields(_) => {
+                self.consumer_handler().abandon_opening(context, of);
+                self.stop_taking(context, of);
+                if self.forwarding.is_forwarding(of) {
+                    self.give_up_backlog(context, of);
+                }
+            }
+            Event::Drained(_) => self.consumers.hand_over_pulls(context, &self.streams.assignments, of),
+            Event::Follows(_) => {
+                if self.streams.contains(of) {
+                    self.close(context, of);
+                }
+                cluster::leads(context.out, number, false);
+            }
+            Event::MembersChanged(_) => self.streams.assignments.check_members(context, &mut self.agenda.timers, of),
+            Event::QuorumLost(_) => {
+                self.forwarding.end(context, &self.streams, of);
+                cluster::stalled(context.out, number, true);
+                self.consumers.tenures.announce(context, of, false);
+            }
+            Event::GoalReached { goal: revision, members_version, .. } => {
+                let history = context.groups.history(of);
+                cluster::relocated(context.out, Arrival { number, revision, members_version, history });
+            }
+            Event::Superseded(_) => {
+                let assignment = assigned.assignment.clone();
+                self.supersede(context, of);
+                assignment.into_iter().for_each(|assignment| _ = self.assign(context, assignment, Birth::Late, None));
+            }
+            Event::LeaderChanged(_) => {
+                let Some(leader) = context.groups.leader(of) else { return };
+                cluster::stalled(context.out, number, false);
+                if leader == ServerId::of(&context.server.name)
+                    && context.store.committed_consumers(of).nth(CONSUMERS_PER_TURN).is_some()
+                {
+                    cluster::prolong_pause(context.out, number);
+                }
+            }
+        }
+    }
+
+    /// Forgets a stream that is led no longer. Nothing here may change it, or look at its draft.
+    pub(super) fn close(&mut self, context: &mut Context<'_>, of: StreamId) {
+        let (restored_for, entry) = (self.end_restore(context, of), &self.streams[of]);
+        let (served_in, config) = (entry.account, entry.config.clone());
+        if let Some(account) = served_in.or(restored_for) {
+            self.agenda.answers.close_replica(account, &config.name);
+        }
+        if let Some(account) = served_in {
+            self.forwarding.resubscribe(context, &self.streams, account, of, Some(&config), None);
+            self.streams.remove_name(account, &config.name);
+        }
+        self.consumers.held.abandon(context, of);
+        self.consumers.revoke_pulls(context, &self.streams.assignments, of);
+        self.sourcing().abandon(context, of);
+        self.drop_work(context, of);
+        let mut entry = self.streams.remove(of).expect("it was there a moment ago");
+        entry.charge.set(context.server, 0);
+        entry.schedules.set_timer(&mut self.agenda.timers, of, None);
+        self.consumer_handler().begin_closing(context, of, *entry);
+        self.streams.note_growth(of);
+    }
+
+    /// Drops what waits on a stream and cannot be forwarded, and resumes its publishers.
+    pub(super) fn drop_work(&mut self, context: &mut Context<'_>, of: StreamId) {
+        self.give_up_backlog(context, of);
+        let Some(entry) = self.streams.get_mut(of) else { return };
+        entry.intake.batches = Default::default();
+        let scans = self.scans.queue.extract(|task| task.is_about(of, entry));
+        let queued = self.scans.purges.abandon(of, context.out);
+        let tasks = self.agenda.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued);
+        let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
+        tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
+        self.agenda.marked.retain(|(other, _)| *other != of);
+        self.pacing.cut_off(of);
+        self.backups.end_all(context, of, LEADERSHIP_CHANGE);
+        self.throttles.end(context, of);
+    }
+
+    /// Refuses a request, unless another server may answer it. Without a handover, a later leader may have got a read too.
+    fn drop_task(&mut self, context: &mut Context<'_>, task: Task, has_yielded: bool) {
+        let requester = match task {
+            Task::Purge(requester, ..) => requester,
+            Task::Pull(asked) => return status(context.out, asked.account, &asked.reply, LEADERSHIP_CHANGE, ""),
+            Task::Batch(batch) => return batch.refuse(context, LEADERSHIP_CHANGE),
+            Task::Describe { gather, index, .. } => return catalog::described(context.out, gather, index, b""),
+            _ if !has_yielded => return,
+            Task::Get(get) => {
+                return get.refuse(context, &mut self.agenda.answers, &errors::UNAVAILABLE, LEADERSHIP_CHANGE);
+            }
+            Task::ConsumerList(requester, ..) | Task::Snapshot(requester, ..) | Task::Erase(requester, ..) => requester,
+            Task::ConsumerInfo(requester, ..) => requester,
+            Task::StreamInfo(requester, ..) if requester.wants_info() => requester,
+            _ => return,
+        };
+        self.agenda.answers.refuse(context, &requester, &errors::UNAVAILABLE);
+    }
+
+    /// Stops the deliveries of a stream, and has its clients paused.
+    pub(super) fn plan_handover(&mut self, context: &mut Context<'_>, of: StreamId) {
+        if self.streams.contains(of) {
+            self.consumers.held.drain(of);
+        }
+        cluster::plan_handover(context.out, self.streams.assignments[of].number);
+    }
+
+    /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.
+    pub(super) fn clients_paused(&mut self, context: &mut Context<'_>, number: u64) {
+        let Some(of) = self.streams.assignments.find(number) else { return };
+        if self.streams.awaits_conversion(of) {
+            self.forward_to_replica(context, of);
+        } else if context.groups.has_handover(of) {
+            self.stop_taking(context, of);
+        } else {
+            return;
+        }
+        self.agenda.yielding.push(of);
+    }
+
+    fn stop_taking(&mut self, context: &mut Context<'_>, of: StreamId) {
+        context
+            .groups
+            .group_of(of)
+            .into_iter()
+            .for_each(|group| self.forwarding.begin(context, &mut self.streams, of, group));
+    }
+
+    /// Lets the handovers go on that would drop no work.
+    pub(super) fn yield_finished(&mut self, context: &mut Context<'_>) {
+        for of in std::mem::take(&mut self.agenda.yielding) {
+            if self.has_unfinished_work(of) {
+                self.agenda.yielding.push(of);
+            } else if context.is_replica(of) {
+                context.groups.continue_handover(of);
+            } else {
+                self.begin_conversion(context, of);
+            }
+        }
+    }
+
+    fn has_unfinished_work(&self, of: StreamId) -> bool {
+        let mut tasks = self.agenda.tasks.iter().chain(self.scans.tasks());
+        let has_tasks = self.streams.get(of).is_some_and(|entry| tasks.any(|task| task.is_about(of, entry)));
+        has_tasks || self.backlogs.has(of) || self.consumers.held.has(of) || self.forwarding.is_taking_over(of)
+    }
+
+    /// A request that another replica lead a stream. Its consumers are led with it.
+    pub(super) fn asked_to_step_down(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        stream: &str,
+        consumer: Option<&str>,
+        body: &[u8],
+    ) {
+        match self.streams.step_down(context, requester, stream, consumer, body) {
+            // At once: no confirmation of this leadership may come any more.
+            Ok(()) => {
+                let answer = answers::success(&requester.answer_type, &Done { success: true });
+                post(context.out, requester.account, &requester.reply, 0, &answer);
+            }
+            Err(error) => self.agenda.answers.refuse(context, requester, &error),
+        }
     }
 }
 

@@ -4,16 +4,19 @@ use std::collections::HashSet;
 
 use foldhash::fast::RandomState;
 
+use super::answers::Answers;
 use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
+use super::pacing::Pacing;
 use super::scans::Lane;
-use super::{Context, Home, Leader, Requester, Task};
+use super::table::Streams;
+use super::{Agenda, Context, Home, Requester, Task};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::subject::has_wildcard;
 use crate::jetstream::api::answers::{Done, MessageAnswer, StoredMessage};
-use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
+use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
@@ -71,6 +74,84 @@ impl Get {
     pub(super) fn lane(&self) -> Option<Lane> {
         has_wildcard(self.which.filter()).then_some(Lane::Searches(self.requester.account))
     }
+
+    /// Looks for a message, and answers if nothing has to be read for that.
+    pub(super) fn attempt(
+        mut self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        pacing: &Pacing,
+        agenda: &mut Agenda,
+    ) {
+        if pacing.refuses_get(self.client, context.out.bytes(), &context.server.budget) {
+            return self.refuse_as_too_many(context, &mut agenda.answers);
+        }
+        let store = &mut context.store;
+        // The group of a deleted replica commits nothing more.
+        if streams.contains(self.of) && !store.is_current(self.of, &mut self.barrier) {
+            return agenda.tasks.push(Task::Get(self));
+        }
+        let found = match &mut self.which {
+            Which::Seq(seq) => Search::Found(*seq),
+            Which::Last(subject, search) => store.newest_match(self.of, subject, search),
+            Which::Next(subject, from) => store.first_match(self.of, subject, from),
+            Which::Since(time, subject) => match store.search_since(self.of, *time) {
+                None => Search::Later,
+                Some(Err(error)) => Search::Failed(error),
+                Some(Ok(seq)) if subject.is_empty() => Search::Found(seq),
+                Some(Ok(seq)) => {
+                    self.which = Which::Next(std::mem::take(subject), seq);
+                    return self.attempt(context, streams, pacing, agenda);
+                }
+            },
+        };
+        let seq = match found {
+            Search::Found(seq) => seq,
+            Search::Nothing => return self.got_nothing(context, &mut agenda.answers),
+            Search::Failed(error) => return self.read_failed(context, &mut agenda.answers, error),
+            Search::Later => return agenda.tasks.push(Task::Get(self)),
+        };
+        let (requester, form, stream) = (&self.requester, self.form, streams.get(self.of));
+        let name = stream.map_or(&*requester.stream, |entry| &entry.config.name);
+        let mut json = None;
+        let out = &mut *context.out;
+        let take = |message: &Message<'_>| match form {
+            Form::Json { without_headers } => json = Some(as_json(message, without_headers)),
+            Form::Direct { without_headers } => {
+                send(out, requester.account, &requester.reply, name, message, (!without_headers).then_some(""));
+            }
+        };
+        match context.store.get(self.of, seq, take) {
+            Ok(Got::Message) => {
+                if let Some(message) = json {
+                    agenda.answers.answer(context, self.of, Pending::NONE, &self.requester, &MessageAnswer { message });
+                }
+            }
+            Ok(Got::Later) => agenda.tasks.push(Task::Get(self)),
+            Ok(Got::Unreadable(error)) => self.read_failed(context, &mut agenda.answers, error),
+            Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &mut agenda.answers),
+        }
+    }
+
+    fn read_failed(&self, context: &mut Context<'_>, answers: &mut Answers, error: ReadError) {
+        self.refuse(context, answers, &error.into(), &status_of(error));
+    }
+
+    fn got_nothing(&self, context: &mut Context<'_>, answers: &mut Answers) {
+        self.refuse(context, answers, &errors::NO_MESSAGE, "404 Message Not Found");
+    }
+
+    pub(super) fn refuse_as_too_many(&self, context: &mut Context<'_>, answers: &mut Answers) {
+        self.refuse(context, answers, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
+    }
+
+    /// Answers with `error`, or a direct get with the status `line`.
+    pub(super) fn refuse(&self, context: &mut Context<'_>, answers: &mut Answers, error: &ApiError, line: &str) {
+        match self.form {
+            Form::Json { .. } => answers.refuse(context, &self.requester, error),
+            Form::Direct { .. } => status(context.out, self.requester.account, &self.requester.reply, line, ""),
+        }
+    }
 }
 
 impl Which {
@@ -104,7 +185,7 @@ impl Which {
 
 impl Home {
     /// A request for a message as JSON.
-    pub(in crate::jetstream) fn asked_for_message(
+    pub(super) fn asked_for_message(
         &mut self,
         context: &mut Context<'_>,
         source: Source,
@@ -118,7 +199,10 @@ impl Home {
             Ok(_) if document::is_empty(body) => errors::BAD_REQUEST,
             Ok(request) => {
                 let is_single = request.batch == 0 && request.max_bytes == 0 && request.multi_last.is_empty();
-                match (self.find(requester.account, stream.as_bytes()), Which::of(&request).filter(|_| is_single)) {
+                match (
+                    self.streams.find(requester.account, stream.as_bytes()),
+                    Which::of(&request).filter(|_| is_single),
+                ) {
                     (None, _) => errors::STREAM_NOT_FOUND,
                     (Some(_), None) => errors::BAD_REQUEST,
                     (Some(of), Some(which)) => {
@@ -128,25 +212,7 @@ impl Home {
                 }
             }
         };
-        self.leader.answers.refuse(context, &requester, &error);
-    }
-
-    /// The stream of that name, if it gives messages out as they are: its own, or as a mirror those of its origin.
-    pub(in crate::jetstream) fn direct_stream(
-        &self,
-        account: AccountNo,
-        name: &str,
-        of_origin: bool,
-    ) -> Option<StreamId> {
-        let allows = |config: &StreamConfig| if of_origin { config.mirror_direct } else { config.allow_direct };
-        self.find(account, name.as_bytes()).filter(|of| self.streams.get(of).is_some_and(|entry| allows(&entry.config)))
-    }
-
-    /// The replica of the stream with this number, if it has no leader and has lost nothing.
-    pub(in crate::jetstream) fn leaderless_replica(&self, context: &Context<'_>, number: u64) -> Option<StreamId> {
-        let of = *self.numbers.get(&number)?;
-        let is_sound = !context.groups.seat(of)?.is_in_doubt && !context.store.replica(of)?.is_incomplete();
-        (is_sound && context.groups.leader(of).is_none() && context.store.has_stored(of)).then_some(of)
+        self.agenda.answers.refuse(context, &requester, &error);
     }
 
     /// A request for a message as it is.
@@ -171,7 +237,7 @@ impl Home {
                 return say(context.out, "408 Empty Request");
             }
             if let Some(batch) = Batch::of(source.cid, &requester, of, &request) {
-                if !self.streams.contains_key(&of) {
+                if !self.streams.contains(of) {
                     // It waits for a majority.
                     return say(context.out, "503 No Leader");
                 }
@@ -197,27 +263,27 @@ impl Home {
         which: Which,
         form: Form,
     ) {
-        let (waiting, bytes) = (self.leader.tasks.len(), which.filter().len());
+        let (waiting, bytes) = (self.agenda.tasks.len(), which.filter().len());
         let (account, mut memory) = (requester.account, MemoryCharge::default());
         if waiting >= WAITING_GETS_MAX {
             memory.set(2 * size_of::<Task>() + requester.reply.len() + bytes, || context.server.accounts.load(account));
         }
         let get = Get { client: source.cid, _memory: memory, barrier: Barrier::default(), requester, of, which, form };
         self.begin_task(context, source, bytes, Task::Get(get));
-        if self.leader.tasks.len() > waiting.max(WAITING_GETS_MAX)
-            && self.leader.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
-            && self.leader.tasks.len() > ALLOWANCE_GETS
+        if self.agenda.tasks.len() > waiting.max(WAITING_GETS_MAX)
+            && self.get_pressure.suspend(source, 1, context.out) > ALLOWANCE_GETS
+            && self.agenda.tasks.len() > ALLOWANCE_GETS
             && !context.server.has_room_to_grow(account)
-            && let Some(Task::Get(get)) = self.leader.tasks.pop()
+            && let Some(Task::Get(get)) = self.agenda.tasks.pop()
         {
-            self.too_many_gets(context, &get);
+            get.refuse_as_too_many(context, &mut self.agenda.answers);
         }
     }
 
     /// Resumes those clients once few gets wait, or none of their own: another server can keep many waiting for ever.
     /// Nobody is left waiting for a disk that fails.
     pub(super) fn resume_getters(&mut self, context: &mut Context<'_>) {
-        let Leader { tasks, get_pressure, .. } = &mut self.leader;
+        let (tasks, get_pressure) = (&self.agenda.tasks, &mut self.get_pressure);
         if get_pressure.is_empty() {
             return;
         }
@@ -231,86 +297,8 @@ impl Home {
         }
     }
 
-    /// Looks for a message, and answers if nothing has to be read for that.
-    pub(super) fn get(&mut self, context: &mut Context<'_>, mut get: Get) {
-        if self.leader.pacing.refuses_get(get.client, context.out.bytes(), &context.server.budget) {
-            return self.too_many_gets(context, &get);
-        }
-        let store = &mut context.store;
-        // The group of a deleted replica commits nothing more.
-        if self.streams.contains_key(&get.of) && !store.is_current(get.of, &mut get.barrier) {
-            return self.leader.tasks.push(Task::Get(get));
-        }
-        let found = match &mut get.which {
-            Which::Seq(seq) => Search::Found(*seq),
-            Which::Last(subject, search) => store.newest_match(get.of, subject, search),
-            Which::Next(subject, from) => store.first_match(get.of, subject, from),
-            Which::Since(time, subject) => match store.search_since(get.of, *time) {
-                None => Search::Later,
-                Some(Err(error)) => Search::Failed(error),
-                Some(Ok(seq)) if subject.is_empty() => Search::Found(seq),
-                Some(Ok(seq)) => {
-                    get.which = Which::Next(std::mem::take(subject), seq);
-                    return self.get(context, get);
-                }
-            },
-        };
-        let seq = match found {
-            Search::Found(seq) => seq,
-            Search::Nothing => return self.got_nothing(context, &get),
-            Search::Failed(error) => return self.read_failed(context, &get, error),
-            Search::Later => return self.leader.tasks.push(Task::Get(get)),
-        };
-        let (requester, form, stream) = (&get.requester, get.form, self.streams.get(&get.of));
-        let name = stream.map_or(&*requester.stream, |entry| &entry.config.name);
-        let mut json = None;
-        let out = &mut *context.out;
-        let take = |message: &Message<'_>| match form {
-            Form::Json { without_headers } => json = Some(as_json(message, without_headers)),
-            Form::Direct { without_headers } => {
-                send(out, requester.account, &requester.reply, name, message, (!without_headers).then_some(""));
-            }
-        };
-        match context.store.get(get.of, seq, take) {
-            Ok(Got::Message) => {
-                if let Some(message) = json {
-                    self.leader.answers.answer(
-                        context,
-                        get.of,
-                        Pending::NONE,
-                        &get.requester,
-                        &MessageAnswer { message },
-                    );
-                }
-            }
-            Ok(Got::Later) => self.leader.tasks.push(Task::Get(get)),
-            Ok(Got::Unreadable(error)) => self.read_failed(context, &get, error),
-            Ok(Got::Nothing) | Err(_) => self.got_nothing(context, &get),
-        }
-    }
-
-    fn read_failed(&mut self, context: &mut Context<'_>, get: &Get, error: ReadError) {
-        self.refuse_get(context, get, &error.into(), &status_of(error));
-    }
-
-    fn got_nothing(&mut self, context: &mut Context<'_>, get: &Get) {
-        self.refuse_get(context, get, &errors::NO_MESSAGE, "404 Message Not Found");
-    }
-
-    pub(super) fn too_many_gets(&mut self, context: &mut Context<'_>, get: &Get) {
-        self.refuse_get(context, get, &errors::TOO_MANY_REQUESTS, "429 Too Many Requests");
-    }
-
-    /// Answers with `error`, or a direct get with the status `line`.
-    pub(super) fn refuse_get(&mut self, context: &mut Context<'_>, get: &Get, error: &ApiError, line: &str) {
-        match get.form {
-            Form::Json { .. } => self.leader.answers.refuse(context, &get.requester, error),
-            Form::Direct { .. } => status(context.out, get.requester.account, &get.requester.reply, line, ""),
-        }
-    }
-
     /// A request to remove a message.
-    pub(in crate::jetstream) fn asked_to_delete(
+    pub(super) fn asked_to_delete(
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
@@ -318,7 +306,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.delete(context, requester, stream, body) {
-            self.leader.answers.refuse(context, requester, &error);
+            self.agenda.answers.refuse(context, requester, &error);
         }
     }
 
@@ -335,7 +323,7 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: DeleteMessageRequest =
             document::read(body, &requests::DELETE_MESSAGE, is_strict).map_err(ApiError::json)?;
-        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
         self.remove_message(context, requester, of, request.seq, !request.no_erase);
         Ok(())
     }
@@ -348,22 +336,22 @@ impl Home {
         seq: u64,
         erases: bool,
     ) {
-        let (Some(entry), Some(draft)) = (self.streams.get(&of), context.store.draft(of)) else {
-            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
+        let (Some(entry), Some(draft)) = (self.streams.get(of), context.store.draft(of)) else {
+            return self.agenda.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         if entry.config.sealed || entry.config.deny_delete {
             let error =
                 if entry.config.sealed { errors::SEALED } else { ApiError::delete("message delete not permitted") };
-            return self.leader.answers.refuse(context, requester, &error);
+            return self.agenda.answers.refuse(context, requester, &error);
         }
         let kept = draft.first_seq()..=draft.last_seq();
         let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
         match context.store.apply(context.now, operation) {
             Ok(applied) => {
-                self.note_growth(of);
-                self.leader.answers.answer(context, of, applied.after, requester, &Done { success: true });
+                self.streams.note_growth(of);
+                self.agenda.answers.answer(context, of, applied.after, requester, &Done { success: true });
             }
-            Err(Denied::Later) => self.leader.tasks.push(Task::Erase(requester.clone(), of, seq)),
+            Err(Denied::Later) => self.agenda.tasks.push(Task::Erase(requester.clone(), of, seq)),
             Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),
             Err(Denied::Refused { after, .. }) => {
                 // The reference's files tell more than its memory.
@@ -374,7 +362,7 @@ impl Home {
                     _ if seq > *kept.end() => ApiError::delete("stream store EOF"),
                     _ => ApiError::delete("no message found"),
                 };
-                self.leader.answers.refuse_after(context, of, after, requester, &error);
+                self.agenda.answers.refuse_after(context, of, after, requester, &error);
             }
         }
     }

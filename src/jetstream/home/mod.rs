@@ -1,47 +1,50 @@
 //! The streams of one log, with their consumers: what the engines do not know of them, and who waits for what.
 //!
 //! **Changes.** Handlers read the store through a view and change it by operations (`operations.rs`). Every message
-//! enters a stream through [`Home::append`].
+//! enters a stream through [`publish::Writer::append`].
 //!
 //! **What waits.** A publish is acknowledged, and a request answered, when what it has brought about or has seen is
 //! committed ([`Answers`]). A request that needs a read, or a count, is tried again in each turn until it has what it
 //! needs ([`Task`]). A publish that the engine cannot decide yet, or a change beyond the turn's budget, keeps
 //! what is behind it on the same stream waiting too ([`Backlog`]).
 //!
-//! **What lasts.** [`Home`] and [`StreamEntry`] hold what follows from the store, so every replica would have it. Work
-//! under way is in their [`Leader`] and [`Intake`]. It begins empty, and clients repeat what is lost with it.
+//! **What lasts.** [`Streams`] and the notes hold what follows from the store, so every replica would have it. Work
+//! under way is in the other parts, and in each [`Intake`]. It begins empty, and clients repeat what is lost with it.
 //!
 //! **In a cluster** the meta group assigns streams to servers (`assigned.rs`). Only the replica that leads has a
 //! [`StreamEntry`], so no handler meets a follower. An election opens the stream as a start does, and the end of the
 //! leadership drops all its work under way (`leadership.rs`).
 //!
-//! **Parts.** These types keep their fields to themselves. Their methods take what they need: the [`Context`], the
-//! [`Answers`], the [`Timers`], a stream's configuration. [`Home`] finds the one that a request, a message or a timer is
-//! for, and appends the messages that they make.
+//! **Parts.** [`Home`] finds the part that a request, a message or a timer is for, and orders the steps that concern many parts:
+//! a turn, and the opening and closing of streams. No part calls it back. The methods of a part take what else they need.
 //!
-//! | Type | Held by | Has |
+//! | Part of [`Home`] | Has |
+//! |---|---|
+//! | [`Streams`] | the [`StreamEntry`] of each stream that is led here, and the [`assignments`] of the cluster |
+//! | [`Consumers`] | consumers with their receivers, pull requests and deliveries that wait for a commit |
+//! | [`Positions`], [`Notes`] | how far sources are copied and when schedules are due, in the store |
+//! | [`Agenda`] | the [`Answers`], tasks and [`Timers`] that the other parts leave for later |
+//! | [`Publishing`] | publishers that wait for the log; the guard against circles of republishing |
+//! | [`Backlogs`] | the streams on which publishes and requests wait in their order, and the budget for those |
+//! | [`Throttles`] | publishers that wait for the group of one stream |
+//! | [`FencedBarriers`] | updates that wait for what is on the routes |
+//! | [`Forwarding`] | messages that come while their stream is between two leaders |
+//! | [`Scans`] | requests that wait for their share of work |
+//! | [`Pacing`] | batch gets and pull requests that wait until their clients have read more |
+//! | [`Backups`], [`Restores`] | snapshots on their way to and from clients |
+//!
+//! A job that needs the same few parts throughout borrows them, and can reach no others:
+//!
+//! | Type | Borrows, beside [`Streams`] | Job |
 //! |---|---|---|
-//! | [`Positions`], [`Notes`] | [`Home`] | how far sources are copied and when schedules are due, in the store |
-//! | [`Assigned`] | [`Home`] | a stream of the cluster, whether or not this server leads it |
-//! | [`Forwarding`] | [`Home`] | messages that come while their stream is between two leaders |
-//! | [`Schedules`] | [`StreamEntry`] | the schedules of a stream, by time |
-//! | [`Definitions`] | [`StreamEntry`] | what the meta group has of the consumers of a stream in memory |
-//! | [`Charge`] | [`StreamEntry`] | what its account is charged for it |
-//! | [`Backlog`] | [`Intake`] | publishes and requests that wait in their order |
-//! | [`Throttle`] | [`Leader`] | publishers that wait for the group of one stream |
-//! | [`Sourcers`] | [`Intake`] | its mirror or its sources at work |
-//! | [`Answers`] | [`Leader`] | answers and advisories that wait for a commit |
-//! | [`HeldDeliveries`] | [`Leader`] | deliveries that do |
-//! | [`SharedPulls`] | [`Leader`] | what other replicas know of the pull requests that wait |
-//! | [`PullTotals`] | [`Leader`] | what each inbox has asked for since an election |
-//! | [`Scans`] | [`Leader`] | requests that wait for their share of work |
-//! | [`Tenures`] | [`Leader`] | consumers that are being opened, announced or closed after an election |
-//! | [`Pacing`] | [`Leader`] | batch gets and pull requests that wait until their clients have read more |
-//! | [`Backups`], [`Restores`] | [`Leader`] | snapshots on their way to and from clients |
-//! | [`Batch`](batches::Batch) | a [`Task`], then [`Pacing`] | one request for several messages |
+//! | [`publish::Writer`] | [`Publishing`], [`Agenda`], the notes | stores and purges messages |
+//! | [`consumers::ConsumerHandler`] | [`Consumers`], [`Agenda`] | creates, changes and deletes consumers; answers for them |
+//! | [`sourcing::Sourcing`] | [`Positions`], [`Agenda`] | starts and stops mirrors, sources and feeds |
+//! | [`report::Inspector`] | [`Consumers`] | reads what monitoring asks for |
 
 mod answers;
 mod assigned;
+mod assignments;
 mod backlog;
 mod backup;
 mod batches;
@@ -70,11 +73,12 @@ mod scans;
 pub(super) mod sourcing;
 mod streams;
 mod summaries;
+mod table;
 mod update_barriers;
 mod widenings;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -83,18 +87,13 @@ use serde::{Deserialize, Serialize};
 
 use self::answers::Answers;
 pub(super) use self::answers::{post, refuse};
-use self::assigned::Assigned;
-use self::backlog::{Backlog, BacklogBudget};
+use self::backlog::{Backlog, Backlogs};
 use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
-use self::consumers::ConsumerEntry;
+use self::consumers::Consumers;
 pub(crate) use self::consumers::delivery::Outlet;
-use self::consumers::held::HeldDeliveries;
 use self::consumers::pull::Asked;
 pub(super) use self::consumers::pull::status;
-use self::consumers::pull_totals::PullTotals;
-use self::consumers::shared_pulls::SharedPulls;
-use self::consumers::tenures::Tenures;
 use self::definitions::{Definitions, HeldAnswer};
 use self::forwarding::Forwarding;
 pub(super) use self::forwarding::{HandoverFrame, Kept, Released};
@@ -104,30 +103,31 @@ use self::notes::Notes;
 pub(super) use self::operations::StoreView;
 use self::pacing::Pacing;
 use self::positions::Positions;
+use self::publish::Publishing;
 use self::publish::atomic::Batches;
-use self::publish::circles::CircleGuard;
 use self::publish::counters::Counters;
 use self::publish::fast::FastBatches;
 use self::publish::republish::Republisher;
 use self::publish::schedules::Schedules;
-use self::publish::throttle::Throttle;
+use self::publish::throttle::Throttles;
 use self::quota::Charge;
 pub(super) use self::requests::{Request, WaitingRequest};
 use self::restore::Restores;
 use self::scans::Scans;
 use self::sourcing::Sourcers;
 pub(super) use self::streams::shown as shown_config;
+use self::table::Streams;
+use self::update_barriers::FencedBarriers;
 use self::widenings::Widenings;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
 use super::cluster::Fence;
-use super::config_growth::Allowance;
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
 use crate::shard::memory::{Figures, Use};
-use crate::shard::service::{Backpressure, Outbox, Purpose, ServiceMessage, Surroundings};
+use crate::shard::service::{Backpressure, Outbox, ServiceMessage, Surroundings};
 use crate::storage::log::{Durable, LogId, Pending, StreamId};
 use crate::storage::replication::Groups;
 use crate::storage::store::{Barrier, ConsumerKey, Store};
@@ -204,7 +204,7 @@ impl Requester {
 
 /// A stream.
 #[derive(Debug)]
-struct StreamEntry {
+pub(super) struct StreamEntry {
     /// `None` while the configuration does not have the account, or lets it have no streams.
     account: Option<AccountNo>,
     account_name: Arc<str>,
@@ -401,84 +401,44 @@ type Timers = BTreeSet<(Tick, Timer)>;
 #[derive(Debug)]
 pub(crate) struct Home {
     log: LogId,
-    /// What the tags of subscriptions to streams of this log begin with.
-    tag: u64,
-    streams: HashMap<StreamId, Box<StreamEntry>, RandomState>,
-    /// The streams that are served, by account and name.
-    names: HashMap<AccountNo, HashMap<Box<[u8]>, StreamId, RandomState>, RandomState>,
-    consumers: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
-    /// The streams of the cluster, followers among them, and the same by their numbers.
-    assigned: HashMap<StreamId, Assigned, RandomState>,
-    numbers: HashMap<u64, StreamId, RandomState>,
-    preparations: HashMap<StreamId, Preparation, RandomState>,
+    pub(super) streams: Streams,
+    pub(super) consumers: Consumers,
     /// When schedules are due, for the next start.
     schedule_notes: Notes,
     positions: Positions,
-    /// Streams that had not come in completely when the server ended.
-    unfinished: Vec<StreamId>,
-    /// Streams that have changed in size.
-    grown: Vec<StreamId>,
-    leader: Leader,
-    forwarding: Forwarding,
-    /// It has learnt the accounts once.
-    has_started: bool,
-    /// For texts that are put together.
-    scratch: Vec<u8>,
-}
-
-/// The work that is under way for the clients of one log's streams. None of it is in the store.
-#[derive(Debug, Default)]
-struct Leader {
-    answers: Answers,
-    tenures: Tenures,
-    pulls: SharedPulls,
-    pull_totals: PullTotals,
-    held: HeldDeliveries,
-    /// Why the last publish that was not stored was not, for traces.
-    refusal: Option<std::borrow::Cow<'static, str>>,
-    tasks: Vec<Task>,
+    agenda: Agenda,
+    pub(super) publishing: Publishing,
+    pub(super) backlogs: Backlogs,
+    throttles: Throttles,
+    barriers: FencedBarriers,
+    pub(super) forwarding: Forwarding,
     scans: Scans,
-    pacing: Pacing,
-    timers: Timers,
+    pub(super) pacing: Pacing,
+    /// Clients that wait until few gets do.
+    get_pressure: Backpressure,
     backups: Backups,
     restores: Restores,
-    /// For consumers.
-    updates_without_room: Allowance,
-    /// Streams with a backlog.
-    undecided: Vec<StreamId>,
-    backlog_budget: BacklogBudget,
-    fenced_barriers: update_barriers::FencedBarriers,
+    preparations: HashMap<StreamId, Preparation, RandomState>,
+    /// Streams that had not come in completely when the server ended.
+    unfinished: Vec<StreamId>,
+    /// It has learnt the accounts once.
+    has_started: bool,
+}
+
+/// What the parts leave for [`Home::turn`] to do. None of it is in the store.
+#[derive(Debug, Default)]
+struct Agenda {
+    answers: Answers,
+    tasks: Vec<Task>,
+    timers: Timers,
     /// Streams that are handed over when their backlog and their tasks are done.
     yielding: Vec<StreamId>,
     /// See [`Home::has_new_groups`].
     converted: BTreeSet<StreamId>,
     /// Streams with [`Definitions`] that may have something to write.
     redefined: BTreeSet<StreamId>,
-    /// Streams that may have atomic batches which are not complete.
-    batching: BTreeSet<StreamId>,
-    /// Publishers that wait for room in the log, and those that wait until backlogs are short.
-    log_pressure: Backpressure,
-    backlog_pressure: BTreeMap<StreamId, Backpressure>,
-    /// Those that wait for one replicated stream, for either reason.
-    throttles: BTreeMap<StreamId, Throttle>,
-    /// Clients that wait until few gets do.
-    get_pressure: Backpressure,
     /// Markers that streams have stored, and that may have to be published again.
     marked: Vec<(StreamId, Marked)>,
-    circles: CircleGuard,
-    /// Consumers by the flow that their messages are of.
-    flows: HashMap<u64, ConsumerKey, RandomState>,
-    next_flow: u64,
-    /// Push consumers by where they deliver to.
-    bound: HashMap<(AccountNo, Box<[u8]>), Vec<ConsumerKey>, RandomState>,
-    /// Push consumers whose receivers may have come or gone.
-    touched: Vec<ConsumerKey>,
-    /// Consumers of whose pull requests it is to be known whether somebody still waits.
-    crowded: Vec<ConsumerKey>,
-    /// Consumers that have had nobody for too long.
-    inactive: Vec<ConsumerKey>,
-    /// Counts turns: whether a client is still there is asked once in each.
-    turn: u64,
 }
 
 impl Home {
@@ -486,54 +446,15 @@ impl Home {
         self.log
     }
 
-    /// The stream of that name.
-    #[inline]
-    pub(super) fn find(&self, account: AccountNo, name: &[u8]) -> Option<StreamId> {
-        self.names.get(&account)?.get(name).copied()
-    }
-
     /// Whether requests about the stream of that name are answered here.
     pub(super) fn leads(&self, account: AccountNo, name: &str) -> bool {
-        self.find(account, name.as_bytes()).is_some() || self.leader.restores.find(account, name).is_some()
-    }
-
-    /// The consumer of that name.
-    #[inline]
-    pub(super) fn find_consumer(&self, of: StreamId, name: &[u8]) -> Option<ConsumerKey> {
-        let number = *self.streams.get(&of)?.consumers.get(name)?;
-        Some(ConsumerKey { stream: of, number })
-    }
-
-    /// Whether acknowledgements of a consumer that want no answer can go straight to the store.
-    #[inline]
-    pub(super) fn is_acknowledged_plainly(&self, key: ConsumerKey) -> bool {
-        self.consumers.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
-    }
-
-    /// What was sent before this must not change the stream.
-    pub(super) fn fence(&self, account: AccountNo, stream: &str) -> Fence {
-        self.find(account, stream.as_bytes()).map(|of| self.streams[&of].fence).unwrap_or_default()
-    }
-
-    /// The same for what comes by one of its subscriptions, which may be newer.
-    pub(super) fn fence_of_subject(&self, of: StreamId, subject: &[u8]) -> Fence {
-        let Some(entry) = self.streams.get(&of) else { return Fence::default() };
-        entry.widenings.fence_of(subject).unwrap_or(entry.fence)
-    }
-
-    /// Whether a stream stores a message that a server has sent to one of its subjects. Whoever may read one stream
-    /// must not be able to write into another by naming its subject as an inbox.
-    pub(super) fn stores_from_server(&self, of: StreamId, purpose: Purpose, mail: &ServiceMessage<'_>) -> bool {
-        let Some(config) = self.streams.get(&of).map(|entry| &entry.config) else { return false };
-        let is_literal = || config.subjects.iter().any(|subject| subject.as_bytes() == mail.subject);
-        // A stream without acknowledgements records traffic, replies included.
-        config.no_ack || purpose == Purpose::Publication && (mail.shown.is_none() || is_literal())
+        self.streams.find(account, name.as_bytes()).is_some() || self.restores.find(account, name).is_some()
     }
 
     /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore or a sourcer.
     pub(super) fn copied(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         let is_for_backup = mail.subject.starts_with(ACKS);
-        if !is_for_backup && !self.leader.restores.has(of) {
+        if !is_for_backup && !self.restores.has(of) {
             return self.hear_origin(context, of, mail);
         }
         // Only clients take part in snapshots: what a server sends can be directed to any subject.
@@ -541,175 +462,141 @@ impl Home {
             return;
         }
         if is_for_backup {
-            self.leader.backups.chunk_taken(context, mail.subject);
+            self.backups.chunk_taken(context, mail.subject);
         } else {
             self.chunk_came(context, of, mail);
         }
     }
 
-    /// The tag of a stream's subscriptions for copies and snapshots.
-    fn copies_tag(&self, of: StreamId) -> u64 {
-        self.tag | COPIES | of.get()
-    }
-
     /// Everything that is due in this turn, but for deliveries. Returns when there is more.
     pub(super) fn turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
-        self.leader.turn += 1;
-        self.leader.pacing.begin_turn(around);
-        self.leader.held.turn(context, around);
-        self.leader.answers.deliveries = self.leader.held.first_flush();
-        self.leader.pull_totals.expire(context.now.tick());
+        self.pacing.begin_turn(around);
+        self.consumers.begin_turn(context, around);
+        self.agenda.answers.deliveries = self.consumers.held.first_flush();
         self.go_on_with_tenures(context);
-        self.bind_receivers(context, around);
-        // Until then, a push consumer may have a receiver and not know it.
-        if self.leader.touched.is_empty() {
-            for key in std::mem::take(&mut self.leader.inactive) {
-                self.remove_if_inactive(context, key);
-            }
+        self.consumers.bind_receivers(context, &self.streams, &self.pacing, &mut self.agenda.timers, around);
+        for key in self.consumers.take_inactive() {
+            self.consumer_handler().remove_if_inactive(context, key);
         }
-        if self.leader.backups.is_unheard() {
-            self.leader.answers.release(context);
+        if self.backups.is_unheard() {
+            self.agenda.answers.release(context);
         }
-        self.leader.backups.turn(context, &mut self.leader.timers, around);
-        while let Some((due, timer)) = self.leader.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
+        self.backups.turn(context, &mut self.agenda.timers, around);
+        while let Some((due, timer)) = self.agenda.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
         {
-            self.leader.timers.remove(&(due, timer));
+            self.agenda.timers.remove(&(due, timer));
             match timer {
-                Timer::PushBeat(key) | Timer::EndOfPause(key, _) | Timer::Pin(key) if !self.is_served(key) => {}
-                Timer::PushBeat(key) => self.behind_deliveries(context, key, |it, cx| it.beat_push(cx, key)),
-                Timer::PullBeat(key, request) => {
-                    self.behind_deliveries(context, key, |it, cx| it.beat_pull(cx, key, request))
-                }
-                Timer::PullCheck(key) => {
-                    self.leader.crowded.push(key);
-                    self.plan_pull_check(context.now.tick(), key);
-                }
+                Timer::PushBeat(key) | Timer::EndOfPause(key, _) | Timer::Pin(key) if !self.streams.is_served(key) => {}
+                Timer::PushBeat(key) => self
+                    .consumers
+                    .behind_deliveries(context, key, |it, cx| it.beat_push(cx, &mut self.agenda.timers, key)),
+                Timer::PullBeat(key, request) => self
+                    .consumers
+                    .behind_deliveries(context, key, |it, cx| it.beat_pull(cx, &mut self.agenda.timers, key, request)),
+                Timer::PullCheck(key) => self.consumers.check_pulls(&mut self.agenda.timers, context.now.tick(), key),
                 Timer::Resume(key) => context.store.wake_consumer(key),
                 Timer::Sourcer(of, key) => self.look_after_sourcer(context, of, key),
-                Timer::EndOfPause(key, until) => self.pause_ended(context, key, until),
-                Timer::Batches(of) => self.abandon_batches(context, of),
-                Timer::Schedules(of) => self.run_schedules(context, of),
-                Timer::ScanTtls(of) => self.queue_ttl_scan(of),
-                Timer::Pin(key) => self.check_pin(context, key),
+                Timer::EndOfPause(key, until) => self.consumers.pause_ended(context, &mut self.agenda, key, until),
+                Timer::Batches(of) => self.streams.abandon_batches(context, of),
+                Timer::Schedules(of) => self.writer().run_schedules(context, of),
+                Timer::ScanTtls(of) => self.streams.queue_ttl_scan(&mut self.agenda.tasks, of),
+                Timer::Pin(key) => self.consumer_handler().check_pin(context, key),
                 // Looked at in every turn.
                 Timer::Listener(_) | Timer::Throttle(_) | Timer::Definition => {}
                 Timer::Convert(of) => self.begin_conversion(context, of),
-                Timer::Converted(of) => _ = self.leader.converted.remove(&of),
-                Timer::Members(of) => self.settle_members(context, of),
+                Timer::Converted(of) => _ = self.agenda.converted.remove(&of),
+                Timer::Members(of) => self.streams.assignments.settle_members(context, of),
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
-                Timer::Backup(number) => self.leader.backups.check(context, &mut self.leader.timers, number),
+                Timer::Backup(number) => self.backups.check(context, &mut self.agenda.timers, number),
                 Timer::Restore(of) => {
-                    self.leader.restores.check(context, &mut self.leader.answers, &mut self.leader.timers, of)
+                    self.restores.check(context, &mut self.agenda.answers, &mut self.agenda.timers, of)
                 }
                 Timer::Room(of) => self.go_on_restoring(context, of),
             }
         }
-        self.drop_deserted_pulls(context, around);
-        self.share_changed_pulls(context);
-        for (of, marked) in std::mem::take(&mut self.leader.marked) {
-            self.republish_marker(context, of, &marked);
+        self.consumers.drop_deserted_pulls(context, around);
+        self.consumers.share_changed_pulls(context, &self.streams.assignments);
+        for (of, marked) in std::mem::take(&mut self.agenda.marked) {
+            self.writer().republish_marker(context, of, &marked);
         }
         self.attempt_tasks(context, around.may_deliver);
-        for of in std::mem::take(&mut self.leader.redefined) {
-            self.write_definitions(context, of);
+        for of in std::mem::take(&mut self.agenda.redefined) {
+            self.streams.write_definitions(context, &mut self.agenda, of);
         }
         self.resume_getters(context);
-        self.pace(context);
+        self.pacing.turn(context, &self.streams, &mut self.consumers, &mut self.agenda.tasks);
         self.decide_backlogs(context);
         self.yield_finished(context);
-        self.leader.log_pressure.follow(&context.store, context.out);
-        self.leader.backlog_pressure.retain(|of, suspended| {
-            let is_long = self.streams.get(of).is_some_and(|entry| !entry.is_replica && entry.intake.backlog.is_long());
-            suspended.resume_if(context.out, |_| !is_long);
-            is_long
-        });
-        self.review_throttles(context);
-        self.leader.batching.retain(|of| self.streams.get(of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
-        self.leader.answers.turn(context);
-        self.charge(context);
-        self.leader.timers.first().map(|(due, _)| *due).into_iter().chain(self.leader.fenced_barriers.deadline()).min()
-    }
-
-    /// The intakes of those streams that are still there.
-    fn intakes<'a>(&'a self, streams: impl IntoIterator<Item = &'a StreamId>) -> impl Iterator<Item = &'a Intake> {
-        streams.into_iter().filter_map(|of| Some(&self.streams.get(of)?.intake))
+        self.publishing.turn(context, &self.streams);
+        self.backlogs.resume_senders(context, &self.streams);
+        self.throttles.review(context, &self.streams, &mut self.agenda.timers);
+        self.agenda.answers.turn(context);
+        self.streams.charge(context);
+        self.agenda.timers.first().map(|(due, _)| *due).into_iter().chain(self.barriers.deadline()).min()
     }
 
     /// Adds what waits here.
     pub(super) fn add_memory(&self, figures: &mut Figures) {
-        figures[Use::Unflushed] +=
-            self.intakes(&self.leader.undecided).map(|intake| intake.backlog.bytes()).sum::<usize>();
-        figures[Use::Batches] += self.leader.pacing.bytes();
-        figures[Use::Unflushed] += self.leader.held.bytes() + self.forwarding.bytes();
-        figures[Use::Batches] +=
-            self.intakes(&self.leader.batching).map(|intake| intake.batches.bytes()).sum::<usize>();
+        figures[Use::Unflushed] += self.backlogs.bytes(&self.streams);
+        figures[Use::Batches] += self.pacing.bytes();
+        figures[Use::Unflushed] += self.consumers.held.bytes() + self.forwarding.bytes();
+        figures[Use::Batches] += self.publishing.batch_bytes(&self.streams);
     }
 
     /// Whether it has something to do although nothing happens.
     pub(super) fn goes_on(&self, store: &mut Store) -> bool {
         let has_found = store.take_found();
-        let waits = !self.leader.tasks.is_empty()
-            || !self.leader.undecided.is_empty()
-            || !self.leader.redefined.is_empty()
-            || self.leader.backups.is_interrupted();
-        let has_changed = !self.leader.inactive.is_empty()
-            || !self.leader.touched.is_empty()
-            || !self.grown.is_empty()
-            || self.leader.tenures.goes_on()
-            || self.leader.scans.goes_on()
-            || self.leader.backlog_budget.goes_on()
-            || !self.leader.marked.is_empty();
-        let is_committed = || self.leader.answers.are_due(store) || self.leader.held.are_due(store);
-        has_changed || waits && has_found || self.leader.pacing.goes_on() || is_committed()
+        let waits = !self.agenda.tasks.is_empty()
+            || !self.backlogs.is_empty()
+            || !self.agenda.redefined.is_empty()
+            || self.backups.is_interrupted();
+        let has_changed = self.consumers.goes_on()
+            || self.streams.has_uncharged()
+            || self.scans.goes_on()
+            || self.backlogs.budget.goes_on()
+            || !self.agenda.marked.is_empty();
+        let is_committed = || self.agenda.answers.are_due(store) || self.consumers.held.are_due(store);
+        has_changed || waits && has_found || self.pacing.goes_on() || is_committed()
     }
 
     /// Tries a request that has waited.
     fn attempt(&mut self, context: &mut Context<'_>, task: Task) {
         match task {
             Task::StreamInfo(requester, of, options) => self.stream_info(context, requester, of, options),
-            Task::Purge(requester, of, options) => self.purge(context, requester, of, options),
-            Task::ScanTtls(_, of) => self.scan_ttls(context, of),
-            Task::Get(get) => self.get(context, get),
+            Task::Purge(requester, of, options) => self.writer().purge(context, requester, of, options),
+            Task::ScanTtls(_, of) => self.streams.scan_ttls(context, &mut self.agenda, of),
+            Task::Get(get) => get.attempt(context, &self.streams, &self.pacing, &mut self.agenda),
             Task::Batch(batch) => self.batch(context, batch),
-            Task::SendBatch(client) => self.leader.pacing.unblock(client),
+            Task::SendBatch(client) => self.pacing.unblock(client),
             Task::Erase(requester, of, seq) => self.remove_message(context, &requester, of, seq, true),
-            Task::CreateConsumer(creation) => self.go_on_creating(context, creation),
+            Task::CreateConsumer(creation) => self.consumer_handler().go_on_creating(context, creation),
             Task::ConsumerInfo(requester, key, pending, barrier) => {
-                self.try_consumer_info(context, requester, key, pending, barrier)
+                self.consumer_handler().consumer_info(context, requester, key, pending, barrier)
             }
-            Task::ConsumerList(requester, of, offset) => self.consumer_list(context, requester, of, offset),
-            Task::Answer(held) => self.release_answer(context, held),
+            Task::ConsumerList(requester, of, offset) => {
+                self.consumer_handler().consumer_list(context, requester, of, offset)
+            }
+            Task::Answer(held) => self.consumer_handler().release_answer(context, held),
             Task::Describe { gather, index, of, barrier } => self.describe(context, gather, index, of, barrier),
-            Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => self.let_deliver(key),
-            Task::LetDeliver(key, _) => self.leader.tasks.extend(self.consumers.contains_key(&key).then_some(task)),
-            Task::Pull(asked) => self.pull(context, *asked),
-            Task::Reset(reset) => self.go_on_resetting(context, reset),
+            Task::LetDeliver(key, pending) if context.is_committed(key.stream, pending) => {
+                self.consumers.let_deliver(key)
+            }
+            Task::LetDeliver(key, _) => self.agenda.tasks.extend(self.consumers.contains(key).then_some(task)),
+            Task::Pull(asked) => self.consumer_handler().pull(context, *asked),
+            Task::Reset(reset) => self.consumer_handler().go_on_resetting(context, reset),
             Task::Snapshot(requester, of, options) => self.begin_backup(context, requester, of, options),
             Task::Restore(of) => self.go_on_restoring(context, of),
             Task::ReportRestore(of, pending) => self.report_restore(context, of, pending),
             Task::Convert(of) => self.go_on_converting(context, of),
             Task::Prepare(of) if self.prepare(context, of) => {}
-            Task::Prepare(_) => self.leader.tasks.push(task),
-        }
-    }
-
-    /// Whoever gets the messages of a flow has much waiting.
-    pub(super) fn stalled(&mut self, now: &Clock, flow: u64) {
-        /// As long as publishers are slowed down for at most.
-        const PAUSE_NS: i64 = 5_000_000;
-        let Some(key) = self.leader.flows.get(&flow).copied() else { return };
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
-        let until = now.tick() + PAUSE_NS;
-        if entry.held_until.is_none_or(|held| held < until) {
-            entry.held_until = Some(until);
-            self.leader.timers.insert((until, Timer::Resume(key)));
+            Task::Prepare(_) => self.agenda.tasks.push(task),
         }
     }
 
     /// Gives back memory that only work needs.
     pub(super) fn rest(&mut self) {
-        self.leader.answers.rest();
-        self.leader.held.rest();
-        self.scratch = Vec::new();
+        self.agenda.answers.rest();
+        self.consumers.rest();
+        self.publishing.rest();
     }
 }

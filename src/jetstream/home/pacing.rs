@@ -15,7 +15,9 @@ use std::collections::{HashMap, VecDeque};
 use foldhash::fast::RandomState;
 
 use super::batches::Batch;
-use super::{Context, Home, Leader, Task};
+use super::consumers::Consumers;
+use super::table::Streams;
+use super::{Context, Task};
 use crate::shard::memory::Budget;
 use crate::shard::service::{LagState, Surroundings, TURN_BYTES};
 use crate::storage::consumer::RequestId;
@@ -27,7 +29,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Who waits for what in one home.
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(in crate::jetstream) struct Pacing {
     /// The clients that are behind, each with the consumers that pass over its requests or wait for it.
     behind: HashMap<u64, Vec<ConsumerKey>, RandomState>,
     /// Consumers that have yet to learn which of their requests to pass over, or that they may go on.
@@ -149,44 +151,53 @@ impl Pacing {
             self.ready.push_back(client);
         }
     }
-}
 
-impl Home {
-    pub(in crate::jetstream) fn set_lag(&mut self, client: u64, lag: LagState) {
-        let Leader { pacing, flows, .. } = &mut self.leader;
+    pub(in crate::jetstream) fn set_lag(&mut self, consumers: &mut Consumers, client: u64, lag: LagState) {
         match lag {
-            LagState::Behind => _ = pacing.behind.entry(client).or_default(),
+            LagState::Behind => _ = self.behind.entry(client).or_default(),
             LagState::Receives(flow) => {
-                let Some(entry) = flows.get(&flow).and_then(|key| self.consumers.get_mut(key)) else { return };
+                let Some(entry) = consumers.of_flow_mut(flow) else { return };
                 let clients = &mut entry.receivers.clients;
-                clients.retain(|known| *known != client && pacing.behind.contains_key(known));
+                clients.retain(|known| *known != client && self.behind.contains_key(known));
                 clients.push(client);
             }
-            LagState::CaughtUp | LagState::Closed => pacing.end_lag(client, lag),
+            LagState::CaughtUp | LagState::Closed => self.end_lag(client, lag),
         }
     }
 
     /// Takes a batch get whose messages are held, and sends what may be sent now.
-    pub(super) fn pace_batch(&mut self, context: &mut Context<'_>, batch: Box<Batch>) {
-        let (pacing, budget) = (&mut self.leader.pacing, &context.server.budget);
+    pub(super) fn pace_batch(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        tasks: &mut Vec<Task>,
+        batch: Box<Batch>,
+    ) {
+        let budget = &context.server.budget;
         let (client, bytes) = (batch.client, batch.bytes());
-        let queue = pacing.queues.entry(client).or_default();
+        let queue = self.queues.entry(client).or_default();
         let has_room = queue.bytes < QUEUE_BYTES_MAX.min(budget.limit() / 16) && budget.has_room_for_batches();
         if !has_room && !queue.batches.is_empty() {
             return batch.refuse(context, "429 Too Many Requests");
         }
         queue.batches.push_back((batch, bytes));
         queue.bytes += bytes;
-        pacing.bytes += bytes;
-        pacing.schedule(client);
-        self.send_batches(context);
+        self.bytes += bytes;
+        self.schedule(client);
+        self.send_batches(context, streams, tasks);
     }
 
     /// Goes on with the batch gets and pull requests of the clients that can take more.
-    pub(super) fn pace(&mut self, context: &mut Context<'_>) {
-        let Pacing { behind, outdated, .. } = &mut self.leader.pacing;
+    pub(super) fn turn(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        consumers: &mut Consumers,
+        tasks: &mut Vec<Task>,
+    ) {
+        let Self { behind, outdated, .. } = self;
         for key in outdated.drain(..) {
-            let Some(entry) = self.consumers.get_mut(&key) else { continue };
+            let Some(entry) = consumers.get_mut(key) else { continue };
             entry.receivers.waits = false;
             if entry.receivers.is_outdated {
                 entry.receivers.forget(behind);
@@ -200,40 +211,38 @@ impl Home {
                 |id: RequestId| entry.requests.get(&id.0).is_some_and(|inbox| behind.contains_key(&inbox.client));
             context.store.with_consumer(key, |consumer| consumer.pause_requests(is_paused));
         }
-        self.send_batches(context);
+        self.send_batches(context, streams, tasks);
     }
 
     /// Lets clients take turns with their oldest batch gets.
-    fn send_batches(&mut self, context: &mut Context<'_>) {
-        while self.leader.pacing.room > 0 {
-            let pacing = &mut self.leader.pacing;
-            let Some(client) = pacing.ready.pop_front() else { return };
+    fn send_batches(&mut self, context: &mut Context<'_>, streams: &Streams, tasks: &mut Vec<Task>) {
+        while self.room > 0 {
+            let Some(client) = self.ready.pop_front() else { return };
             // Its connection may have been closed since.
-            let Some(queue) = pacing.queues.get_mut(&client) else { continue };
-            if pacing.behind.contains_key(&client) {
+            let Some(queue) = self.queues.get_mut(&client) else { continue };
+            if self.behind.contains_key(&client) {
                 queue.is_scheduled = false;
                 continue;
             }
             let (mut batch, bytes) = queue.batches.pop_front().expect("no queue is empty");
             let before = context.out.bytes();
-            let out_max = before + pacing.room;
-            let has_ended = self.send_batch(context, &mut batch, out_max);
+            let out_max = before + self.room;
+            let has_ended = batch.resume(context, streams, out_max);
 
-            let pacing = &mut self.leader.pacing;
-            pacing.room = pacing.room.saturating_sub(context.out.bytes() - before);
-            let queue = pacing.queues.get_mut(&client).expect("sending removes no queue");
+            self.room = self.room.saturating_sub(context.out.bytes() - before);
+            let queue = self.queues.get_mut(&client).expect("sending removes no queue");
             if has_ended {
                 queue.bytes -= bytes;
-                pacing.bytes -= bytes;
+                self.bytes -= bytes;
             } else {
                 queue.batches.push_front((batch, bytes));
             }
             if queue.batches.is_empty() {
-                pacing.queues.remove(&client);
+                self.queues.remove(&client);
             } else if has_ended || context.out.bytes() >= out_max {
-                pacing.ready.push_back(client);
+                self.ready.push_back(client);
             } else {
-                self.leader.tasks.push(Task::SendBatch(client));
+                tasks.push(Task::SendBatch(client));
             }
         }
     }

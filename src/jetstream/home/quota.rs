@@ -2,6 +2,7 @@
 //!
 //! All shards share those counters, so a stream is charged once per turn and not for each message.
 
+use super::table::Streams;
 use super::{Context, Home};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
@@ -105,6 +106,10 @@ impl Charge {
         }
     }
 
+    pub(super) fn set_memory(&mut self, server: &Server, bytes: usize) {
+        self.memory.set(bytes, || server.accounts.load(self.account?));
+    }
+
     fn missing(&self, bytes: u64) -> i64 {
         i64::try_from(bytes).unwrap_or(i64::MAX) - self.bytes
     }
@@ -141,14 +146,18 @@ pub(super) struct Held {
 }
 
 impl Held {
-    fn outdate(&mut self) -> bool {
+    pub(super) fn outdate(&mut self) -> bool {
         !std::mem::replace(&mut self.is_stale, true)
     }
 
-    fn set(&mut self, server: &Server, is_memory: bool, bytes: u64) {
+    pub(super) fn set(&mut self, server: &Server, is_memory: bool, bytes: u64) {
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
         server.accounts.add_held(is_memory, bytes - self.bytes);
         (self.is_memory, self.bytes, self.is_stale) = (is_memory, bytes, false);
+    }
+
+    pub(super) fn set_memory(&mut self, server: &Server, account: Option<&str>, bytes: usize) {
+        self.memory.set(bytes, || server.accounts.load(server.accounts.number_of(account?)?));
     }
 
     /// The replica leads now, or is gone.
@@ -158,7 +167,7 @@ impl Held {
     }
 }
 
-impl Home {
+impl Streams {
     /// Whether server and account have room for messages. The server takes the one that exceeds its limit, and none
     /// after that.
     pub(super) fn check_quota(
@@ -168,12 +177,10 @@ impl Home {
         quota: &Quota<'_>,
         messages: &[Inbound<'_>],
     ) -> Result<(), ApiError> {
-        if self.grown.iter().any(|other| *other != of) {
-            self.charge(context);
-        }
+        self.charge_others(context, of);
         let bytes =
             |message: &Inbound<'_>| (message.subject.len() + message.headers.len() + message.payload.len()) as i64;
-        let all = self.streams[&of].charge.missing(context.draft(of).bytes()) + messages.iter().map(bytes).sum::<i64>();
+        let all = self[of].charge.missing(context.draft(of).bytes()) + messages.iter().map(bytes).sum::<i64>();
         let before_last = all - messages.last().map_or(0, bytes);
         let Quota { usage, is_memory, server_bytes_max, account_bytes_max, replicas, is_of_tier } = *quota;
         if server_bytes_max.is_some_and(|max| usage.stored_by_all(is_memory) + before_last > max) {
@@ -185,43 +192,14 @@ impl Home {
         }
         Ok(())
     }
+}
 
+impl Home {
     /// A stream that is served has another number of replicas, and so counts in another tier.
     pub(super) fn rescale(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let entry = &mut self.streams[of];
         entry.charge.set(context.server, 0);
         entry.charge.replicas = entry.config.replicas();
-        self.rescale_consumers(context, of);
-    }
-
-    /// A stream may have changed in size.
-    pub(super) fn note_growth(&mut self, of: StreamId) {
-        let is_new = match self.streams.get_mut(&of) {
-            Some(entry) => entry.charge.outdate(),
-            None => self.assigned.get_mut(&of).is_some_and(|assigned| assigned.held.outdate()),
-        };
-        if is_new {
-            self.grown.push(of);
-        }
-    }
-
-    /// Charges accounts for what their streams have grown by.
-    pub(super) fn charge(&mut self, context: &Context<'_>) {
-        for of in self.grown.drain(..) {
-            // It may have been deleted since.
-            let Some(stream) = context.store.stream(of) else { continue };
-            let (accounts, record) = (&context.server.accounts, context.store.stream_meta(of));
-            let memory_bytes = memory_of_record(record)
-                + stream.index_bytes()
-                + context.store.draft(of).map_or(0, |draft| draft.index_bytes());
-            if let Some((entry, draft)) = self.streams.get_mut(&of).zip(context.store.draft(of)) {
-                entry.charge.set(context.server, draft.bytes());
-                entry.charge.memory.set(memory_bytes, || accounts.load(entry.charge.account?));
-            } else if let Some(assigned) = self.assigned.get_mut(&of) {
-                assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
-                let account = || accounts.load(accounts.number_of(&assigned.assignment.as_ref()?.account)?);
-                assigned.held.memory.set(memory_bytes + context.store.committed_consumer_bytes(of), account);
-            }
-        }
+        self.consumer_handler().rescale_consumers(context, of);
     }
 }

@@ -6,10 +6,9 @@ use super::positions::Positions;
 use super::{Context, Home, Task, Timer};
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
-use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
-use crate::jetstream::cluster::{self, Assignment, CONFIRMATION_TIMEOUT_NS, Lag, Overtaking};
+use crate::jetstream::cluster::{self, Assignment};
 use crate::jetstream::records::KnownStream;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::{GroupId, History, Members};
@@ -46,18 +45,14 @@ fn warn_of_dropped_tail(context: &Context<'_>, of: StreamId, history: &History) 
 }
 
 impl Home {
-    fn assignment(&self, of: StreamId) -> Option<&Assignment> {
-        self.assigned.get(&of)?.assignment.as_deref()
-    }
-
     /// Sets a plain stream aside whose group has other voters: damage has taken the record by which it became a replica, or
     /// the volume is from before that. Likewise a replica in the copy of another server's store.
     pub(super) fn set_aside_if_outgrown(&mut self, context: &mut Context<'_>, assignment: &Assignment) {
         let is_of_other_server = |of: &StreamId| context.is_replica(*of) && context.groups.seat(*of).is_none();
-        if let Some(of) = self.numbers.get(&assignment.number).copied().filter(is_of_other_server) {
+        if let Some(of) = self.streams.assignments.find(assignment.number).filter(is_of_other_server) {
             return self.supersede(context, of);
         }
-        let plain = self.numbers.get(&assignment.number).copied().filter(|of| !context.is_replica(*of));
+        let plain = self.streams.assignments.find(assignment.number).filter(|of| !context.is_replica(*of));
         // Forced members may be learners of a group that was never made.
         let is_certain = assignment.members_version < Members::LEAP || context.store.was_damaged();
         if let Some(of) = plain.filter(|_| is_certain && assignment.voters() != [ServerId::of(&context.server.name)]) {
@@ -67,51 +62,48 @@ impl Home {
 
     /// Gives a stream the group that its latest assignment wants, and tells that of its members.
     pub(super) fn follow_relocation(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(assignment) = self.assignment(of).filter(|assignment| assignment.has_group()) else { return };
+        let Some(assignment) = self.streams.assignments.latest(of).filter(|assignment| assignment.has_group()) else {
+            return;
+        };
         if context.is_replica(of) {
             let members = Members::new(assignment.members_version, assignment.voters(), &assignment.servers);
             context.store.learn_members(context.now, context.groups, of, members);
             // New members end a lead, and the event comes only after this command.
-            if self.streams.contains_key(&of) && context.store.replica(of).is_some_and(|it| !it.is_leading()) {
+            if self.streams.contains(of) && context.store.replica(of).is_some_and(|it| !it.is_leading()) {
                 self.close(context, of);
             }
             return;
         }
-        if self.streams.get(&of).is_some_and(|entry| entry.account.is_none()) {
+        if self.streams.get(of).is_some_and(|entry| entry.account.is_none()) {
             self.begin_conversion(context, of);
-        } else if self.awaits_conversion(of) && !self.leader.held.is_draining(of) {
+        } else if self.streams.awaits_conversion(of) && !self.consumers.held.is_draining(of) {
             // To its clients this is a handover.
             self.plan_handover(context, of);
-            self.leader.timers.insert((context.now.tick() + DRAIN_TIMEOUT_NS, Timer::Convert(of)));
-            self.leader.converted.insert(of);
-            self.leader.timers.insert((context.now.tick() + NEW_GROUP_NS, Timer::Converted(of)));
+            self.agenda.timers.insert((context.now.tick() + DRAIN_TIMEOUT_NS, Timer::Convert(of)));
+            self.agenda.converted.insert(of);
+            self.agenda.timers.insert((context.now.tick() + NEW_GROUP_NS, Timer::Converted(of)));
         }
-    }
-
-    /// Whether a plain stream is to become a replica, and is not closed for that yet.
-    pub(super) fn awaits_conversion(&self, of: StreamId) -> bool {
-        self.streams.get(&of).is_some_and(|it| !it.is_replica) && self.assignment(of).is_some_and(Assignment::has_group)
     }
 
     /// From now on, what comes for such a stream is for the replica.
     pub(super) fn forward_to_replica(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let group = group_of(context, self.assignment(of).expect("it awaits its conversion"));
-        self.begin_forwarding(context, of, group);
+        let group = group_of(context, self.streams.assignments.latest(of).expect("it awaits its conversion"));
+        self.forwarding.begin(context, &mut self.streams, of, group);
     }
 
     /// Whether a stream is served here whose clients were just paused for its conversion. They would go on at a server that
     /// has stopped, and in a moment it can hand over.
     pub(in crate::jetstream) fn has_new_groups(&self) -> bool {
-        self.leader.converted.iter().any(|of| self.streams.get(of).is_some_and(|entry| entry.account.is_some()))
+        self.agenda.converted.iter().any(|of| self.streams.get(*of).is_some_and(|entry| entry.account.is_some()))
     }
 
     /// Closes such a stream, whatever it has not finished.
     pub(super) fn begin_conversion(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if !self.awaits_conversion(of) {
+        if !self.streams.awaits_conversion(of) {
             return;
         }
         self.forward_to_replica(context, of);
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let schedules = entry.schedules.notes().map(|(name, due)| self.schedule_notes.for_replica(name, &due));
         let notes = self.positions.notes();
         let positions = notes.of_stream(&context.store, of).map(|(name, value)| notes.for_replica(name, value));
@@ -119,20 +111,20 @@ impl Home {
         let unnoted = entry.intake.sourcers.all_positions().filter(|_| entry.config.storage == StorageType::Memory);
         let positions = positions.chain(unnoted.map(|(key, position)| self.positions.for_replica(key, position)));
         let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
-        self.assigned.get_mut(&of).expect("it has an assignment").conversion = conversion;
+        self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
-        cluster::leads(context.out, self.assigned[&of].number, false);
+        cluster::leads(context.out, self.streams.assignments[of].number, false);
         self.go_on_converting(context, of);
     }
 
     pub(super) fn go_on_converting(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let notes = self.assigned.get(&of).and_then(|assigned| assigned.conversion.as_ref());
-        let Some((assignment, notes)) = self.assignment(of).zip(notes) else { return };
+        let notes = self.streams.assignments.get(of).and_then(|assigned| assigned.conversion.as_ref());
+        let Some((assignment, notes)) = self.streams.assignments.latest(of).zip(notes) else { return };
         let stream = (of, group_of(context, assignment));
         if !context.store.convert(context.now, context.groups, stream, &assignment.servers, notes) {
-            return self.leader.tasks.push(Task::Convert(of));
+            return self.agenda.tasks.push(Task::Convert(of));
         }
-        self.assigned.get_mut(&of).expect("it has an assignment").conversion = None;
+        self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = None;
         self.drop_unreplicated_notes(context, of);
         self.follow_relocation(context, of);
     }
@@ -141,33 +133,11 @@ impl Home {
         [&self.schedule_notes, self.positions.notes()].iter().for_each(|notes| notes.drop_unreplicated(context, of));
     }
 
-    /// Has a group that is led here change its members, if its stream is to move.
-    pub(super) fn pursue_relocation(&self, context: &mut Context<'_>, of: StreamId) {
-        if let Some(Assignment { revision, relocation: Some(relocation), .. }) = self.assignment(of)
-            && !self.is_ahead(context, of)
-        {
-            context.groups.set_goal(of, *revision, &relocation.to);
-        }
-    }
-
-    /// Tells the meta leader if a stream that is to shrink would keep a replica that lags. Only a leader knows that, and a
-    /// new one does not yet.
-    pub(super) fn report_lag(&self, context: &mut Context<'_>, of: StreamId) {
-        let Some(Assignment { number, revision, relocation: Some(relocation), .. }) = self.assignment(of) else {
-            return;
-        };
-        let members = context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
-        let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
-        if relocation.may_keep_any && relocation.to.iter().any(|id| !current.contains(id)) {
-            cluster::lagging(context.out, Lag { number: *number, revision: *revision, current });
-        }
-    }
-
     /// Deletes a replica that has given all it has to its group, and sets any other copy aside. A crash may have set the
     /// directory back, so a replica that knows later members stays until that is current.
     pub(super) fn release(&mut self, context: &mut Context<'_>, number: u64, departure: Departure) -> Pending {
         let Departure { members_version, history, is_current, absent_since } = departure;
-        let Some(of) = self.numbers.get(&number).copied() else { return Pending::NONE };
+        let Some(of) = self.streams.assignments.find(number) else { return Pending::NONE };
         let own_version = context.groups.seat(of).map(|seat| seat.members_version);
         let is_ahead = own_version > Some(members_version);
         let is_of_epoch = own_version.is_some_and(|own| own / Members::LEAP == members_version / Members::LEAP);
@@ -176,7 +146,11 @@ impl Home {
         // No move can have ended without the only voter.
         let me = ServerId::of(&context.server.name);
         let is_only_voter = context.groups.members(of).is_some_and(|members| members.voters[..] == [me]);
-        let has_given_all = is_of_epoch && !is_ahead && !has_gone_on && !is_only_voter && !self.is_suspect(context, of);
+        let has_given_all = is_of_epoch
+            && !is_ahead
+            && !has_gone_on
+            && !is_only_voter
+            && !self.streams.assignments.is_suspect(context, of);
         if members_version == u64::MAX && !has_stored_since(&context.store, &self.positions, of, absent_since)
             || has_given_all
         {
@@ -187,49 +161,6 @@ impl Home {
             self.supersede(context, of);
         }
         Pending::NONE
-    }
-
-    /// Confirms the members of a replica if its voters are those of the assignment. Other voters may be a majority beside
-    /// those, on volumes that were restored to a later moment. So they leave a leader that has gone on the time to reach them.
-    pub(super) fn check_members(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
-        if assignment.accounts_for(members) && assignment.has_voters_of(members) {
-            return self.confirm_members(context, of);
-        }
-        let due = context.now.tick() + CONFIRMATION_TIMEOUT_NS;
-        context.groups.await_members(of, due + CONFIRMATION_TIMEOUT_NS);
-        self.leader.timers.insert((due, Timer::Members(of)));
-    }
-
-    /// That time is over. Members that are ahead of the assignment go to the meta leader, which alone knows whether a
-    /// later one is on its way.
-    pub(super) fn settle_members(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return };
-        if self.is_ahead(context, of) {
-            let (number, assignment_version) = (assignment.number, assignment.version());
-            let overtaking = Overtaking { number, assignment_version, members_version: members.version };
-            return cluster::overtaken(context.out, overtaking);
-        }
-        self.confirm_members(context, of);
-    }
-
-    fn confirm_members(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.assigned.get_mut(&of).expect("it has an assignment").is_confirmed = true;
-        context.groups.confirm_members(of);
-    }
-
-    /// Whether a replica may be of a directory that was set aside. That may have given out the same versions of members.
-    fn is_suspect(&self, context: &Context<'_>, of: StreamId) -> bool {
-        context.server.membership.has_replaced_directory && !self.assigned[&of].is_confirmed
-    }
-
-    /// Whether a replica has members that its assignment does not account for. If it is suspect, only another leader
-    /// vouches for voters that have changed.
-    pub(super) fn is_ahead(&self, context: &Context<'_>, of: StreamId) -> bool {
-        let Some((assignment, members)) = self.assignment(of).zip(context.groups.members(of)) else { return false };
-        let follows = || context.groups.leader(of).is_some_and(|leader| leader != ServerId::of(&context.server.name));
-        !assignment.accounts_for(members)
-            || self.is_suspect(context, of) && !assignment.has_voters_of(members) && !follows()
     }
 
     /// Sets aside what this server has of a stream that has gone on with another history.
@@ -258,11 +189,11 @@ impl Home {
     }
 
     fn resign_from(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let is_led = self.streams.contains_key(&of);
+        let is_led = self.streams.contains(of);
         if is_led {
             self.close(context, of);
         }
-        let number = self.unassign(context, of);
+        let number = self.streams.assignments.remove(context, of);
         if is_led {
             cluster::leads(context.out, number, false);
         }
@@ -273,12 +204,5 @@ impl Home {
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         self.drop_unreplicated_notes(context, of);
         pending
-    }
-
-    /// What the info of a stream says of its servers.
-    pub(super) fn stream_cluster_info<'a>(&self, context: &Context<'a>, of: StreamId) -> Option<ClusterInfo<'a>> {
-        let relocation = self.assignment(of).and_then(|assignment| assignment.relocation.as_deref());
-        let desired = relocation.map(|relocation| Box::new(context.server.membership.desired(relocation)));
-        Some(ClusterInfo { desired, ..context.cluster_info(of)? })
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use super::consumers::info_of;
+use super::consumers::{Consumers, info_of};
 use super::streams::shown_state;
+use super::table::Streams;
 use super::{Context, Home};
 use crate::jetstream::api::answers::{SequencePair, StreamState};
 use crate::jetstream::api::time::WireTime;
@@ -13,11 +14,18 @@ use crate::jetstream::report::{
     StreamSnapshot,
 };
 use crate::storage::consumer::{Consumer, Pair};
-use crate::storage::log::StreamId;
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::store::ConsumerKey;
 use crate::storage::stream::Stream;
 
-impl Home {
+/// What monitoring sees of a home.
+pub(in crate::jetstream) struct Inspector<'a> {
+    pub(super) log: LogId,
+    pub(super) streams: &'a Streams,
+    pub(super) consumers: &'a Consumers,
+}
+
+impl Inspector<'_> {
     /// Adds whether the stream and the consumer are here, and which of the replicas in question are not current.
     pub(in crate::jetstream) fn look_for(
         &self,
@@ -26,13 +34,13 @@ impl Home {
         snapshot: &mut JetStreamSnapshot,
     ) {
         let account = context.server.accounts.number_of(&sought.account);
-        if let Some(of) = account.and_then(|account| self.find(account, sought.stream.as_bytes())) {
+        if let Some(of) = account.and_then(|account| self.streams.find(account, sought.stream.as_bytes())) {
             snapshot.found =
-                Found { stream: true, consumer: self.find_consumer(of, sought.consumer.as_bytes()).is_some() };
+                Found { stream: true, consumer: self.streams.find_consumer(of, sought.consumer.as_bytes()).is_some() };
         }
         // A stream without an assignment is one that the cluster does not list.
         let assignments =
-            self.assigned.iter().filter_map(|(of, assigned)| Some((*of, assigned.assignment.as_deref()?)));
+            self.streams.assignments.iter().filter_map(|(of, assigned)| Some((*of, assigned.assignment.as_deref()?)));
         let replicas =
             assignments.filter(|(_, it)| it.servers.len() > 1 && sought.covers(&it.account, &it.config.name));
         let lagging = replicas.clone().filter(|(of, _)| !context.groups.is_current(*of)).take(LAGGING_MAX);
@@ -40,7 +48,7 @@ impl Home {
             |of| context.server.membership.describe_wait(&context.groups.status(context.now, &context.store, of)?);
         snapshot.lagging.extend(lagging.map(|(of, it)| ((it.account.clone(), it.config.name.clone()), wait(of))));
         if !sought.stream.is_empty()
-            && let Some((of, _)) = replicas.into_iter().find(|(of, _)| !self.streams.contains_key(of))
+            && let Some((of, _)) = replicas.into_iter().find(|(of, _)| !self.streams.contains(*of))
         {
             let mut consumers =
                 context.store.committed_consumers(of).filter_map(|(meta, _)| KnownConsumer::decode(meta));
@@ -50,7 +58,7 @@ impl Home {
 
     /// The record of a stream, if its replica here follows.
     pub(super) fn follower(&self, context: &Context<'_>, of: StreamId) -> Option<KnownStream> {
-        let follows = self.assigned.contains_key(&of) && !self.streams.contains_key(&of);
+        let follows = self.streams.assignments.contains(of) && !self.streams.contains(of);
         KnownStream::decode(context.store.stream_meta(of).filter(|_| follows)?).filter(|known| !known.is_restoring)
     }
 
@@ -64,14 +72,14 @@ impl Home {
         let wants = |account: &str| want.only.as_deref().is_none_or(|only| only == account);
         let first = want.after.map(|after| after.stream);
         let streams = context.store.streams().filter(|of| first.is_none_or(|first| *of >= first));
-        let served = streams.filter_map(|of| match self.streams.get(&of) {
+        let served = streams.filter_map(|of| match self.streams.get(of) {
             Some(entry) => entry.account.map(|_| (of, want.consumers && wants(&entry.account_name))),
             None => self.follower(context, of).map(|known| (of, want.consumers && wants(&known.account))),
         });
         let store = &*context.store;
         let places = served.flat_map(|(of, with_consumers)| {
             // Those of a follower go by their order.
-            let followed = (0..).zip(store.committed_consumers(of)).filter(move |_| !self.streams.contains_key(&of));
+            let followed = (0..).zip(store.committed_consumers(of)).filter(move |_| !self.streams.contains(of));
             let numbers = store.consumers(of).map(|key| key.number).chain(followed.map(|(index, _)| index));
             let consumers = with_consumers.then_some(numbers).into_iter().flatten();
             let consumers = consumers.map(move |number| Place { stream: of, consumer: Some(number) });
@@ -81,7 +89,7 @@ impl Home {
         let (places, more_after) = self.page_of(places);
         snapshot.add_more(more_after);
         for places in places.chunk_by(|one, other| one.stream == other.stream) {
-            if !self.streams.contains_key(&places[0].stream) {
+            if !self.streams.contains(places[0].stream) {
                 self.list_follower(context, places, snapshot);
                 continue;
             }
@@ -98,7 +106,7 @@ impl Home {
     pub(super) fn page_of(&self, places: impl Iterator<Item = Place>) -> (Vec<Place>, Option<Place>) {
         let (mut page, mut rows) = (Vec::new(), 0);
         for place in places {
-            let stream = self.streams.get(&place.stream).filter(|_| place.consumer.is_none());
+            let stream = self.streams.get(place.stream).filter(|_| place.consumer.is_none());
             rows += 1 + stream.map_or(0, |entry| entry.config.sources.len());
             page.push(place);
             if rows >= PLACES_AT_ONCE {
@@ -109,7 +117,7 @@ impl Home {
     }
 
     pub(super) fn report_origins(&self, context: &Context<'_>, of: StreamId) -> Origins {
-        let Some(entry) = self.streams.get(&of) else { return Origins::default() };
+        let Some(entry) = self.streams.get(of) else { return Origins::default() };
         let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
         Origins { mirror: mirror.map(Box::new), sources }
     }
@@ -132,7 +140,7 @@ impl Home {
         states: bool,
         wants: impl Fn(&str) -> bool,
     ) -> Option<StreamSnapshot> {
-        let entry = self.streams.get(&of)?;
+        let entry = self.streams.get(of)?;
         let wants_state = states && wants(&entry.account_name);
         let exact = context.store.stream(of)?.state().filter(|_| wants_state);
         let is_exact = exact.is_some() || !wants_state;
@@ -202,7 +210,7 @@ impl Home {
 
     fn consumer_snapshot(&self, context: &mut Context<'_>, place: Place) -> Option<ConsumerSnapshot> {
         let key = ConsumerKey { stream: place.stream, number: place.consumer? };
-        let entry = self.consumers.get(&key)?;
+        let entry = self.consumers.get(key)?;
         let info = info_of(context, key, entry, &entry.config)?;
         Some(ConsumerSnapshot {
             log: self.log,
@@ -220,6 +228,12 @@ impl Home {
             ts: info.ts,
             is_exact: context.store.is_counted(key),
         })
+    }
+}
+
+impl Home {
+    pub(in crate::jetstream) fn inspector(&self) -> Inspector<'_> {
+        Inspector { log: self.log, streams: &self.streams, consumers: &self.consumers }
     }
 }
 

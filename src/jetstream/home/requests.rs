@@ -3,6 +3,7 @@
 use super::backlog::Waiting;
 use super::consumers::pull::{Asked, status};
 use super::leadership::LEADERSHIP_CHANGE;
+use super::table::Streams;
 use super::{Context, Home, Requester, refuse};
 use crate::base::work::{self, WorkMeter};
 use crate::jetstream::api::errors::{self, ApiError};
@@ -63,12 +64,7 @@ impl WaitingRequest {
     }
 }
 
-impl Home {
-    /// The stream that a request is about.
-    pub(in crate::jetstream) fn stream_of(&self, request: &Request<'_>) -> Option<StreamId> {
-        self.find(request.passed.account, request.call.at_home_of()?.as_bytes())
-    }
-
+impl Streams {
     /// An estimate of what a request takes beyond the work that its handler counts.
     pub(in crate::jetstream) fn work_of(&self, store: &Store, request: &Request<'_>) -> u64 {
         let config = self.stream_of(request).and_then(|of| match request.call {
@@ -78,18 +74,20 @@ impl Home {
         });
         work_of(&request.call, request.passed.payload.len() + config.map_or(0, <[u8]>::len))
     }
+}
 
+impl Home {
     /// Takes a request that [names a stream](Call::at_home_of).
     pub(in crate::jetstream) fn request(&mut self, context: &mut Context<'_>, request: Request<'_>) {
         let is_change = request.call.is_change();
-        let may_wait = (is_change || self.has_backlogs()) && !matches!(request.call, Call::StepDown { .. });
-        let Some(of) = may_wait.then(|| self.stream_of(&request)).flatten() else {
+        let may_wait = (is_change || !self.backlogs.is_empty()) && !matches!(request.call, Call::StepDown { .. });
+        let Some(of) = may_wait.then(|| self.streams.stream_of(&request)).flatten() else {
             return self.serve_request(context, request);
         };
         // A read need not show publishes that are not acknowledged, nor the changes of others.
-        let backlog = &self.streams[&of].intake.backlog;
+        let backlog = &self.streams[of].intake.backlog;
         if backlog.has_request_of(request.source)
-            || is_change && (!backlog.is_empty() || self.leader.backlog_budget.is_spent())
+            || is_change && (!backlog.is_empty() || self.backlogs.budget.is_spent())
         {
             self.keep_waiting(context, of, request.source, Waiting::Request(WaitingRequest::new(request)));
         } else if is_change {
@@ -101,13 +99,13 @@ impl Home {
 
     pub(super) fn serve_metered(&mut self, context: &mut Context<'_>, of: StreamId, request: Request<'_>) {
         let meter = WorkMeter::start();
-        work::count(self.work_of(&context.store, &request));
+        work::count(self.streams.work_of(&context.store, &request));
         self.serve_request(context, request);
-        self.leader.backlog_budget.charge(of, meter);
+        self.backlogs.budget.charge(of, meter);
     }
 
     fn serve_request(&mut self, context: &mut Context<'_>, request: Request<'_>) {
-        if self.keep_behind_creation(request) {
+        if self.scans.keep_behind_creation(&self.streams, request) {
             return;
         }
         let Request { source, call, passed } = request;
@@ -121,9 +119,9 @@ impl Home {
             Call::SnapshotStream(stream) => self.asked_for_snapshot(context, requester, stream, payload),
             Call::GetMessage(stream) => self.asked_for_message(context, source, requester, stream, payload),
             Call::DeleteMessage(stream) => self.asked_to_delete(context, &requester, stream, payload),
-            Call::DirectGet { stream, subject: of } => match self.direct_stream(account, stream, false) {
+            Call::DirectGet { stream, subject: of } => match self.streams.direct_stream(account, stream, false) {
                 Some(stream) => self.asked_directly(context, source, requester, stream, of, payload),
-                None if self.find(account, stream.as_bytes()).is_some() => {
+                None if self.streams.find(account, stream.as_bytes()).is_some() => {
                     context.out.refuse(account, source, subject, reply);
                 }
                 None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
@@ -131,26 +129,34 @@ impl Home {
             Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
                 self.asked_for_consumer(context, &requester, request)
             }
-            Call::ConsumerNames(stream) => self.asked_for_consumers(context, requester, stream, payload, true),
-            Call::ConsumerList(stream) => self.asked_for_consumers(context, requester, stream, payload, false),
+            Call::ConsumerNames(stream) => {
+                self.consumer_handler().asked_for_consumers(context, requester, stream, payload, true)
+            }
+            Call::ConsumerList(stream) => {
+                self.consumer_handler().asked_for_consumers(context, requester, stream, payload, false)
+            }
             Call::ConsumerInfo { stream, name } => {
-                self.asked_for_consumer_info(context, requester, stream, name, payload);
+                self.consumer_handler().asked_for_consumer_info(context, requester, stream, name, payload);
             }
             Call::DeleteConsumer { stream, name } => {
-                self.asked_to_delete_consumer(context, &requester, stream, name, payload);
+                self.consumer_handler().asked_to_delete_consumer(context, &requester, stream, name, payload);
             }
             Call::ResetConsumer { stream, name } => {
-                self.asked_to_reset(context, requester, stream, name, headers, payload)
+                self.consumer_handler().asked_to_reset(context, requester, stream, name, headers, payload)
             }
-            Call::PauseConsumer { stream, name } => self.asked_to_pause(context, &requester, stream, name, payload),
-            Call::UnpinConsumer { stream, name } => self.asked_to_unpin(context, &requester, stream, name, payload),
+            Call::PauseConsumer { stream, name } => {
+                self.consumer_handler().asked_to_pause(context, &requester, stream, name, payload)
+            }
+            Call::UnpinConsumer { stream, name } => {
+                self.consumer_handler().asked_to_unpin(context, &requester, stream, name, payload)
+            }
             Call::StepDown { stream, consumer } => {
                 self.asked_to_step_down(context, &requester, stream, consumer, payload)
             }
             Call::Next { stream, name } => {
                 let (subject, reply, body) = (subject.into(), requester.reply, payload.into());
                 let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
-                self.pull(
+                self.consumer_handler().pull(
                     context,
                     Asked {
                         account,

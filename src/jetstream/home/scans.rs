@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use super::purge_queues::PurgeQueues;
 use super::requests::{Request, WaitingRequest};
+use super::table::Streams;
 use super::{Context, Home, Task};
 use crate::auth::AccountNo;
 use crate::base::work::{WorkMeter, WorkQueue};
@@ -73,6 +74,38 @@ impl Scans {
         });
         released
     }
+
+    /// Ends the creations of a stream's consumers that are under way. Returns their requests, and those that wait behind them.
+    pub(super) fn take_creations(&mut self, tasks: &mut Vec<Task>, of: StreamId) -> Vec<WaitingRequest> {
+        let queued = self.queue.extract(|task| task.creates_consumer_of(of));
+        let tasks = tasks.extract_if(.., |task| task.creates_consumer_of(of)).chain(queued);
+        let mut requests = Vec::from_iter(tasks.map(|task| match task {
+            Task::CreateConsumer(creation) => creation.request,
+            other => unreachable!("{other:?} creates no consumer"),
+        }));
+        for (_, (_, behind)) in self.creations.range_mut((of, String::new())..).take_while(|(key, _)| key.0 == of) {
+            self.behind_bytes -= behind.iter().map(WaitingRequest::bytes).sum::<usize>();
+            requests.append(behind);
+        }
+        requests
+    }
+
+    /// Keeps a request about a consumer that is being created. Returns whether it does.
+    pub(super) fn keep_behind_creation(&mut self, streams: &Streams, request: Request<'_>) -> bool {
+        let Some(name) = request.call.consumer() else { return false };
+        if self.creations.is_empty() || self.behind_bytes > BEHIND_BYTES_MAX {
+            return false;
+        }
+        let creation = streams.stream_of(&request).and_then(|of| self.creations.get_mut(&(of, name.to_owned())));
+        let Some((_, behind)) = creation.filter(|(token, behind)| token.strong_count() > 0 || !behind.is_empty())
+        else {
+            return false;
+        };
+        let request = WaitingRequest::new(request);
+        self.behind_bytes += request.bytes();
+        behind.push(request);
+        true
+    }
 }
 
 impl Task {
@@ -97,43 +130,9 @@ impl Task {
 }
 
 impl Home {
-    /// Ends the creations of a stream's consumers that are under way. Returns their requests, and those that wait behind them.
-    pub(super) fn take_creations(&mut self, of: StreamId) -> Vec<WaitingRequest> {
-        let scans = &mut self.leader.scans;
-        let queued = scans.queue.extract(|task| task.creates_consumer_of(of));
-        let tasks = self.leader.tasks.extract_if(.., |task| task.creates_consumer_of(of)).chain(queued);
-        let mut requests = Vec::from_iter(tasks.map(|task| match task {
-            Task::CreateConsumer(creation) => creation.request,
-            other => unreachable!("{other:?} creates no consumer"),
-        }));
-        for (_, (_, behind)) in scans.creations.range_mut((of, String::new())..).take_while(|(key, _)| key.0 == of) {
-            scans.behind_bytes -= behind.iter().map(WaitingRequest::bytes).sum::<usize>();
-            requests.append(behind);
-        }
-        requests
-    }
-
-    /// Keeps a request about a consumer that is being created. Returns whether it does.
-    pub(super) fn keep_behind_creation(&mut self, request: Request<'_>) -> bool {
-        let Some(name) = request.call.consumer() else { return false };
-        if self.leader.scans.creations.is_empty() || self.leader.scans.behind_bytes > BEHIND_BYTES_MAX {
-            return false;
-        }
-        let (of, scans) = (self.stream_of(&request), &mut self.leader.scans);
-        let creation = of.and_then(|of| scans.creations.get_mut(&(of, name.to_owned())));
-        let Some((_, behind)) = creation.filter(|(token, behind)| token.strong_count() > 0 || !behind.is_empty())
-        else {
-            return false;
-        };
-        let request = WaitingRequest::new(request);
-        scans.behind_bytes += request.bytes();
-        behind.push(request);
-        true
-    }
-
     /// Takes a new request, whose body has so many bytes.
     pub(super) fn begin_task(&mut self, context: &mut Context<'_>, source: Source, body_bytes: usize, task: Task) {
-        let (Scans { queue, pressure, purges, .. }, bytes) = (&mut self.leader.scans, REQUEST_BYTES + body_bytes);
+        let (Scans { queue, pressure, purges, .. }, bytes) = (&mut self.scans, REQUEST_BYTES + body_bytes);
         let crowded = purges.crowded(&task, bytes).or_else(|| {
             let lane =
                 queue.lane_to_wait_in(|| task.lane()).filter(|lane| queue.len_of(*lane) * bytes > WAITING_BYTES_MAX);
@@ -143,31 +142,31 @@ impl Home {
             return purges.admit(task).into_iter().for_each(|task| self.attempt_within_budget(context, task));
         }
         let requester = match task {
-            Task::Get(get) => return self.too_many_gets(context, &get),
+            Task::Get(get) => return get.refuse_as_too_many(context, &mut self.agenda.answers),
             Task::Batch(batch) => return batch.refuse(context, "429 Too Many Requests"),
             Task::StreamInfo(requester, ..) | Task::Purge(requester, ..) => requester,
             Task::CreateConsumer(creation) => creation.requester,
             other => unreachable!("{other:?} has no lane"),
         };
-        self.leader.answers.refuse(context, &requester, &errors::TOO_MANY_REQUESTS);
+        self.agenda.answers.refuse(context, &requester, &errors::TOO_MANY_REQUESTS);
     }
 
     fn attempt_within_budget(&mut self, context: &mut Context<'_>, task: Task) {
-        if let Some(lane) = self.leader.scans.queue.lane_to_wait_in(|| task.lane()) {
-            return self.leader.scans.queue.push(lane, task);
+        if let Some(lane) = self.scans.queue.lane_to_wait_in(|| task.lane()) {
+            return self.scans.queue.push(lane, task);
         }
         let meter = self.take_step(context, task);
-        self.leader.scans.queue.charge(meter);
+        self.scans.queue.charge(meter);
     }
 
     /// A scan that is not done after a whole step waits for nothing but its next one.
     fn take_step(&mut self, context: &mut Context<'_>, task: Task) -> WorkMeter {
-        let (meter, waiting) = (WorkMeter::start(), self.leader.tasks.len());
+        let (meter, waiting) = (WorkMeter::start(), self.agenda.tasks.len());
         self.attempt(context, task);
         if meter.is_step_done()
-            && let Some(lane) = self.leader.tasks.get(waiting).and_then(Task::lane)
+            && let Some(lane) = self.agenda.tasks.get(waiting).and_then(Task::lane)
         {
-            self.leader.scans.queue.resume(lane, self.leader.tasks.remove(waiting));
+            self.scans.queue.resume(lane, self.agenda.tasks.remove(waiting));
         }
         meter
     }
@@ -176,16 +175,19 @@ impl Home {
     pub(super) fn attempt_tasks(&mut self, context: &mut Context<'_>, may_deliver: bool) {
         // A shard writes to no socket while its rings are full, so answers must let them drain.
         let is_held = |task: &Task| !may_deliver && matches!(task, Task::Get(_));
-        for task in std::mem::take(&mut self.leader.tasks) {
-            if is_held(&task) { self.leader.tasks.push(task) } else { self.attempt_within_budget(context, task) }
+        for task in std::mem::take(&mut self.agenda.tasks) {
+            if is_held(&task) { self.agenda.tasks.push(task) } else { self.attempt_within_budget(context, task) }
         }
-        self.leader.scans.queue.begin_turn();
-        while let Some(task) = self.leader.scans.queue.pop() {
-            if is_held(&task) { self.leader.tasks.push(task) } else { _ = self.take_step(context, task) }
+        self.scans.queue.begin_turn();
+        while let Some(task) = self.scans.queue.pop() {
+            if is_held(&task) { self.agenda.tasks.push(task) } else { _ = self.take_step(context, task) }
         }
-        for task in self.leader.scans.purges.release(context.out) {
+        for task in self.scans.purges.release(context.out) {
             self.attempt_within_budget(context, task);
         }
-        self.leader.scans.release(context).into_iter().for_each(|(of, requests)| self.put_first(context, of, requests));
+        self.scans
+            .release(context)
+            .into_iter()
+            .for_each(|(of, requests)| self.backlogs.put_first(context, &mut self.streams, of, requests));
     }
 }

@@ -1,13 +1,15 @@
 //! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::operations::{Applied, Denied, Operation, Outcome};
+use super::publish::Writer;
 use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
 use super::quota::Charge;
 use super::sourcing::Occasion;
+use super::table::Streams;
 use super::update_barriers::Waiter;
 use super::{Context, Home, Requester, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
@@ -15,8 +17,7 @@ use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
 use crate::base::version;
 use crate::base::work::{self, WorkMeter};
-use crate::jetstream::Server;
-use crate::jetstream::advisories::{self, StreamEvent};
+use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::answers::SubjectCounts;
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
@@ -25,12 +26,11 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, is_channel};
-use crate::jetstream::cluster::{Fence, Mode};
-use crate::jetstream::listening::{self, OF_LEADER, Pattern};
+use crate::jetstream::cluster::Fence;
 use crate::jetstream::records::{KnownStream, StreamRecord};
-use crate::shard::service::{Source, Subscription};
+use crate::shard::service::Source;
 use crate::storage::log::{Pending, StreamId};
-use crate::storage::store::{Barrier, ConsumerKey};
+use crate::storage::store::Barrier;
 use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
 
 /// Subjects that one answer tells the numbers of.
@@ -219,6 +219,64 @@ pub(in crate::jetstream) fn shown(config: &StreamConfig) -> StreamConfig {
     config
 }
 
+impl Streams {
+    fn check_purge(&self, of: StreamId) -> Result<(), ApiError> {
+        match &self.get(of).ok_or(errors::STREAM_NOT_FOUND)?.config {
+            config if config.sealed => Err(errors::SEALED),
+            config if config.deny_purge => Err(errors::PURGE_DENIED),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Context<'_> {
+    /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
+    pub(super) fn begin_at_one(&mut self, of: StreamId) {
+        let config = crate::storage::stream::Config { first_seq: 1, ..self.draft(of).config().clone() };
+        let meta = self.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
+        self.store.force(self.now, Operation::UpdateStream { of, config, meta: &meta });
+    }
+}
+
+impl Writer<'_> {
+    pub(super) fn purge(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: Requester,
+        of: StreamId,
+        options: Box<PurgeOptions>,
+    ) {
+        let filter = Some(&*options.filter).filter(|filter| !filter.is_empty());
+        let purge = Purge { filter, below: Some(options.below), keep: options.keep };
+        // The stream may have been sealed or deleted while the purge has waited for a read.
+        if let Err(error) = self.streams.check_purge(of) {
+            return self.agenda.answers.refuse(context, &requester, &error);
+        }
+        let meter = WorkMeter::start();
+        // A slice may go whatever the answer is.
+        self.streams.note_growth(of);
+        match context.store.apply(context.now, Operation::Purge { of, purge }) {
+            Ok(Applied { mut after, result: Outcome::Purged(purged) }) => {
+                if let Some(next) = options.next_seq.filter(|_| context.draft(of).messages() == 0) {
+                    let last = Stamp { seq: next - 1, time: context.now.time() };
+                    after = self.skip_to(context, of, last).unwrap_or(after);
+                }
+                self.sweep_schedules(context, of);
+                self.agenda.answers.answer(context, of, after, &requester, &PurgeAnswer { success: true, purged });
+            }
+            Err(Denied::Later) => {
+                // From then on it is tried in each turn, or its search would be given up.
+                options.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
+                self.agenda.tasks.push(Task::Purge(requester, of, options));
+            }
+            Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
+                self.agenda.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
+            }
+            other => unreachable!("a purge has ended with {other:?}"),
+        }
+    }
+}
+
 impl Home {
     /// Carries out what the catalog has decided. Returns what commits that.
     pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
@@ -241,11 +299,11 @@ impl Home {
                     Pending::NONE
                 }
                 Command::HandOver { number, successor, .. } => {
-                    self.hand_over(context, number, successor);
+                    self.streams.assignments.hand_over(context, number, successor);
                     Pending::NONE
                 }
                 Command::AdoptPulls { account, number, term, is_late, pulls, .. } => {
-                    self.adopt_pulls(context, &account, (number, term), is_late, pulls);
+                    self.consumer_handler().adopt_pulls(context, &account, (number, term), is_late, pulls);
                     Pending::NONE
                 }
                 Command::Yield { number, .. } => {
@@ -261,18 +319,18 @@ impl Home {
                 if config.storage != StorageType::Memory && !context.store.has_room_to_grow()
                     || !context.server.has_room_to_grow(requester.account) =>
             {
-                self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
+                self.agenda.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
                 catalog::abandon(context.out, &requester, &name, creation);
             }
             Command::Create { requester, config, .. } => self.create_stream(context, requester, config),
             Command::Update { requester, config } => self.update_stream(context, requester, config),
             Command::Barrier { id, token, is_older, .. } => self.asked_for_barrier(context, id, &name, token, is_older),
             Command::Delete { requester, name } => self.delete_stream(context, &requester, &name),
-            Command::Unshare { subjects, .. } => self.unshare(context, account, &name, &subjects),
-            Command::Show { requester, name } => match self.find(requester.account, name.as_bytes()) {
+            Command::Unshare { subjects, .. } => self.sourcing().unshare(context, account, &name, &subjects),
+            Command::Show { requester, name } => match self.streams.find(requester.account, name.as_bytes()) {
                 Some(of) => self.show(context, requester, of),
                 // It is being restored.
-                None => self.leader.answers.refuse(context, &requester, &errors::STREAM_NAME_IN_USE),
+                None => self.agenda.answers.refuse(context, &requester, &errors::STREAM_NAME_IN_USE),
             },
             Command::Restore { requester, config, creation } => {
                 self.begin_restore(context, requester, config, creation)
@@ -289,16 +347,16 @@ impl Home {
                 unreachable!("they name no number of an account")
             }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),
-            Command::Describe { account, gather, index, name } => match self.find(account, name.as_bytes()) {
+            Command::Describe { account, gather, index, name } => match self.streams.find(account, name.as_bytes()) {
                 Some(of) => self.describe(context, gather, index, of, Barrier::default()),
                 // It is coming in.
                 None => catalog::described(context.out, gather, index, b""),
             },
         }
-        if let Some(of) = self.find(account, name.as_bytes()).filter(|_| lacks_jetstream) {
+        if let Some(of) = self.streams.find(account, name.as_bytes()).filter(|_| lacks_jetstream) {
             self.review(context, of);
         }
-        self.leader.answers.stream_pending(account, &name)
+        self.agenda.answers.stream_pending(account, &name)
     }
 
     /// Answers a request to create or update a stream that is as it was asked for.
@@ -318,72 +376,27 @@ impl Home {
         context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(requester.account), name, config, created, domain);
-        self.names.entry(requester.account).or_default().insert(entry.config.name.as_bytes().into(), of);
-        self.resubscribe(context, requester.account, of, None, Some(&entry.config));
-        let pending = self.announce(context, of, pending, requester.account, &entry.config.name, StreamEvent::Created);
+        self.streams.add_name(requester.account, &entry.config.name, of);
+        self.forwarding.resubscribe(context, &self.streams, requester.account, of, None, Some(&entry.config));
+        let pending = self.agenda.answers.announce_stream(
+            context,
+            of,
+            pending,
+            requester.account,
+            &entry.config.name,
+            StreamEvent::Created,
+        );
         self.streams.insert(of, entry);
-        self.note_growth(of);
-        self.configure_sourcing(context, of, Occasion::Configured(pending));
+        self.streams.note_growth(of);
+        self.sourcing().configure(context, of, Occasion::Configured(pending));
         let state = context.store.stream(of).and_then(|stream| stream.state()).expect("an empty stream is settled");
         let options = InfoOptions { did_create: true, after: pending, ..InfoOptions::default() };
         self.answer_info(context, &requester, of, options, state);
     }
 
-    /// Publishes the advisory of a change that `pending` commits. Returns what answers about the stream wait for.
-    pub(super) fn announce(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        pending: Pending,
-        account: AccountNo,
-        name: &str,
-        event: StreamEvent,
-    ) -> Pending {
-        let pending = self.leader.answers.stream_changed(account, name, of, pending);
-        self.leader.answers.announce(context, of, pending, &advisories::stream(context, account, name, event));
-        pending
-    }
-
-    /// What a stream listens to.
-    pub(super) fn patterns(
-        &self,
-        server: &Server,
-        account: AccountNo,
-        of: StreamId,
-        config: &StreamConfig,
-    ) -> Vec<Pattern> {
-        let tag = self.tag | of.get();
-        let in_cluster = server.accounts.get(account).filter(|_| server.membership.mode == Mode::Clustered);
-        let of_leader = in_cluster.into_iter().flat_map(|known| listening::of_leader(server, &known.name, config));
-        let subjects = config.subjects.iter().map(|subject| (tag, subject.clone().into_bytes()));
-        subjects.chain(of_leader.map(|(kind, pattern)| (tag | OF_LEADER | kind, pattern))).collect()
-    }
-
-    /// Listens to what a stream takes with the configuration `new`, instead of `old`. In a handover the subscriptions stay.
-    pub(super) fn resubscribe(
-        &self,
-        context: &mut Context<'_>,
-        account: AccountNo,
-        of: StreamId,
-        old: Option<&StreamConfig>,
-        new: Option<&StreamConfig>,
-    ) {
-        if self.forwarding.is_forwarding(of) {
-            return;
-        }
-        let patterns = |config| self.patterns(context.server, account, of, config);
-        let [old, new] = [old, new].map(|config| config.map(patterns).unwrap_or_default());
-        for (tag, pattern) in without(&new, &old).cloned() {
-            context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
-        }
-        for (tag, pattern) in without(&old, &new) {
-            context.out.unsubscribe(account, *tag, pattern);
-        }
-    }
-
     fn update_stream(&mut self, context: &mut Context<'_>, requester: Requester, config: StreamConfig) {
-        let Some(of) = self.find(requester.account, config.name.as_bytes()) else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.streams.find(requester.account, config.name.as_bytes()) else {
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         self.reconfigure(context, requester.account, of, config, None);
         self.show(context, requester, of);
@@ -398,13 +411,13 @@ impl Home {
         config: StreamConfig,
         revision: Option<u64>,
     ) {
-        let gets_interest = config.gets_interest_after(&self.streams[&of].config);
+        let gets_interest = config.gets_interest_after(&self.streams[of].config);
         let keeps_all = self.defers_interest(context, of, &config);
         // Before the update, so that no crash leaves that without them.
         if gets_interest {
-            self.make_copiers_durable(context, of);
+            self.consumer_handler().make_copiers_durable(context, of);
         }
-        let mut entry = self.streams.remove(&of).expect("a name stands for a stream");
+        let mut entry = self.streams.remove(of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
         entry.revision = revision;
         let gets_ttls = config.allow_msg_ttl && !entry.config.allow_msg_ttl && context.draft(of).messages() > 0;
@@ -429,45 +442,57 @@ impl Home {
             entry.intake.fast_batches.clear();
         }
         if entry.number.is_some() && entry.config.subjects != old.subjects {
-            entry.widenings.add(&context.server.fences, self.patterns(context.server, account, of, &old), context.out);
+            entry.widenings.add(
+                &context.server.fences,
+                self.streams.patterns(context.server, account, of, &old),
+                context.out,
+            );
         }
-        self.resubscribe(context, account, of, Some(&old), Some(&entry.config));
-        let pending = self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Updated);
+        self.forwarding.resubscribe(context, &self.streams, account, of, Some(&old), Some(&entry.config));
+        let pending = self.agenda.answers.announce_stream(
+            context,
+            of,
+            pending,
+            account,
+            &entry.config.name,
+            StreamEvent::Updated,
+        );
         self.streams.insert(of, entry);
-        if self.streams[&of].config.replicas() != old.replicas() {
+        if self.streams[of].config.replicas() != old.replicas() {
             self.rescale(context, of);
         }
-        let has_lost_interest = gets_interest && !keeps_all && self.streams[&of].consumers.is_empty();
-        let config = &self.streams[&of].config;
+        let has_lost_interest = gets_interest && !keeps_all && self.streams[of].consumers.is_empty();
+        let config = &self.streams[of].config;
         if config.sealed != old.sealed || config.mirror != old.mirror || config.sources != old.sources {
-            self.configure_sourcing(context, of, Occasion::Configured(pending));
+            self.sourcing().configure(context, of, Occasion::Configured(pending));
         }
-        self.note_growth(of);
+        self.streams.note_growth(of);
         if gets_ttls {
-            self.begin_ttl_scan(context, of);
+            self.streams.begin_ttl_scan(context, &mut self.agenda.timers, of);
         }
-        if keeps_all && gets_interest && self.awaits_consumers(context, of) {
+        if keeps_all && gets_interest && self.streams.awaits_consumers(context, of) {
             self.raise_barrier(context, of, Waiter::Retention);
         } else {
-            self.warn_of_deferred_interest(context, of);
+            self.streams.warn_of_deferred_interest(context, of);
         }
         if has_lost_interest {
             // Nobody wants what there is. Nobody waits for the end of that either.
-            self.clear(context, of);
+            self.streams.clear(context, of);
         }
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, requester: &Requester, name: &str) {
         let Some(of) = self
+            .streams
             .find(requester.account, name.as_bytes())
-            .or_else(|| self.leader.restores.find(requester.account, name))
+            .or_else(|| self.restores.find(requester.account, name))
         else {
-            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
+            return self.agenda.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         let pending = self.remove_stream(context, of);
         // Nothing is announced of a stream that was being restored.
-        let pending = self.leader.answers.stream_changed(requester.account, name, of, pending);
-        self.leader.answers.answer(context, of, pending, requester, &Done { success: true });
+        let pending = self.agenda.answers.stream_changed(requester.account, name, of, pending);
+        self.agenda.answers.answer(context, of, pending, requester, &Done { success: true });
     }
 
     /// Deletes the streams of an account, but for channels of NATS Streaming.
@@ -483,35 +508,34 @@ impl Home {
     pub(super) fn remove_stream(&mut self, context: &mut Context<'_>, of: StreamId) -> Pending {
         self.end_restore(context, of);
         self.refuse_backlog(context, of);
-        for key in self.consumers_of(of) {
-            self.remove_consumer(context, key);
+        for key in self.streams.consumers_of(of) {
+            self.consumer_handler().remove_consumer(context, key);
         }
         let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
         self.forget_stream(context, of, pending);
         pending
     }
 
-    /// The consumers of a stream that are served.
-    pub(super) fn consumers_of(&self, of: StreamId) -> Vec<ConsumerKey> {
-        let numbers = self.streams.get(&of).into_iter().flat_map(|entry| entry.consumers.values());
-        numbers.map(|number| ConsumerKey { stream: of, number: *number }).collect()
-    }
-
     /// Takes note that the store has deleted a stream, which `pending` commits.
     pub(super) fn forget_stream(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending) {
-        self.end_sourcing(context, of, pending);
-        let mut entry = self.streams.remove(&of).expect("the caller has found the stream");
+        self.sourcing().end(context, of, pending);
+        let mut entry = self.streams.remove(of).expect("the caller has found the stream");
         entry.charge.set(context.server, 0);
-        entry.schedules.set_timer(&mut self.leader.timers, of, None);
+        entry.schedules.set_timer(&mut self.agenda.timers, of, None);
         // After the stream, so that no crash leaves it without them.
         self.schedule_notes.retain(context, of, |_| false);
         self.positions.notes().retain(context, of, |_| false);
         if let Some(account) = entry.account {
-            self.resubscribe(context, account, of, Some(&entry.config), None);
-            if let Some(names) = self.names.get_mut(&account) {
-                names.remove(entry.config.name.as_bytes());
-            }
-            self.announce(context, of, pending, account, &entry.config.name, StreamEvent::Deleted);
+            self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);
+            self.streams.remove_name(account, &entry.config.name);
+            self.agenda.answers.announce_stream(
+                context,
+                of,
+                pending,
+                account,
+                &entry.config.name,
+                StreamEvent::Deleted,
+            );
         }
     }
 
@@ -534,19 +558,19 @@ impl Home {
         of: StreamId,
         mut options: Box<InfoOptions>,
     ) {
-        let (Some(entry), Ok(state)) = (self.streams.get(&of), context.store.state_after(of, &mut options.barrier))
+        let (Some(entry), Ok(state)) = (self.streams.get(of), context.store.state_after(of, &mut options.barrier))
         else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         options.config.get_or_insert_with(|| Arc::clone(&entry.config));
-        options.after = options.after.max(self.leader.answers.consumers_pending(requester.account, &requester.stream));
+        options.after = options.after.max(self.agenda.answers.consumers_pending(requester.account, &requester.stream));
         let stream = context.store.stream(of).expect("it has just told its state");
         options.state = options.state.or(state.filter(|_| !options.lists_subjects() || stream.has_exact_subjects()));
         let Some(state) = options.state else {
-            return self.leader.tasks.push(Task::StreamInfo(requester, of, options));
+            return self.agenda.tasks.push(Task::StreamInfo(requester, of, options));
         };
         if options.lists_subjects() && options.list_subjects(stream) == Scanned::Paused {
-            return self.leader.tasks.push(Task::StreamInfo(requester, of, options));
+            return self.agenda.tasks.push(Task::StreamInfo(requester, of, options));
         }
         self.answer_info(context, &requester, of, *options, state);
     }
@@ -559,7 +583,7 @@ impl Home {
         options: InfoOptions,
         state: State,
     ) {
-        let (entry, answer_type) = (&self.streams[&of], &*requester.answer_type);
+        let (entry, answer_type) = (&self.streams[of], &*requester.answer_type);
         let mut state = entry.state(state);
         let is_info = answer_type == "stream_info_response";
         let page = if options.matching > 0 { options.page() } else { Page::default() };
@@ -579,7 +603,9 @@ impl Home {
             state,
             domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
             cluster: self
-                .stream_cluster_info(context, of)
+                .streams
+                .assignments
+                .cluster_info(context, of)
                 .or_else(|| is_info.then(|| ClusterInfo { leader: &server.name, ..Default::default() })),
             mirror,
             sources,
@@ -591,7 +617,7 @@ impl Home {
             },
             did_create: options.did_create,
         };
-        self.leader.answers.answer(context, of, options.after, requester, &info);
+        self.agenda.answers.answer(context, of, options.after, requester, &info);
     }
 
     /// Tells the catalog of a stream, as a part of a list.
@@ -603,11 +629,11 @@ impl Home {
         of: StreamId,
         mut barrier: Barrier,
     ) {
-        let Some(entry) = self.streams.get(&of) else {
+        let Some(entry) = self.streams.get(of) else {
             return catalog::described(context.out, gather, index, b"");
         };
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
-            return self.leader.tasks.push(Task::Describe { gather, index, of, barrier });
+            return self.agenda.tasks.push(Task::Describe { gather, index, of, barrier });
         };
         let state = entry.state(state);
         let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
@@ -617,7 +643,7 @@ impl Home {
             created: WireTime(Some(entry.shown_created())),
             state,
             domain: context.server.options.domain.as_deref(),
-            cluster: self.stream_cluster_info(context, of),
+            cluster: self.streams.assignments.cluster_info(context, of),
             mirror,
             sources,
             ts: WireTime(Some(context.now.time())),
@@ -629,7 +655,7 @@ impl Home {
     }
 
     /// A request for what there is to know of a stream.
-    pub(in crate::jetstream) fn asked_for_info(
+    pub(super) fn asked_for_info(
         &mut self,
         context: &mut Context<'_>,
         source: Source,
@@ -641,20 +667,20 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request = match document::read(document::optional(body), &requests::STREAM_INFO, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
+            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
         };
-        match self.find(requester.account, name.as_bytes()) {
+        match self.streams.find(requester.account, name.as_bytes()) {
             Some(of) => {
                 let options =
                     Box::new(InfoOptions { request, client_cluster: client_cluster.into(), ..InfoOptions::default() });
                 self.begin_task(context, source, body.len(), Task::StreamInfo(requester, of, options));
             }
-            None => self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND),
+            None => self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND),
         }
     }
 
     /// A request to remove messages.
-    pub(in crate::jetstream) fn asked_to_purge(
+    pub(super) fn asked_to_purge(
         &mut self,
         context: &mut Context<'_>,
         source: Source,
@@ -665,95 +691,31 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PurgeRequest = match document::read(document::optional(body), &requests::PURGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
+            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
         };
         if request.seq > 0 && request.keep > 0 {
-            return self.leader.answers.refuse(context, &requester, &errors::BAD_REQUEST);
+            return self.agenda.answers.refuse(context, &requester, &errors::BAD_REQUEST);
         }
-        let Some(of) = self.find(requester.account, name.as_bytes()) else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.streams.find(requester.account, name.as_bytes()) else {
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        if let Err(error) = self.check_purge(of) {
-            return self.leader.answers.refuse(context, &requester, &error);
+        if let Err(error) = self.streams.check_purge(of) {
+            return self.agenda.answers.refuse(context, &requester, &error);
         }
         let last = context.draft(of).last_seq();
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
-            self.begin_at_one(context, of);
+            context.begin_at_one(of);
         }
         let below = if (1..=last).contains(&request.seq) { request.seq } else { last + 1 };
         let is_for_all = matches!(&*request.filter, "" | ">");
         let running = (!is_for_all || request.keep > 0).then(RunningPurge::default);
         // The numbers of a mirror are those of its origin.
-        let may_skip = is_for_all && self.streams[&of].config.mirror.is_none();
+        let may_skip = is_for_all && self.streams[of].config.mirror.is_none();
         let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
         let options =
             PurgeOptions { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
         self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(options)));
     }
-
-    fn check_purge(&self, of: StreamId) -> Result<(), ApiError> {
-        match &self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?.config {
-            config if config.sealed => Err(errors::SEALED),
-            config if config.deny_purge => Err(errors::PURGE_DENIED),
-            _ => Ok(()),
-        }
-    }
-
-    /// A purge makes the next number the first one, also where no number was given yet and the first shows as 0.
-    pub(super) fn begin_at_one(&self, context: &mut Context<'_>, of: StreamId) {
-        let config = crate::storage::stream::Config { first_seq: 1, ..context.draft(of).config().clone() };
-        let meta = context.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
-        context.store.force(context.now, Operation::UpdateStream { of, config, meta: &meta });
-    }
-
-    /// Removes all messages that a stream has, without a word to anybody.
-    pub(super) fn clear(&mut self, context: &mut Context<'_>, of: StreamId) {
-        context.store.force(context.now, Operation::Purge { of, purge: Purge::default() });
-        self.note_growth(of);
-    }
-
-    pub(super) fn purge(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        of: StreamId,
-        options: Box<PurgeOptions>,
-    ) {
-        let filter = Some(&*options.filter).filter(|filter| !filter.is_empty());
-        let purge = Purge { filter, below: Some(options.below), keep: options.keep };
-        // The stream may have been sealed or deleted while the purge has waited for a read.
-        if let Err(error) = self.check_purge(of) {
-            return self.leader.answers.refuse(context, &requester, &error);
-        }
-        let meter = WorkMeter::start();
-        // A slice may go whatever the answer is.
-        self.note_growth(of);
-        match context.store.apply(context.now, Operation::Purge { of, purge }) {
-            Ok(Applied { mut after, result: Outcome::Purged(purged) }) => {
-                if let Some(next) = options.next_seq.filter(|_| context.draft(of).messages() == 0) {
-                    let last = Stamp { seq: next - 1, time: context.now.time() };
-                    after = self.skip_to(context, of, last).unwrap_or(after);
-                }
-                self.sweep_schedules(context, of);
-                self.leader.answers.answer(context, of, after, &requester, &PurgeAnswer { success: true, purged });
-            }
-            Err(Denied::Later) => {
-                // From then on it is tried in each turn, or its search would be given up.
-                options.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
-                self.leader.tasks.push(Task::Purge(requester, of, options));
-            }
-            Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
-                self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
-            }
-            other => unreachable!("a purge has ended with {other:?}"),
-        }
-    }
-}
-
-/// Those of `subjects` that are not among `others`. There may be very many.
-fn without<'a>(subjects: &'a [Pattern], others: &'a [Pattern]) -> impl Iterator<Item = &'a Pattern> {
-    let others = others.iter().collect::<HashSet<_>>();
-    subjects.iter().filter(move |subject| !others.contains(subject))
 }
 
 impl StreamEntry {

@@ -3,13 +3,14 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::{Context, Home};
+use super::Context;
+use super::report::Inspector;
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::report::{ConsumerSummary, Place, StreamSummary, Summaries};
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::store::ConsumerKey;
 
-impl Home {
+impl Inspector<'_> {
     /// Adds the first page. With `resumed` it adds the page behind the place of this log, if it has one there.
     pub(in crate::jetstream) fn summarize(
         &self,
@@ -63,10 +64,10 @@ impl Home {
                 status,
             }
         };
-        if let Some(entry) = self.streams.get(&of) {
+        if let Some(entry) = self.streams.get(of) {
             return entry.account.map(|_| summary(entry.account_name.clone(), &entry.config, Some(entry.listed)));
         }
-        match &self.assigned.get(&of)?.assignment {
+        match &self.streams.assignments.get(of)?.assignment {
             Some(assignment) => Some(summary(assignment.account.as_str().into(), &assignment.config, None)),
             // Only until the meta group has caught up after a start.
             None => self.follower(context, of).map(|known| summary(known.account.into(), &known.config, None)),
@@ -74,8 +75,8 @@ impl Home {
     }
 
     fn consumer_summary(&self, context: &mut Context<'_>, key: ConsumerKey) -> Option<ConsumerSummary> {
-        let stream = self.streams.get(&key.stream).filter(|stream| stream.account.is_some())?;
-        let entry = self.consumers.get(&key).filter(|entry| entry.config.is_listed())?;
+        let stream = self.streams.get(key.stream).filter(|stream| stream.account.is_some())?;
+        let entry = self.consumers.get(key).filter(|entry| entry.config.is_listed())?;
         let info = context.store.consumer_info(key)?;
         Some(ConsumerSummary {
             account: stream.account_name.clone(),

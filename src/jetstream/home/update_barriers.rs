@@ -2,9 +2,10 @@
 //! routes, for the requests about consumers in the [backlog](super::backlog), for their scans, and at last for their commit.
 
 use super::assigned::save_record;
-use super::forwarding::FenceWait;
+use super::forwarding::{FenceWait, Forwarding};
 use super::operations::Operation;
 use super::publish::Undecided;
+use super::table::Streams;
 use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
@@ -50,6 +51,64 @@ impl FencedBarriers {
     }
 }
 
+impl Streams {
+    /// If the stream is led here, that request was older than the leadership.
+    pub(in crate::jetstream) fn creation_refused(&mut self, now: Tick, account: AccountNo, name: &str) {
+        if let Some(entry) = self.find(account, name.as_bytes()).and_then(|of| self.get_mut(of)) {
+            entry.interrupted_until = Some(now);
+        }
+    }
+
+    fn has_missed_barrier(&self, of: StreamId) -> bool {
+        self[of].barrier_token < self.assignments.get(of).and_then(|it| it.assignment.as_ref()?.barrier_token)
+    }
+
+    /// Whether the consumers that an update may have overtaken are all still to come.
+    pub(super) fn awaits_consumers(&self, context: &Context<'_>, of: StreamId) -> bool {
+        let entry = &self[of];
+        is_without_barriers(context, entry)
+            && !entry.was_just_interrupted(context.now.tick())
+            && !self.has_missed_barrier(of)
+    }
+
+    fn apply_deferred_interest(&mut self, context: &mut Context<'_>, of: StreamId) {
+        if !self.has_deferred_interest(context, of) {
+            return;
+        }
+        let config = stream::Config { retention: Retention::Interest, ..context.draft(of).config().clone() };
+        context.store.force(context.now, Operation::UpdateStream { of, config, meta: &self[of].record().encode() });
+        if self[of].consumers.is_empty() {
+            self.clear(context, of);
+        }
+    }
+
+    pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: StreamId) -> bool {
+        self[of].config.retention == RetentionPolicy::Interest
+            && context.draft(of).config().retention == Retention::Limits
+    }
+
+    pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: StreamId) {
+        if self.has_deferred_interest(context, of) {
+            warn_of_kept_messages(&self[of]);
+        }
+    }
+}
+
+impl UpdateBarrier {
+    fn is_broken(&self, streams: &Streams, of: StreamId) -> bool {
+        streams.get(of).is_none_or(|entry| entry.account.is_none() || entry.served_since != self.served_since)
+    }
+
+    /// In a handover the next leader is asked instead.
+    pub(super) fn fail(&self, context: &mut Context<'_>, streams: &Streams, forwarding: &Forwarding, of: StreamId) {
+        match (&self.waiter, streams.get(of)) {
+            (Waiter::Catalog(id, _), _) if !forwarding.is_forwarding(of) => id.answer(context.out, false),
+            (Waiter::Retention, Some(entry)) => warn_of_kept_messages(entry),
+            _ => {}
+        }
+    }
+}
+
 impl Home {
     /// It fails at once if its update may have been sent before the end of an interruption.
     pub(super) fn asked_for_barrier(
@@ -63,28 +122,21 @@ impl Home {
         let is_clear = |entry: &StreamEntry| {
             entry.interrupted_until.is_none() || !is_older && !entry.was_just_interrupted(context.now.tick())
         };
-        match self.find(id.account, name.as_bytes()) {
-            Some(of) if is_clear(&self.streams[&of]) => {
+        match self.streams.find(id.account, name.as_bytes()) {
+            Some(of) if is_clear(&self.streams[of]) => {
                 self.raise_barrier(context, of, Waiter::Catalog(id, token));
             }
             _ => id.answer(context.out, false),
         }
     }
 
-    /// If the stream is led here, that request was older than the leadership.
-    pub(in crate::jetstream) fn creation_refused(&mut self, now: Tick, account: AccountNo, name: &str) {
-        if let Some(entry) = self.find(account, name.as_bytes()).and_then(|of| self.streams.get_mut(&of)) {
-            entry.interrupted_until = Some(now);
-        }
-    }
-
     pub(super) fn raise_barrier(&mut self, context: &mut Context<'_>, of: StreamId, waiter: Waiter) {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let barrier =
             UpdateBarrier { waiter, served_since: entry.served_since, deadline: context.now.tick() + TIMEOUT_NS };
         if entry.number.is_some() {
-            self.put_consumers_first(of);
-            self.leader.fenced_barriers.waits.push((of, Some(FenceWait::raise(context)), barrier));
+            self.streams.put_consumers_first(of);
+            self.barriers.waits.push((of, Some(FenceWait::raise(context)), barrier));
         } else {
             self.queue_barrier(context, of, barrier);
         }
@@ -92,9 +144,9 @@ impl Home {
 
     /// Queues the barriers that nothing earlier can follow any more.
     pub(super) fn release_barriers(&mut self, context: &mut Context<'_>) {
-        let FencedBarriers { waits, overdue } = &mut self.leader.fenced_barriers;
+        let FencedBarriers { waits, overdue } = &mut self.barriers;
         let released = waits.extract_if(.., |(of, wait, _)| {
-            let Some(account) = self.streams.get(of).and_then(|entry| entry.account) else { return true };
+            let Some(account) = self.streams.get(*of).and_then(|entry| entry.account) else { return true };
             wait.take_if(|wait| wait.is_over(context, account, overdue));
             self.forwarding.is_forwarding(*of) || wait.is_none() && !self.forwarding.is_taking_over(*of)
         });
@@ -102,19 +154,15 @@ impl Home {
     }
 
     fn queue_barrier(&mut self, context: &mut Context<'_>, of: StreamId, barrier: UpdateBarrier) {
-        if self.is_broken(of, &barrier) || self.forwarding.is_forwarding(of) {
-            return self.fail_barrier(context, of, &barrier);
+        if barrier.is_broken(&self.streams, of) || self.forwarding.is_forwarding(of) {
+            return barrier.fail(context, &self.streams, &self.forwarding, of);
         }
-        self.insert_barrier(context, of, barrier);
-    }
-
-    fn is_broken(&self, of: StreamId, barrier: &UpdateBarrier) -> bool {
-        self.streams.get(&of).is_none_or(|entry| entry.account.is_none() || entry.served_since != barrier.served_since)
+        self.backlogs.insert_barrier(context, &mut self.streams, of, barrier);
     }
 
     /// Whether a consumer of a stream waits for a scan or a read before it exists.
-    pub(super) fn has_creations(&self, of: StreamId) -> bool {
-        self.leader.tasks.iter().chain(self.leader.scans.tasks()).any(|task| task.creates_consumer_of(of))
+    fn has_creations(&self, of: StreamId) -> bool {
+        self.agenda.tasks.iter().chain(self.scans.tasks()).any(|task| task.creates_consumer_of(of))
     }
 
     /// A barrier is the first in its backlog.
@@ -125,21 +173,21 @@ impl Home {
         barrier: &UpdateBarrier,
     ) -> Result<(), Undecided> {
         match &barrier.waiter {
-            _ if self.is_broken(of, barrier) => self.fail_barrier(context, of, barrier),
+            _ if barrier.is_broken(&self.streams, of) => barrier.fail(context, &self.streams, &self.forwarding, of),
             Waiter::Catalog(id, _) if barrier.deadline <= context.now.tick() => id.answer(context.out, false),
             _ if self.has_creations(of) => return Err(Undecided),
             Waiter::Catalog(id, token) => {
-                let entry = self.streams.get_mut(&of).expect("it is served");
+                let entry = self.streams.get_mut(of).expect("it is served");
                 entry.barrier_token = *token;
                 // Its update may yet be refused, and must not use up what a full disk has in reserve.
                 if token.is_some() && context.store.has_room_to_grow() {
                     let pending = save_record(context, of, entry);
-                    self.leader.answers.stream_changed(id.account, &entry.config.name, of, pending);
+                    self.agenda.answers.stream_changed(id.account, &entry.config.name, of, pending);
                 }
-                let pending = self.leader.answers.consumers_pending(id.account, &self.streams[&of].config.name);
-                self.leader.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
+                let pending = self.agenda.answers.consumers_pending(id.account, &self.streams[of].config.name);
+                self.agenda.answers.push(context, of, pending, id.account, &id.reply(), PASSED);
             }
-            Waiter::Retention => self.apply_deferred_interest(context, of),
+            Waiter::Retention => self.streams.apply_deferred_interest(context, of),
         }
         Ok(())
     }
@@ -152,60 +200,15 @@ impl Home {
         let would_remove = config.retention == RetentionPolicy::Interest
             && draft.config().retention == Retention::Limits
             && draft.messages() > 0;
-        let entry = &self.streams[&of];
-        let may_lack_consumers = self.has_missed_barrier(of)
+        let entry = &self.streams[of];
+        let may_lack_consumers = self.streams.has_missed_barrier(of)
             || is_without_barriers(context, entry)
                 && (entry.was_just_interrupted(context.now.tick()) || self.has_waiting_work(of));
-        would_remove && (may_lack_consumers || self.has_deferred_interest(context, of))
-    }
-
-    fn has_missed_barrier(&self, of: StreamId) -> bool {
-        self.streams[&of].barrier_token < self.assigned.get(&of).and_then(|it| it.assignment.as_ref()?.barrier_token)
+        would_remove && (may_lack_consumers || self.streams.has_deferred_interest(context, of))
     }
 
     fn has_waiting_work(&self, of: StreamId) -> bool {
-        !self.streams[&of].intake.backlog.is_empty() || self.has_creations(of)
-    }
-
-    /// Whether the consumers that an update may have overtaken are all still to come.
-    pub(super) fn awaits_consumers(&self, context: &Context<'_>, of: StreamId) -> bool {
-        let entry = &self.streams[&of];
-        is_without_barriers(context, entry)
-            && !entry.was_just_interrupted(context.now.tick())
-            && !self.has_missed_barrier(of)
-    }
-
-    fn apply_deferred_interest(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if !self.has_deferred_interest(context, of) {
-            return;
-        }
-        let config = stream::Config { retention: Retention::Interest, ..context.draft(of).config().clone() };
-        context
-            .store
-            .force(context.now, Operation::UpdateStream { of, config, meta: &self.streams[&of].record().encode() });
-        if self.streams[&of].consumers.is_empty() {
-            self.clear(context, of);
-        }
-    }
-
-    pub(super) fn has_deferred_interest(&self, context: &Context<'_>, of: StreamId) -> bool {
-        self.streams[&of].config.retention == RetentionPolicy::Interest
-            && context.draft(of).config().retention == Retention::Limits
-    }
-
-    pub(super) fn warn_of_deferred_interest(&self, context: &Context<'_>, of: StreamId) {
-        if self.has_deferred_interest(context, of) {
-            warn_of_kept_messages(&self.streams[&of]);
-        }
-    }
-
-    /// In a handover the next leader is asked instead.
-    pub(super) fn fail_barrier(&self, context: &mut Context<'_>, of: StreamId, barrier: &UpdateBarrier) {
-        match (&barrier.waiter, self.streams.get(&of)) {
-            (Waiter::Catalog(id, _), _) if !self.forwarding.is_forwarding(of) => id.answer(context.out, false),
-            (Waiter::Retention, Some(entry)) => warn_of_kept_messages(entry),
-            _ => {}
-        }
+        !self.streams[of].intake.backlog.is_empty() || self.has_creations(of)
     }
 }
 

@@ -11,7 +11,8 @@ use crate::storage::shared::{PlaceKey, SharedLog};
 impl JetStream {
     /// Whether a stop has to wait before it closes the clients.
     pub(crate) fn holds_up_stop(&self) -> bool {
-        let is_busy = |home: &Home| home.is_transferring() || home.has_new_groups() || home.has_backlogs();
+        let is_busy =
+            |home: &Home| home.forwarding.is_transferring() || home.has_new_groups() || !home.backlogs.is_empty();
         !self.requests.is_empty() || self.homes.iter().any(is_busy)
     }
 
@@ -29,15 +30,15 @@ impl JetStream {
                 self.new_pauses.push(number);
             }
             HandoverNews::Sync => self.new_pauses.push(number),
-            HandoverNews::Synced => self.homes.iter_mut().for_each(|home| home.shards_synced(number)),
+            HandoverNews::Synced => self.homes.iter_mut().for_each(|home| home.forwarding.shards_synced(number)),
             HandoverNews::Subjects(subjects) => {
                 for (home, log) in self.homes.iter_mut().zip(logs) {
-                    home.update_forwarding(context!(self, now, log, out), number, &subjects);
+                    home.forwarding.update(context!(self, now, log, out), &home.streams, number, &subjects);
                 }
             }
             HandoverNews::Resume { is_over } => {
                 for (home, log) in self.homes.iter_mut().zip(logs).filter(|_| is_over) {
-                    home.handover_ended(context!(self, now, log, out), number);
+                    home.forwarding.handover_ended(context!(self, now, log, out), &home.streams, number);
                 }
                 out.resume_clients(number);
             }
@@ -60,7 +61,14 @@ impl JetStream {
                 RelayMessage::Frame { from, frame }.encode(bytes)
             });
         } else if let Some(place) = self.home(log) {
-            self.homes[place].hear_handover(context!(self, now, logs[place], out), shard, from, decoded);
+            let home = &mut self.homes[place];
+            home.forwarding.hear(
+                context!(self, now, logs[place], out),
+                &mut home.streams.assignments,
+                shard,
+                from,
+                decoded,
+            );
         }
         true
     }
@@ -73,17 +81,23 @@ impl JetStream {
         out: &mut Outbox,
     ) {
         for (home, log) in self.homes.iter_mut().zip(logs) {
-            home.link_lost(context!(self, now, log, out), peer);
+            home.forwarding.link_lost(context!(self, now, log, out), &mut home.streams, peer);
         }
     }
 
     /// Lets the homes forward, and takes the messages that they release.
     pub(super) fn forward(&mut self, now: &Clock, logs: &mut [SharedLog], around: &Surroundings<'_>, out: &mut Outbox) {
         for place in 0..self.homes.len() {
-            if !self.homes[place].has_handovers() {
+            let home = &mut self.homes[place];
+            if !home.forwarding.has_handovers() {
                 continue;
             }
-            let released = self.homes[place].forward(context!(self, now, logs[place], out), around);
+            let released = home.forwarding.turn(
+                context!(self, now, logs[place], out),
+                &mut home.streams,
+                &home.consumers.tenures,
+                around,
+            );
             for Released { account, tag, source, kept } in released {
                 let hop = Hop::Released { is_claimed: kept.is_claimed };
                 match tag {

@@ -88,7 +88,7 @@ struct AckPlace {
     /// The home, by its place.
     home: usize,
     consumer: ConsumerKey,
-    /// See [`Home::renumbered_at`].
+    /// See `Consumers::renumbered_at`.
     renumbered_at: Option<Time>,
 }
 
@@ -214,7 +214,7 @@ impl JetStream {
         for &account in &changes.retired {
             out.unwatch(account, audit::SUBJECT);
             self.audits.forget(account);
-            self.homes.iter_mut().for_each(|home| home.forget_account(account));
+            self.homes.iter_mut().for_each(|home| home.streams.forget_account(account));
         }
         self.scopes.retain(|account, _| !config.access.is_retired(account));
         for &account in &changes.accounts {
@@ -234,7 +234,7 @@ impl JetStream {
             self.audits.interest_changed(account, audit::SUBJECT);
         }
         self.serve_accounts(now, logs, &changes.accounts, out);
-        self.homes.iter_mut().for_each(|home| home.close_revoked_pulls(&config.access));
+        self.homes.iter_mut().for_each(|home| home.consumers.close_revoked_pulls(&config.access));
         for (source, said) in std::mem::take(&mut self.early_relays) {
             self.relayed(now, logs, source, &said, out);
         }
@@ -270,7 +270,10 @@ impl JetStream {
         if let Some(until) = self.server.membership.confirmation_deadline
             && Some(until) != former.confirmation_deadline
         {
-            self.homes.iter().zip(&mut *logs).for_each(|(home, log)| home.await_members(&mut log.groups, until));
+            self.homes
+                .iter()
+                .zip(&mut *logs)
+                .for_each(|(home, log)| home.streams.assignments.await_members(&mut log.groups, until));
         }
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
@@ -278,7 +281,7 @@ impl JetStream {
         }
         if former.version < ClusterVersion::DEFINITIONS && version >= ClusterVersion::DEFINITIONS {
             for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
-                home.read_all_definitions(context!(self, now, log, out));
+                home.streams.read_all_definitions(context!(self, now, log, out));
             }
         }
         if mode == Mode::Clustered && former.mode != mode {
@@ -327,14 +330,20 @@ impl JetStream {
                 return home.copied(context, of, mail);
             }
             let kept = || Kept::of_message(tag & (OF_LEADER | KINDS), mail);
-            if home.has_handovers() && !hop.is_released() && home.keep(&self.server, of, source, kept) {
+            if home.forwarding.has_handovers()
+                && !hop.is_released()
+                && home.forwarding.keep(&home.streams, &self.server, of, source, kept)
+            {
                 return;
             }
-            if !hop.is_released() && self.server.fences.may_predate(source, || home.fence_of_subject(of, subject)) {
+            if !hop.is_released()
+                && self.server.fences.may_predate(source, || home.streams.fence_of_subject(of, subject))
+            {
                 return context.out.refuse(account, source, subject, reply);
             }
             if tag & OF_LEADER == 0 {
-                if source.purpose_in_cluster().is_none_or(|purpose| home.stores_from_server(of, purpose, mail)) {
+                if source.purpose_in_cluster().is_none_or(|purpose| home.streams.stores_from_server(of, purpose, mail))
+                {
                     home.publish(context, of, mail);
                 }
                 return;
@@ -391,11 +400,11 @@ impl JetStream {
         let is_publish = mail.tag & (STREAMS | OF_LEADER | COPIES) == STREAMS;
         let (place, of) = is_publish.then(|| stream_of(mail.tag))?;
         let home = self.homes.get_mut(place)?;
-        let mut outcome = home.foresee(context!(self, now, logs[place], out), of?, mail)?;
+        let mut outcome = home.streams.foresee(context!(self, now, logs[place], out), of?, mail)?;
         if !is_only {
-            self.homes[place].take_refusal();
+            self.homes[place].publishing.take_refusal();
             self.message(now, logs, mail, out);
-            outcome.error = self.homes[place].take_refusal();
+            outcome.error = self.homes[place].publishing.take_refusal();
         }
         outcome.subject.take_if(|_| outcome.error.is_some());
         Some(outcome)
@@ -550,7 +559,7 @@ impl JetStream {
         let Some(call @ Call::DirectGet { subject: of, .. }) = Call::parse(subject) else { return };
         let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
         let requester = Requester::of(account, reply, &call);
-        let mirror = self.homes[place].direct_stream(account, mirror, true);
+        let mirror = self.homes[place].streams.direct_stream(account, mirror, true);
         let context = context!(self, now, logs[place], out);
         match mirror {
             Some(mirror) => self.homes[place].asked_directly(context, source, requester, mirror, of, payload),
@@ -572,7 +581,7 @@ impl JetStream {
         let Some(call @ Call::DirectGet { subject: wanted, .. }) = Call::parse(subject) else { return };
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let context = context!(self, now, log, out);
-            if let Some(of) = home.leaderless_replica(context, number) {
+            if let Some(of) = home.streams.assignments.leaderless_replica(context, number) {
                 return home.asked_directly(context, source, Requester::of(account, reply, &call), of, wanted, payload);
             }
         }
@@ -662,16 +671,17 @@ impl JetStream {
         }
         let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
         let (home, context) = (&mut self.homes[place], context!(self, now, logs[place], out));
-        let key = home.find(account, ack.stream).and_then(|of| home.find_consumer(of, ack.consumer));
-        let is_wanted = |key: &ConsumerKey| flow.is_some() || home.takes_acks(*key);
+        let key = home.streams.find(account, ack.stream).and_then(|of| home.streams.find_consumer(of, ack.consumer));
+        let is_wanted = |key: &ConsumerKey| flow.is_some() || home.consumers.takes_acks(*key);
         let Some(consumer) = key.filter(is_wanted) else { return context.out.refuse(account, source, subject, reply) };
         if flow.is_some() {
-            return home.flow_answered(context, consumer, subject, headers);
+            return home.consumers.flow_answered(context, consumer, subject, headers);
         }
-        home.acknowledged(context, consumer, source, &ack, passed);
+        home.consumer_handler().acknowledged(context, consumer, source, &ack, passed);
         // An empty mirror may be about to number its messages anew.
-        let is_usual = home.is_acknowledged_plainly(consumer) && context.store.has_stored(consumer.stream);
-        let (head, renumbered_at) = (subject[..ack.head_bytes].into(), home.renumbered_at(consumer));
+        let is_usual = home.consumers.is_acknowledged_plainly(consumer) && context.store.has_stored(consumer.stream);
+        let (head, renumbered_at) =
+            (subject[..ack.head_bytes].into(), home.consumers.renumbered_at(&home.streams, consumer));
         self.last_ack = is_usual.then_some(AckPlace { account, head, home: place, consumer, renumbered_at });
     }
 
@@ -738,17 +748,18 @@ impl JetStream {
         }
         // Any home can say that it does not have a stream.
         let place = place.and_then(|(_, log)| self.home(log)).unwrap_or(0);
-        if let Some(home) = self.homes.get_mut(place).filter(|home| home.has_handovers())
+        if let Some(home) = self.homes.get_mut(place).filter(|home| home.forwarding.has_handovers())
             && !is_for_messages
             && !hop.is_released()
-            && let Some(of) = call.at_home_of().and_then(|stream| home.find_in_handover(account, stream))
-            && home.keep(&self.server, of, source, || Kept::of_request(source, passed))
+            && let Some(of) =
+                call.at_home_of().and_then(|stream| home.forwarding.find_in_handover(&home.streams, account, stream))
+            && home.forwarding.keep(&home.streams, &self.server, of, source, || Kept::of_request(source, passed))
         {
             return;
         }
         let is_led = |stream: &str| {
             let home = &self.homes[place];
-            let fence = || home.fence(account, stream);
+            let fence = || home.streams.fence(account, stream);
             home.leads(account, stream) && !(call.is_change() && self.server.fences.may_predate(source, fence))
         };
         if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {
@@ -756,7 +767,7 @@ impl JetStream {
                 return out.refuse(account, source, subject, reply);
             }
             if let Call::CreateConsumer { stream, .. } | Call::CreateDurable { stream, .. } = call {
-                self.homes[place].creation_refused(now.tick(), account, stream);
+                self.homes[place].streams.creation_refused(now.tick(), account, stream);
             }
             if shard == CATALOG {
                 // In a relay it could be overtaken by later requests, or by the news that its route has passed a fence.
@@ -813,13 +824,13 @@ impl JetStream {
     pub(crate) fn stalled(&mut self, now: &Clock, flow: u64) {
         let place = (flow & !STREAMS) >> LOG_BITS;
         if let Some(home) = self.homes.get_mut(place as usize) {
-            home.stalled(now, flow);
+            home.consumer_handler().stalled(now, flow);
         }
     }
 
     /// A client has fallen behind with what it has asked for, has caught up, or has gone.
     pub(crate) fn set_lag(&mut self, client: u64, lag: LagState) {
-        self.homes.iter_mut().for_each(|home| home.set_lag(client, lag));
+        self.homes.iter_mut().for_each(|home| home.pacing.set_lag(&mut home.consumers, client, lag));
     }
 
     /// Something has happened to a route of this shard.
@@ -830,7 +841,7 @@ impl JetStream {
     /// Somebody has begun or ceased to listen where a push consumer delivers to.
     pub(crate) fn interest_changed(&mut self, account: AccountNo, subject: &[u8]) {
         self.audits.interest_changed(account, subject);
-        self.homes.iter_mut().for_each(|home| home.interest_changed(account, subject));
+        self.homes.iter_mut().for_each(|home| home.consumers.interest_changed(account, subject));
     }
 
     /// Everything that is due but for deliveries.
@@ -853,7 +864,7 @@ impl JetStream {
         self.forward(now, logs, around, out);
         for (home, log) in self.homes.iter_mut().zip(logs) {
             let next = home.turn(context!(self, now, log, out), around);
-            self.last_ack.take_if(|_| home.has_served_backlog());
+            self.last_ack.take_if(|_| home.backlogs.has_served());
             deadline = [deadline, next].into_iter().flatten().min();
         }
         cluster::report_usage(&self.server, out);
@@ -862,13 +873,13 @@ impl JetStream {
 
     /// Whether there is something to do at once, after what the stores have given out.
     pub(crate) fn goes_on(&self, now: Tick, logs: &mut [SharedLog], due: Due) -> Due {
-        let forwarding = self.homes.iter().filter_map(|home| home.forwarding_due(now)).min();
+        let forwarding = self.homes.iter().filter_map(|home| home.forwarding.due(now)).min();
         let again = due.again
             || !self.requests.is_empty()
             || forwarding.is_some_and(|due| due <= now)
             || self.cluster.as_ref().is_some_and(|cluster| cluster.goes_on(&logs[0]));
         let deadlines = [due.deadline, forwarding, self.requests.deadline()];
-        let deadline = self.homes.iter().map(Home::pulls_due).chain(deadlines).flatten().min();
+        let deadline = self.homes.iter().map(|home| home.consumers.pulls_due()).chain(deadlines).flatten().min();
         let mut homes = self.homes.iter().zip(logs);
         Due { again: again || homes.any(|(home, log)| home.goes_on(&mut log.store)), deadline }
     }
@@ -906,9 +917,11 @@ impl JetStream {
             let context = context!(self, now, log, out);
             match want {
                 JetStreamWant::Accounts => {}
-                JetStreamWant::Find(sought) => home.look_for(context, sought, &mut snapshot),
-                JetStreamWant::List(want) => home.list(context, want, &mut snapshot),
-                JetStreamWant::Summaries(after) => home.summarize(context, after.as_deref(), &mut snapshot.summaries),
+                JetStreamWant::Find(sought) => home.inspector().look_for(context, sought, &mut snapshot),
+                JetStreamWant::List(want) => home.inspector().list(context, want, &mut snapshot),
+                JetStreamWant::Summaries(after) => {
+                    home.inspector().summarize(context, after.as_deref(), &mut snapshot.summaries)
+                }
             }
         }
         snapshot
@@ -921,8 +934,8 @@ impl JetStream {
 
     /// The clients are about to be closed.
     pub(crate) fn announce_shutdown(&mut self) {
-        self.homes.iter_mut().for_each(Home::hold_no_more);
-        self.homes.iter_mut().for_each(Home::defer_no_more);
+        self.homes.iter_mut().for_each(|home| home.consumers.hold_no_more());
+        self.homes.iter_mut().for_each(|home| home.backlogs.defer_no_more());
     }
 
     pub(crate) fn rest(&mut self) {

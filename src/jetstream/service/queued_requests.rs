@@ -27,8 +27,9 @@ impl JetStream {
         let Some(home) = self.homes.get(place).filter(|_| is_queued(&call)) else {
             return self.serve(now, logs, place, request, out);
         };
-        let work = home.work_of(&logs[place].store, &request);
-        let target = call.at_home_of().map_or(Target::Catalog, |_| Target::Home(place, home.stream_of(&request)));
+        let work = home.streams.work_of(&logs[place].store, &request);
+        let target =
+            call.at_home_of().map_or(Target::Catalog, |_| Target::Home(place, home.streams.stream_of(&request)));
         match self.requests.admit(&self.server, request, work, target, out) {
             Verdict::Serve => {
                 let meter = WorkMeter::start();
@@ -106,7 +107,7 @@ impl JetStream {
     /// Leaves the requests about streams that have just yielded to their next leaders, so that no handover waits for them.
     fn forward_queued(&mut self, out: &mut Outbox) {
         for (place, home) in self.homes.iter_mut().enumerate() {
-            let yielded = home.take_yielded();
+            let yielded = home.forwarding.take_yielded();
             if yielded.is_empty() {
                 continue;
             }
@@ -117,7 +118,7 @@ impl JetStream {
             for queued in self.requests.extract(|target| stream_of(target).is_some(), out) {
                 let of = stream_of(queued.target).expect("it was taken out for that");
                 let Request { source, passed, .. } = queued.waiting.request();
-                home.keep(&self.server, of, source, || Kept::of_request(source, passed));
+                home.forwarding.keep(&home.streams, &self.server, of, source, || Kept::of_request(source, passed));
             }
         }
     }

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use super::ConsumerEntry;
 use super::pull::Asked;
+use super::{ConsumerEntry, ConsumerHandler, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::config::values::duration;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::api::subjects::{AckNumbers, AckSubject};
-use crate::jetstream::home::{Context, Home};
+use crate::jetstream::home::Context;
+use crate::jetstream::home::table::Streams;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
 use crate::storage::consumer::{Consumer, Reply};
@@ -60,32 +61,39 @@ fn delay(text: &[u8]) -> i64 {
     time.and_then(|time| i64::try_from(time.as_nanos()).ok()).unwrap_or(0)
 }
 
-impl Home {
+impl Consumers {
     /// Whether a consumer has any use for acknowledgements.
     pub(in crate::jetstream) fn takes_acks(&self, key: ConsumerKey) -> bool {
-        self.consumers.get(&key).is_some_and(|entry| entry.config.ack_policy != AckPolicy::None)
+        self.entries.get(&key).is_some_and(|entry| entry.config.ack_policy != AckPolicy::None)
     }
 
     /// When the stream of a consumer began to number its messages anew, if the consumer is from before that.
-    pub(in crate::jetstream) fn renumbered_at(&self, key: ConsumerKey) -> Option<Time> {
-        self.streams
-            .get(&key.stream)?
-            .began
-            .filter(|began| self.consumers.get(&key).is_some_and(|it| it.created < *began))
+    pub(in crate::jetstream) fn renumbered_at(&self, streams: &Streams, key: ConsumerKey) -> Option<Time> {
+        streams.get(key.stream)?.began.filter(|began| self.entries.get(&key).is_some_and(|it| it.created < *began))
     }
 
     /// Whether an acknowledgement is of a message that has had its number before that. Its time alone does not tell:
     /// the clock of a later leader may be a little behind.
-    fn is_of_former_message(&self, context: &mut Context<'_>, key: ConsumerKey, seq: u64, numbers: &[u8]) -> bool {
-        let time =
-            self.renumbered_at(key).and_then(|at| AckSubject::time_behind_consumer(numbers).filter(|it| *it < at));
+    fn is_of_former_message(
+        &self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        key: ConsumerKey,
+        seq: u64,
+        numbers: &[u8],
+    ) -> bool {
+        let time = self
+            .renumbered_at(streams, key)
+            .and_then(|at| AckSubject::time_behind_consumer(numbers).filter(|it| *it < at));
         time.is_some_and(|time| {
             let mut stored = None;
             _ = context.store.get(key.stream, seq, |message| stored = Some(message.time));
             stored != Some(time)
         })
     }
+}
 
+impl ConsumerHandler<'_> {
     /// Takes an acknowledgement.
     pub(in crate::jetstream) fn acknowledged(
         &mut self,
@@ -98,12 +106,13 @@ impl Home {
         let Passed { reply, payload, .. } = passed;
         // Where flow control acknowledges, nothing else does.
         let by_flow = |entry: &ConsumerEntry| entry.config.ack_policy == AckPolicy::FlowControl;
-        let Some(entry) = self.consumers.get(&key).filter(|entry| !by_flow(entry)) else { return };
+        let Some(entry) = self.consumers.entries.get(&key).filter(|entry| !by_flow(entry)) else { return };
         let account = entry.account;
         let now = context.now.tick();
         let verdict = Verdict::read(payload);
         let seq = ack.seq;
-        let is_former = self.is_of_former_message(context, key, seq, &passed.subject[ack.head_bytes..]);
+        let is_former =
+            self.consumers.is_of_former_message(context, self.streams, key, seq, &passed.subject[ack.head_bytes..]);
         let act = |consumer: &mut Consumer| match verdict {
             _ if is_former => Reply::Known,
             Verdict::Ack | Verdict::Next(_) => consumer.ack(now, seq),
@@ -146,7 +155,7 @@ impl Home {
     fn confirm(&mut self, context: &mut Context<'_>, account: AccountNo, key: ConsumerKey, reply: &[u8]) {
         // No answer while the disk has no room for the record: the client asks again.
         if let Some(pending) = context.store.sync_consumer(context.now, key) {
-            self.leader.answers.push(context, key.stream, pending, account, reply, b"");
+            self.agenda.answers.push(context, key.stream, pending, account, reply, b"");
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::value::RawValue;
 
-use super::{ConsumerEntry, ceilings, recorded_bytes, stated_max_consumers};
+use super::{ConsumerEntry, ConsumerHandler, Consumers, ceilings, recorded_bytes, stated_max_consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::jetstream::api::archive::{ArchivedConsumer, ConsumerState, Held, Place};
@@ -12,8 +12,8 @@ use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
+use crate::jetstream::home::Context;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Context, Home};
 use crate::jetstream::records::ConsumerRecord;
 use crate::storage::consumer::progress::{Progress, Unacknowledged};
 use crate::storage::consumer::{self, Pair};
@@ -86,17 +86,17 @@ impl ConsumerEntry {
     }
 }
 
-impl Home {
+impl Consumers {
     /// The names of a stream's consumers, and what their entries hold. Direct ones are not among them.
     /// `progress` lacks the consumers that were made since it was taken.
-    pub(in crate::jetstream::home) fn archived_consumers(
+    pub(in crate::jetstream::home) fn archive(
         &self,
         context: &Context<'_>,
         of: StreamId,
         mut progress: BTreeMap<u32, Progress>,
     ) -> Vec<(String, Vec<u8>)> {
         let archived = |key: ConsumerKey| {
-            let entry = self.consumers.get(&key).filter(|entry| !entry.config.direct)?;
+            let entry = self.entries.get(&key).filter(|entry| !entry.config.direct)?;
             let progress = progress.remove(&key.number).or_else(|| Some(context.store.consumer(key)?.how_far()))?;
             let state = ConsumerState::of(&progress, &entry.config, context.now.time());
             let created = WireTime(Some(entry.created));
@@ -106,7 +106,9 @@ impl Home {
         };
         context.store.consumers(of).filter_map(archived).collect()
     }
+}
 
+impl ConsumerHandler<'_> {
     /// Makes the consumers of an archive as they were, from their names and entries.
     ///
     /// # Errors
@@ -132,10 +134,10 @@ impl Home {
     ) -> Result<Pending, String> {
         let consumers = self.read_consumers(context, of, account, entries)?;
         let replaced =
-            BTreeSet::from_iter(consumers.iter().filter_map(|it| self.find_consumer(of, it.name.as_bytes())));
+            BTreeSet::from_iter(consumers.iter().filter_map(|it| self.streams.find_consumer(of, it.name.as_bytes())));
         let kept = context.store.consumers(of).filter(|key| !replaced.contains(key));
-        let mut others = Vec::from_iter(kept.filter_map(|key| Some(&*self.consumers.get(&key)?.config)));
-        let stream = &self.streams[&of].config;
+        let mut others = Vec::from_iter(kept.filter_map(|key| Some(&*self.consumers.entries.get(&key)?.config)));
+        let stream = &self.streams[of].config;
         let all = others.iter().copied().chain(consumers.iter().map(|it| &it.config));
         let count = all.filter(|config| !config.copies()).count();
         // The server's default does not count: the origin may have had none.
@@ -170,7 +172,7 @@ impl Home {
         let margin = if context.is_replica(of) { bytes / 2 } else { 0 };
         let defined = consumers.iter().filter(|it| it.config.is_durable()).map(|it| it.record.len()).sum();
         if bytes > 0 && !context.store.has_room_for_consumer(of, bytes + margin, 0)
-            || !self.streams[&of].has_room_for_definitions(context, defined)
+            || !self.streams[of].has_room_for_definitions(context, defined)
         {
             return Err(format!("its consumers: {}", errors::INSUFFICIENT_RESOURCES.description));
         }
@@ -186,7 +188,7 @@ impl Home {
         json: &[u8],
     ) -> Result<Restored, String> {
         let failed = |what: String| format!("consumer {name}: {what}");
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let archived: ArchivedConsumer<&RawValue> =
             serde_json::from_slice(json).map_err(|error| failed(error.to_string()))?;
         if archived.config.get().len() > CONFIG_BYTES_MAX.max(context.server.max_payload) {

@@ -15,7 +15,7 @@
 //! every stream. Earlier versions of Leat choose the kind themselves, and begin its name with `JS_COPY_`.
 
 use super::push::Push;
-use super::{ceilings, random_name};
+use super::{ConsumerHandler, Consumers, ceilings, random_name};
 use crate::base::clock::Time;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, reference_hash};
@@ -23,7 +23,7 @@ use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Context, Home, StreamEntry};
+use crate::jetstream::home::{Context, StreamEntry};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::ConsumerKey;
@@ -93,13 +93,13 @@ pub(super) fn only_moves(config: &ConsumerConfig, known: &ConsumerConfig) -> boo
     config.sourcing && moving_bytes <= MOVING_BYTES_MAX && rest(config) == rest(known)
 }
 
-impl Home {
+impl Consumers {
     /// Lets a consumer begin again at `seq`. Where answers of flow control acknowledge, earlier questions lapse, and
     /// nothing is delivered before the answer to the request is made: a copier takes `delivered` in it for what it has.
-    pub(super) fn reset_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64) -> Pending {
-        if self.consumers[&key].config.ack_policy == AckPolicy::FlowControl {
+    pub(super) fn reset(&mut self, context: &mut Context<'_>, key: ConsumerKey, seq: u64) -> Pending {
+        if self.entries[&key].config.ack_policy == AckPolicy::FlowControl {
             self.unbind(context, key);
-            let entry = self.consumers.get_mut(&key).expect("it was there a moment ago");
+            let entry = self.entries.get_mut(&key).expect("it was there a moment ago");
             entry.push = Some(Box::new(Push::new(&entry.config)));
             self.bind(context, key);
         }
@@ -109,23 +109,25 @@ impl Home {
     /// A copier that asks for its consumer again gets all that it has not acknowledged once more, and in order. One
     /// that was restored from an older backup than this stream has less than it has acknowledged, and says so.
     pub(super) fn rewind_if_sourcing(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
-        let config = &self.consumers[&key].config;
+        let config = &self.entries[&key].config;
         if !config.sourcing {
             return Pending::NONE;
         }
         let copied = config.metadata.get(COPIED_METADATA).and_then(|seq| seq.parse().ok()).unwrap_or(u64::MAX);
         let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
-        self.reset_consumer(context, key, floor.min(copied) + 1)
+        self.reset(context, key, floor.min(copied) + 1)
     }
+}
 
+impl ConsumerHandler<'_> {
     /// A stream that is served has got another identity. Its copiers hear nothing more, so they ask again and learn of it.
     pub(in crate::jetstream::home) fn make_copiers_ask_again(&mut self, context: &mut Context<'_>, of: StreamId) {
-        for key in self.consumers_of(of) {
-            let entry = self.consumers.get_mut(&key).expect("the stream has named it");
+        for key in self.streams.consumers_of(of) {
+            let entry = self.consumers.entries.get_mut(&key).expect("the stream has named it");
             if entry.config.ack_policy == AckPolicy::FlowControl {
                 entry.push.iter_mut().for_each(|push| push.awaits_reset = true);
-                self.unbind(context, key);
-                self.bind(context, key);
+                self.consumers.unbind(context, key);
+                self.consumers.bind(context, key);
             } else if entry.config.is_ephemeral_copier() {
                 self.remove_consumer(context, key);
             }
@@ -137,13 +139,14 @@ impl Home {
     /// the copy may be full, or its link down.
     pub(in crate::jetstream::home) fn make_copiers_durable(&mut self, context: &mut Context<'_>, of: StreamId) {
         let keys = context.store.consumers(of);
-        let keys = keys.filter(|key| self.consumers.get(key).is_some_and(|entry| entry.config.is_ephemeral_copier()));
+        let keys =
+            keys.filter(|key| self.consumers.entries.get(key).is_some_and(|entry| entry.config.is_ephemeral_copier()));
         for key in keys.collect::<Vec<_>>() {
-            let name = self.consumers[&key].name.rsplit_once('-').map(|(name, _)| name.to_owned());
-            if let Some(name) = name.filter(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
+            let name = self.consumers.entries[&key].name.rsplit_once('-').map(|(name, _)| name.to_owned());
+            if let Some(name) = name.filter(|name| self.streams.find_consumer(of, name.as_bytes()).is_none()) {
                 // It stays as it is if the limits of the stream allow no other.
                 if self.add_successor(context, key, name).is_none() {
-                    let StreamEntry { account_name, config, .. } = &*self.streams[&of];
+                    let StreamEntry { account_name, config, .. } = &self.streams[of];
                     tracing::warn!(
                         "JetStream stream '{account_name} > {}' has no room for the durable consumer of a mirror or \
                          source, which may miss messages: raise its limits, or set its retention back to limits",
@@ -159,7 +162,7 @@ impl Home {
     /// Adds a durable consumer that begins where an ephemeral one has begun, since what was sent need not be stored. Its
     /// copier meets deliveries that it has not asked for, and asks again.
     fn add_successor(&mut self, context: &mut Context<'_>, key: ConsumerKey, name: String) -> Option<()> {
-        let entry = &self.consumers[&key];
+        let entry = &self.consumers.entries[&key];
         let next = entry.first_seq.max(context.draft(key.stream).first_seq()).max(1);
         let mut config = ConsumerConfig {
             name: name.clone(),
@@ -169,12 +172,12 @@ impl Home {
             ..ConsumerConfig::clone(&entry.config)
         };
         make_durable(&mut config);
-        let ceilings = ceilings(context.server, entry.account, &self.streams[&key.stream].config);
-        let config = config.checked(&self.streams[&key.stream].config, None, &ceilings, false).ok()?;
+        let ceilings = ceilings(context.server, entry.account, &self.streams[key.stream].config);
+        let config = config.checked(&self.streams[key.stream].config, None, &ceilings, false).ok()?;
         let bytes = context.store.consumer_meta(key)?.len();
-        self.streams[&key.stream].has_room_for_definitions(context, bytes).then_some(())?;
+        self.streams[key.stream].has_room_for_definitions(context, bytes).then_some(())?;
         let (successor, _) = self.create_consumer(context, key.stream, &name, config, Origin::at(next)).ok()?;
-        self.let_deliver(successor);
+        self.consumers.let_deliver(successor);
         Some(())
     }
 }

@@ -1,11 +1,12 @@
 //! From the engines to clients: deliveries, and what becomes of requests and messages.
 
+use super::Consumers;
 use super::pull::ended;
 use crate::base::clock::Clock;
 use crate::jetstream::Server;
 use crate::jetstream::advisories::{self, Issuer};
 use crate::jetstream::api::headers;
-use crate::jetstream::home::{Home, Leader, Timer};
+use crate::jetstream::home::{Home, Timer};
 use crate::shard::service::{Interest, Letter, Outbox, OutboxPosition, Purpose};
 use crate::storage::consumer::{Delivery, Event, Target, TerminatedBy};
 use crate::storage::log::{Message, Pending};
@@ -23,50 +24,50 @@ pub(crate) struct Outlet<'a> {
 impl Outlet<'_> {
     /// Whether a stream is one of JetStream.
     pub(crate) fn has(&self, stream: crate::storage::log::StreamId) -> bool {
-        self.home.streams.contains_key(&stream) || self.home.assigned.contains_key(&stream)
+        self.home.streams.contains(stream) || self.home.streams.assignments.contains(stream)
     }
 
     /// Whether a consumer is one of JetStream: a channel has those of NATS Streaming beside.
     pub(crate) fn has_consumer(&self, consumer: ConsumerKey) -> bool {
-        let entry = self.home.streams.get(&consumer.stream);
-        entry.is_some_and(|entry| !entry.is_channel || self.home.consumers.contains_key(&consumer))
+        let entry = self.home.streams.get(consumer.stream);
+        entry.is_some_and(|entry| !entry.is_channel || self.home.consumers.entries.contains_key(&consumer))
     }
 
     /// A marker has been stored.
     pub(crate) fn marked(&mut self, stream: crate::storage::log::StreamId, marked: &Marked) {
-        self.home.note_growth(stream);
-        if self.home.streams.get(&stream).is_some_and(|entry| entry.republisher.is_some()) {
-            self.home.leader.marked.push((stream, marked.clone()));
+        self.home.streams.note_growth(stream);
+        if self.home.streams.get(stream).is_some_and(|entry| entry.republisher.is_some()) {
+            self.home.agenda.marked.push((stream, marked.clone()));
         }
     }
 
     /// A stream needs less room than before, or a follower has changed.
     pub(crate) fn shrunk(&mut self, stream: crate::storage::log::StreamId) {
-        self.home.note_growth(stream);
+        self.home.streams.note_growth(stream);
     }
 
     /// Whether there is room to hold the deliveries of a consumer.
     pub(crate) fn can_hold(&mut self, consumer: ConsumerKey) -> bool {
-        self.home.leader.held.admits(self.now.tick(), consumer)
+        self.home.consumers.held.admits(self.now.tick(), consumer)
     }
 
     /// Whether the account of a consumer has memory left.
     pub(crate) fn may_grow(&self, consumer: ConsumerKey) -> bool {
-        self.home.consumers.get(&consumer).is_some_and(|entry| self.server.has_room_to_grow(entry.account))
+        self.home.consumers.entries.get(&consumer).is_some_and(|entry| self.server.has_room_to_grow(entry.account))
     }
 
     /// Whether a receiver can take a message.
     pub(crate) fn takes(&mut self, interest: &mut dyn Interest, consumer: ConsumerKey, to: Target) -> Takes {
         // A plain stream in a handover hears no acknowledgements, and in memory its deliveries are not held.
-        if self.home.leader.held.is_draining(consumer.stream)
-            && self.home.streams.get(&consumer.stream).is_some_and(|it| !it.is_replica)
+        if self.home.consumers.held.is_draining(consumer.stream)
+            && self.home.streams.get(consumer.stream).is_some_and(|it| !it.is_replica)
         {
             return Takes::Later;
         }
-        let turn = self.home.leader.turn;
-        let Some(entry) = self.home.consumers.get_mut(&consumer) else { return Takes::Later };
+        let turn = self.home.consumers.turn;
+        let Some(entry) = self.home.consumers.entries.get_mut(&consumer) else { return Takes::Later };
         entry.held_until.take_if(|until| *until <= self.now.tick());
-        if entry.held_until.is_some() || self.home.leader.pacing.holds(&mut entry.receivers, consumer) {
+        if entry.held_until.is_some() || self.home.pacing.holds(&mut entry.receivers, consumer) {
             return Takes::Later;
         }
         match to {
@@ -79,7 +80,7 @@ impl Outlet<'_> {
                 if inbox.heard_in == turn {
                     return Takes::Now;
                 }
-                if self.home.leader.pacing.pauses(inbox.client, consumer) {
+                if self.home.pacing.pauses(inbox.client, consumer) {
                     return Takes::Later;
                 }
                 if inbox.is_reachable(interest, entry.account, self.now.tick()) {
@@ -101,8 +102,8 @@ impl Outlet<'_> {
         message: &Message<'_>,
         delivery: &Delivery,
     ) {
-        let Home { streams, consumers, scratch, leader: Leader { timers, held, .. }, .. } = &mut *self.home;
-        let Some(entry) = consumers.get_mut(&consumer) else { return };
+        let Consumers { entries, scratch, held, .. } = &mut self.home.consumers;
+        let Some(entry) = entries.get_mut(&consumer) else { return };
         scratch.clear();
         scratch.extend_from_slice(&entry.ack_head);
         let time = message.time.unsigned_abs();
@@ -127,8 +128,8 @@ impl Outlet<'_> {
         if let Some((id, is_new)) = entry.pinned(self.now, self.random) {
             altered = Some(headers::with_field(altered.as_deref().unwrap_or(message.headers), "Nats-Pin-Id", id));
             if is_new {
-                timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
-                let account_name = streams.get(&consumer.stream).map_or("", |stream| &*stream.account_name);
+                self.home.agenda.timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
+                let account_name = self.home.streams.get(consumer.stream).map_or("", |stream| &*stream.account_name);
                 entry.tell_of_pin(Issuer::new(self.now, self.server), out, account_name);
             }
         }
@@ -176,21 +177,22 @@ impl Outlet<'_> {
         pending: Pending,
         ledger_bytes: usize,
     ) {
-        let (leader, Some(entry)) = (&mut self.home.leader, self.home.consumers.get_mut(&consumer)) else { return };
+        let Consumers { entries, held, pulls, .. } = &mut self.home.consumers;
+        let Some(entry) = entries.get_mut(&consumer) else { return };
         entry.ledger_memory.set(ledger_bytes, || self.server.accounts.load(entry.account));
         if !pending.is_none() {
-            entry.last_batch = leader.held.open_batch(self.now.tick(), consumer.stream, pending);
+            entry.last_batch = held.open_batch(self.now.tick(), consumer.stream, pending);
             if !pending.is_of_group() {
-                leader.answers.deliveries.get_or_insert(pending);
+                self.home.agenda.answers.deliveries.get_or_insert(pending);
             }
         }
-        leader.held.hold((consumer.stream, entry.last_batch), out, from);
-        leader.pulls.touch(self.now.tick(), consumer);
+        held.hold((consumer.stream, entry.last_batch), out, from);
+        pulls.touch(self.now.tick(), consumer);
     }
 
     /// Something has happened to a consumer.
     pub(crate) fn event(&mut self, out: &mut Outbox, consumer: ConsumerKey, event: Event) {
-        let Some(entry) = self.home.consumers.get_mut(&consumer) else { return };
+        let Some(entry) = self.home.consumers.entries.get_mut(&consumer) else { return };
         let issuer = Issuer::new(self.now, self.server);
         match event {
             Event::RequestEnded { request, reason, messages_left, bytes_left } => {
@@ -208,7 +210,7 @@ impl Outlet<'_> {
                 advisories::terminated(issuer, out, whose, seq, touched, reason);
             }
             Event::Inactive if self.server.options.is_importing => {}
-            Event::Inactive => self.home.leader.inactive.push(consumer),
+            Event::Inactive => self.home.consumers.inactive.push(consumer),
             // Told where the client says it.
             Event::Terminated { .. } | Event::Acknowledged { .. } | Event::Drained(_) => {}
         }

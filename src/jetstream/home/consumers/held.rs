@@ -11,13 +11,13 @@ use foldhash::fast::RandomState;
 use indexmap::{IndexMap, IndexSet};
 use smallvec::SmallVec;
 
-use super::ConsumerEntry;
 use super::pull::{PullInbox, status};
+use super::{ConsumerEntry, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
+use crate::jetstream::home::Context;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
-use crate::jetstream::home::{Context, Home};
 use crate::shard::service::{Interest, Outbox, OutboxPosition, Surroundings};
 use crate::storage::consumer::{RequestId, Target};
 use crate::storage::log::{Pending, StreamId};
@@ -223,10 +223,10 @@ impl HeldDeliveries {
     }
 }
 
-impl Home {
+impl Consumers {
     /// Before a stop: a further delivery might be committed, and not leave any more.
     pub(in crate::jetstream) fn hold_no_more(&mut self) {
-        self.leader.held.is_closed = true;
+        self.held.is_closed = true;
     }
 
     /// Keeps what `send` has for the clients of a consumer from overtaking its deliveries.
@@ -238,8 +238,8 @@ impl Home {
     ) {
         let from = context.out.position();
         send(self, context);
-        if let Some(entry) = self.consumers.get(&key) {
-            self.leader.held.hold((key.stream, entry.last_batch), context.out, from);
+        if let Some(entry) = self.entries.get(&key) {
+            self.held.hold((key.stream, entry.last_batch), context.out, from);
         }
     }
 }

@@ -15,23 +15,30 @@ pub(super) mod shared_pulls;
 pub(super) mod start;
 pub(super) mod tenures;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
+
 use self::archived::await_first_client;
+use self::held::HeldDeliveries;
 use self::pause::remaining;
 use self::pins::Pin;
 use self::pull::PullInbox;
+use self::pull_totals::PullTotals;
 use self::push::Push;
+use self::shared_pulls::SharedPulls;
 use self::start::StartSearch;
+use self::tenures::Tenures;
 use super::definitions::Answer;
 use super::quota::memory_of_record;
 use super::requests::{Request, WaitingRequest};
 use super::scans::Lane;
-use super::{Context, Home, Requester, Task};
+use super::table::Streams;
+use super::{Agenda, Context, Home, Requester, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::auth::accounts::load::MemoryCharge;
-use crate::base::clock::{Tick, Time};
+use crate::base::clock::{Clock, Tick, Time};
 use crate::base::{version, work};
 use crate::jetstream::accounts::tier_name;
 use crate::jetstream::advisories;
@@ -51,7 +58,7 @@ use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::listening::ack_scope;
 use crate::jetstream::records::ConsumerRecord;
 use crate::jetstream::{API_LEVEL, Server};
-use crate::shard::service::Letter;
+use crate::shard::service::{Letter, Surroundings};
 use crate::storage::consumer::{self, Origin};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::{Barrier, ConsumerKey};
@@ -63,6 +70,39 @@ const CONSUMERS_PER_PAGE: usize = 256;
 const NAME_CHARS: usize = 8;
 /// The largest record of a copier's consumer that may move however full the disk is.
 const COPIER_BYTES_MAX: usize = 4 << 10;
+
+/// The open consumers of one home. Each is in `flows`, and each push consumer in `bound`. The lists may name some that are gone.
+#[derive(Debug, Default)]
+pub(in crate::jetstream) struct Consumers {
+    entries: HashMap<ConsumerKey, Box<ConsumerEntry>, RandomState>,
+    /// By the flow that their messages are of.
+    flows: HashMap<u64, ConsumerKey, RandomState>,
+    next_flow: u64,
+    /// Push consumers by where they deliver to.
+    bound: HashMap<(AccountNo, Box<[u8]>), Vec<ConsumerKey>, RandomState>,
+    /// Push consumers whose receivers may have come or gone.
+    touched: Vec<ConsumerKey>,
+    /// Consumers of whose pull requests it is to be known whether somebody still waits.
+    crowded: Vec<ConsumerKey>,
+    /// Consumers that have had nobody for too long.
+    inactive: Vec<ConsumerKey>,
+    pub(in crate::jetstream) tenures: Tenures,
+    pub(super) held: HeldDeliveries,
+    pulls: SharedPulls,
+    pull_totals: PullTotals,
+    updates_without_room: Allowance,
+    /// Counts turns: whether a client is still there is asked once in each.
+    turn: u64,
+    /// For the reply subject of a delivery.
+    scratch: Vec<u8>,
+}
+
+/// Serves the requests about consumers, and makes the changes that concern both a consumer and the entry of its stream.
+pub(in crate::jetstream) struct ConsumerHandler<'a> {
+    pub(super) consumers: &'a mut Consumers,
+    pub(super) streams: &'a mut Streams,
+    pub(super) agenda: &'a mut Agenda,
+}
 
 /// A consumer.
 #[derive(Debug)]
@@ -267,34 +307,61 @@ fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiErro
     }
 }
 
-impl Home {
-    /// A request to make or change a consumer.
-    pub(super) fn asked_for_consumer(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        request: Request<'_>,
-    ) {
-        match self.read_creation(context, requester, request) {
-            Ok(mut creation) => {
-                let scans =
-                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
-                        && self.find_consumer(creation.of, creation.name.as_bytes()).is_none();
-                creation.scanning = scans.then(|| self.leader.scans.begin_creation(creation.of, &creation.name));
-                self.begin_task(
-                    context,
-                    request.source,
-                    request.passed.payload.len(),
-                    Task::CreateConsumer(Box::new(creation)),
-                );
-            }
-            Err(error) => self.leader.answers.refuse(context, requester, &error),
-        }
+impl Consumers {
+    pub(super) fn contains(&self, key: ConsumerKey) -> bool {
+        self.entries.contains_key(&key)
+    }
+
+    pub(super) fn get(&self, key: ConsumerKey) -> Option<&ConsumerEntry> {
+        self.entries.get(&key).map(Box::as_ref)
+    }
+
+    pub(super) fn get_mut(&mut self, key: ConsumerKey) -> Option<&mut ConsumerEntry> {
+        self.entries.get_mut(&key).map(Box::as_mut)
+    }
+
+    pub(super) fn of_flow_mut(&mut self, flow: u64) -> Option<&mut ConsumerEntry> {
+        self.get_mut(*self.flows.get(&flow)?)
+    }
+
+    pub(super) fn begin_turn(&mut self, context: &mut Context<'_>, around: &mut Surroundings<'_>) {
+        debug_assert_eq!(self.flows.len(), self.entries.len(), "each consumer has one flow");
+        self.turn += 1;
+        self.held.turn(context, around);
+        self.pull_totals.expire(context.now.tick());
+    }
+
+    /// Those that have had nobody for too long. None while a push consumer may have a receiver and not know it.
+    pub(super) fn take_inactive(&mut self) -> Vec<ConsumerKey> {
+        if self.touched.is_empty() { std::mem::take(&mut self.inactive) } else { Vec::new() }
+    }
+
+    /// A [`Timer::PullCheck`] is due.
+    pub(super) fn check_pulls(&mut self, timers: &mut Timers, now: Tick, key: ConsumerKey) {
+        self.crowded.push(key);
+        self.plan_pull_check(timers, now, key);
+    }
+
+    /// Whether a turn is due at once.
+    pub(super) fn goes_on(&self) -> bool {
+        !self.inactive.is_empty() || !self.touched.is_empty() || self.tenures.goes_on()
+    }
+
+    pub(super) fn rest(&mut self) {
+        self.held.rest();
+        self.scratch = Vec::new();
+    }
+
+    /// Whether acknowledgements of a consumer that want no answer can go straight to the store.
+    #[inline]
+    pub(in crate::jetstream) fn is_acknowledged_plainly(&self, key: ConsumerKey) -> bool {
+        self.entries.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
     }
 
     fn read_creation(
         &self,
         context: &mut Context<'_>,
+        streams: &Streams,
         requester: &Requester,
         raw: Request<'_>,
     ) -> Result<Creation, ApiError> {
@@ -311,8 +378,8 @@ impl Home {
         if config.num_replicas > 1 && context.server.membership.mode == Mode::Standalone {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
-        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        let entry = self.streams.get(&of).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let entry = streams.get(of).ok_or(errors::STREAM_NOT_FOUND)?;
         if config.num_replicas > entry.config.num_replicas.max(1) {
             return Err(errors::REPLICAS_EXCEED_STREAM);
         }
@@ -320,9 +387,9 @@ impl Home {
         if config.copies() {
             copiers::adapt(&mut config, entry, headers, context.random)?;
         }
-        let ceilings = ceilings(context.server, requester.account, &self.streams[&of].config);
-        let known = self.find_consumer(of, config.name.as_bytes());
-        let before = known.and_then(|key| self.consumers.get(&key)).map(|known| &*known.config);
+        let ceilings = ceilings(context.server, requester.account, &streams[of].config);
+        let known = streams.find_consumer(of, config.name.as_bytes());
+        let before = known.and_then(|key| self.entries.get(&key)).map(|known| &*known.config);
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
         Ok(Creation {
@@ -338,22 +405,27 @@ impl Home {
     }
 
     /// Checks a request against the stream's other consumers, and returns the one that it updates.
-    fn check_against_others(&self, server: &Server, creation: &Creation) -> Result<Option<ConsumerKey>, ApiError> {
+    fn check_against_others(
+        &self,
+        streams: &Streams,
+        server: &Server,
+        creation: &Creation,
+    ) -> Result<Option<ConsumerKey>, ApiError> {
         let Creation { requester, of, name, config, action, .. } = creation;
-        let entry = self.streams.get(of).filter(|entry| entry.account.is_some()).ok_or(errors::STREAM_NOT_FOUND)?;
-        let known = self.find_consumer(*of, name.as_bytes());
+        let entry = streams.get(*of).filter(|entry| entry.account.is_some()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let known = streams.find_consumer(*of, name.as_bytes());
         let others = || {
             let keys = entry.consumers.values().map(|number| ConsumerKey { stream: *of, number: *number });
-            keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.consumers.get(&key)?.config))
+            keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.entries.get(&key)?.config))
         };
         if known.is_none() && *action == Action::Update {
             return Err(errors::CONSUMER_MISSING);
         }
         // What no update may change has an error of its own.
-        if !config.copies() && known.is_some_and(|key| self.consumers[&key].config.check_update(config).is_err()) {
+        if !config.copies() && known.is_some_and(|key| self.entries[&key].config.check_update(config).is_err()) {
             return Ok(known);
         }
-        if known.is_none_or(|key| self.consumers[&key].replicas != config.replicas(entry.config.replicas())) {
+        if known.is_none_or(|key| self.entries[&key].replicas != config.replicas(entry.config.replicas())) {
             let count = (entry.consumers.len() - entry.copiers) as i64 - i64::from(known.is_some());
             if !config.copies() && !admits_consumer(server, requester.account, &entry.config, config, (count, others()))
             {
@@ -367,51 +439,122 @@ impl Home {
         Ok(known)
     }
 
+    /// The number of replicas of a consumer or its stream may have changed.
+    fn move_to_tier(&mut self, streams: &Streams, server: &Server, key: ConsumerKey) {
+        let entry = self.entries.get_mut(&key).expect("the caller has found it");
+        let replicas = entry.config.replicas(streams[key.stream].config.replicas());
+        if let Some(account) = server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
+            account.usage.add_consumers(entry.replicas, -1);
+            account.usage.add_consumers(replicas, 1);
+        }
+        entry.replicas = replicas;
+    }
+
+    fn set_creation(&mut self, key: ConsumerKey, request: Option<WaitingRequest>) {
+        self.entries.get_mut(&key).expect("the caller has found it").creation = request.map(Box::new);
+    }
+
+    /// Gives up the answers to creations that wait for a count. The next leader finds those consumers, and answers their requests.
+    pub(super) fn take_unanswered_creations(&mut self, tasks: &mut Vec<Task>, of: StreamId) -> Vec<WaitingRequest> {
+        let mut requests = Vec::new();
+        tasks.retain(|task| match task {
+            Task::ConsumerInfo(requester, key, ..) if key.stream == of && requester.answer_type == CONSUMER_CREATED => {
+                let request = self.entries.get_mut(key).and_then(|entry| entry.creation.take());
+                request.map(|request| requests.push(*request)).is_none()
+            }
+            _ => true,
+        });
+        requests
+    }
+
+    /// A page of the consumers that clients see, by name. Only that page is sorted.
+    fn page<'a>(
+        &self,
+        streams: &'a Streams,
+        of: StreamId,
+        offset: i64,
+        limit: usize,
+    ) -> (Page, Vec<(&'a [u8], ConsumerKey)>) {
+        let mut all = Vec::new();
+        if let Some(stream) = streams.get(of) {
+            all.extend(stream.consumers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })));
+            if stream.listed < all.len() {
+                all.retain(|(_, key)| self.entries.get(key).is_some_and(|entry| entry.config.is_listed()));
+            }
+        }
+        let page = Page::new(all.len(), offset, limit);
+        if page.offset + limit < all.len() {
+            all.select_nth_unstable(page.offset + limit);
+            all.truncate(page.offset + limit);
+        }
+        if page.offset < all.len() {
+            all.select_nth_unstable(page.offset);
+        }
+        all.drain(..page.offset);
+        all.sort_unstable();
+        (page, all)
+    }
+}
+
+impl ConsumerHandler<'_> {
+    /// Whoever gets the messages of a flow has much waiting.
+    pub(in crate::jetstream) fn stalled(&mut self, now: &Clock, flow: u64) {
+        /// As long as publishers are slowed down for at most.
+        const PAUSE_NS: i64 = 5_000_000;
+        let Some(key) = self.consumers.flows.get(&flow).copied() else { return };
+        let Some(entry) = self.consumers.entries.get_mut(&key) else { return };
+        let until = now.tick() + PAUSE_NS;
+        if entry.held_until.is_none_or(|held| held < until) {
+            entry.held_until = Some(until);
+            self.agenda.timers.insert((until, Timer::Resume(key)));
+        }
+    }
+
     /// Updates a consumer. A push consumer may move only while nobody listens, so that has to be known first.
     fn go_on_updating(&mut self, context: &mut Context<'_>, key: ConsumerKey, creation: Box<Creation>) {
-        let entry = &self.consumers[&key];
-        let is_unchecked = |push: &Push| !push.is_told || self.leader.touched.contains(&key);
+        let entry = &self.consumers.entries[&key];
+        let is_unchecked = |push: &Push| !push.is_told || self.consumers.touched.contains(&key);
         if entry.is_moved_by(&creation.config) && entry.push.as_deref().is_some_and(is_unchecked) {
-            return self.leader.tasks.push(Task::CreateConsumer(creation));
+            return self.agenda.tasks.push(Task::CreateConsumer(creation));
         }
         let Creation { requester, config, action, .. } = *creation;
         if let Err(error) = self.update_consumer(context, &requester, key, config, action) {
-            self.leader.answers.refuse(context, &requester, &error);
+            self.agenda.answers.refuse(context, &requester, &error);
         }
     }
 
     /// Makes a consumer if it is known where it begins. Each attempt checks anew, since other requests may have been
     /// carried out in between.
     pub(super) fn go_on_creating(&mut self, context: &mut Context<'_>, mut creation: Box<Creation>) {
-        match self.check_against_others(context.server, &creation) {
+        match self.consumers.check_against_others(self.streams, context.server, &creation) {
             Ok(None) => {}
             Ok(Some(key)) => return self.go_on_updating(context, key, creation),
-            Err(error) => return self.leader.answers.refuse(context, &creation.requester, &error),
+            Err(error) => return self.agenda.answers.refuse(context, &creation.requester, &error),
         }
         if !context.server.has_room_for_consumers(creation.requester.account)
-            || !self.streams[&creation.of].charge.has_room_on_followers()
+            || !self.streams[creation.of].charge.has_room_on_followers()
         {
-            return self.leader.answers.refuse(context, &creation.requester, &errors::INSUFFICIENT_RESOURCES);
+            return self.agenda.answers.refuse(context, &creation.requester, &errors::INSUFFICIENT_RESOURCES);
         }
         let Some(origin) = creation.start.attempt(&mut context.store, creation.of, &creation.config) else {
-            return self.leader.tasks.push(Task::CreateConsumer(creation));
+            return self.agenda.tasks.push(Task::CreateConsumer(creation));
         };
         let Creation { requester, of, name, config, request, .. } = *creation;
         let record = ConsumerRecord::new(&name, context.now.time(), &config).encode();
         let bytes =
             recorded_bytes(context, of, &config.engine(), record.len() + size_of::<u64>() * origin.each.len() as usize);
         let has_room = bytes == 0 || context.store.has_room_for_consumer(of, bytes, 0);
-        if !has_room || config.is_durable() && !self.streams[&of].has_room_for_definitions(context, record.len()) {
-            return self.leader.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
+        if !has_room || config.is_durable() && !self.streams[of].has_room_for_definitions(context, record.len()) {
+            return self.agenda.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
         }
         match self.create_consumer(context, of, &name, config, origin) {
             // What is told of it waits until its messages are counted, and its record flushed.
             Ok((key, pending)) => {
                 let is_kept = !context.store.is_counted(key) && request.request().call.consumer().is_some();
-                self.set_creation(key, is_kept.then_some(request));
+                self.consumers.set_creation(key, is_kept.then_some(request));
                 self.answer_change(context, (of, &name), requester, pending, Answer::Info(key));
             }
-            Err(error) => self.leader.answers.refuse(context, &requester, &error),
+            Err(error) => self.agenda.answers.refuse(context, &requester, &error),
         }
     }
 
@@ -433,23 +576,23 @@ impl Home {
             Err(denied) => return Err(ApiError::consumer(denied.of_consumer())),
         };
         self.add_consumer(context, key, name, config, created);
-        self.consumers.get_mut(&key).expect("it has just been added").first_seq = first_seq;
+        self.consumers.entries.get_mut(&key).expect("it has just been added").first_seq = first_seq;
         self.note_definition(context, key, true);
-        let ConsumerEntry { account, stream, .. } = &*self.consumers[&key];
-        let pending = self.leader.answers.consumer_changed(*account, stream, of, pending);
+        let ConsumerEntry { account, stream, .. } = &*self.consumers.entries[&key];
+        let pending = self.agenda.answers.consumer_changed(*account, stream, of, pending);
         let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");
-        self.leader.answers.announce(context, of, pending, &advisory);
-        if remaining(self.consumers[&key].config.pause_until, created) > 0 {
-            self.tell_pause(context, key);
+        self.agenda.answers.announce(context, of, pending, &advisory);
+        if remaining(self.consumers.entries[&key].config.pause_until, created) > 0 {
+            self.consumers.tell_pause(context, self.agenda, key);
         }
         Ok((key, pending))
     }
 
     /// Moves the consumers of a stream that has another number of replicas now to its tier, and fits their own numbers.
     pub(super) fn rescale_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let stream = self.streams[&of].config.clone();
-        for key in self.consumers_of(of) {
-            let entry = self.consumers.get_mut(&key).expect("the stream has named it");
+        let stream = self.streams[of].config.clone();
+        for key in self.streams.consumers_of(of) {
+            let entry = self.consumers.entries.get_mut(&key).expect("the stream has named it");
             let is_bound = entry.config.num_replicas != 0 && stream.retention != RetentionPolicy::Limits;
             if is_bound || entry.config.num_replicas > stream.num_replicas {
                 let config =
@@ -461,19 +604,8 @@ impl Home {
                 await_first_client(context, key);
                 self.note_definition(context, key, true);
             }
-            self.move_to_tier(context.server, key);
+            self.consumers.move_to_tier(self.streams, context.server, key);
         }
-    }
-
-    /// The number of replicas of a consumer or its stream may have changed.
-    fn move_to_tier(&mut self, server: &Server, key: ConsumerKey) {
-        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
-        let replicas = entry.config.replicas(self.streams[&key.stream].config.replicas());
-        if let Some(account) = server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
-            account.usage.add_consumers(entry.replicas, -1);
-            account.usage.add_consumers(replicas, 1);
-        }
-        entry.replicas = replicas;
     }
 
     /// Takes note of a consumer that the store has.
@@ -485,10 +617,11 @@ impl Home {
         config: ConsumerConfig,
         created: Time,
     ) {
-        let flow = self.new_flow();
-        let of = self.streams.get_mut(&key.stream).expect("a consumer has its stream");
+        self.consumers.next_flow += 1;
+        let flow = self.streams.tag() | self.consumers.next_flow;
+        let of = self.streams.get_mut(key.stream).expect("a consumer has its stream");
         let account =
-            of.account.or(self.leader.tenures.opening_in(key.stream)).expect("its stream is served, or about to be");
+            of.account.or(self.consumers.tenures.opening_in(key.stream)).expect("its stream is served, or about to be");
         context.store.set_account(key.stream, account.0);
         of.consumers.insert(name.as_bytes().into(), key.number);
         of.copiers += usize::from(config.copies());
@@ -508,10 +641,10 @@ impl Home {
                 context.store.with_consumer(key, consumer::Consumer::commit_deliveries) == Some(true);
         }
         entry.charge(context, key);
-        self.leader.flows.insert(flow, key);
-        self.consumers.insert(key, entry);
-        self.bind(context, key);
-        self.await_end_of_pause(context, key);
+        self.consumers.flows.insert(flow, key);
+        self.consumers.entries.insert(key, entry);
+        self.consumers.bind(context, key);
+        self.consumers.await_end_of_pause(context, &mut self.agenda.timers, key);
         await_first_client(context, key);
     }
 
@@ -523,13 +656,13 @@ impl Home {
         mut config: ConsumerConfig,
         action: Action,
     ) -> Result<(), ApiError> {
-        let entry = self.consumers.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
+        let entry = self.consumers.entries.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         // Pauses are changed by requests of their own.
         config.set_pause(entry.config.pause_until);
         copiers::keep_start(&mut config, &entry.config);
         let name = entry.name.clone();
         if *entry.config == config {
-            let pending = self.rewind_if_sourcing(context, key);
+            let pending = self.consumers.rewind_if_sourcing(context, key);
             self.answer_change(context, (key.stream, &name), requester.clone(), pending, Answer::Info(key));
             return Ok(());
         }
@@ -545,77 +678,50 @@ impl Home {
             return Err(errors::CONSUMER_NAME_IN_USE);
         }
         let record = ConsumerRecord::new(&entry.name, entry.created, &config).encode();
-        let allowance = &mut self.leader.updates_without_room;
+        let allowance = &mut self.consumers.updates_without_room;
         let is_exempt = record.len() <= COPIER_BYTES_MAX && copiers::only_moves(&config, &entry.config);
         let defined = context.store.consumer_meta(key).filter(|_| entry.config.is_durable());
         let growth = record.len().saturating_sub(defined.map_or(0, <[u8]>::len));
         let is_admitted = is_exempt
             || admit_update(context, allowance, key, &config, record.len())
-                && (!config.is_durable() || self.streams[&key.stream].has_room_for_definitions(context, growth));
+                && (!config.is_durable() || self.streams[key.stream].has_room_for_definitions(context, growth));
         if !is_admitted {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
             context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
         let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
-        self.leader.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
+        self.agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         if moves {
-            self.unbind(context, key);
+            self.consumers.unbind(context, key);
         }
-        if let Some(entry) = self.consumers.get_mut(&key) {
+        if let Some(entry) = self.consumers.entries.get_mut(&key) {
             if moves {
                 entry.push = Some(Box::new(Push::new(&config)));
             }
             entry.config = Arc::new(config);
             entry.charge(context, key);
         }
-        self.move_to_tier(context.server, key);
-        self.plan_pull_check(context.now.tick(), key);
+        self.consumers.move_to_tier(self.streams, context.server, key);
+        self.consumers.plan_pull_check(&mut self.agenda.timers, context.now.tick(), key);
         if moves {
-            self.bind(context, key);
+            self.consumers.bind(context, key);
             context.store.with_consumer(key, |consumer| consumer.redeliver_all());
         }
-        if remaining(self.consumers[&key].config.pause_until, context.now.time()) > 0 {
-            self.tell_pause(context, key);
+        if remaining(self.consumers.entries[&key].config.pause_until, context.now.time()) > 0 {
+            self.consumers.tell_pause(context, self.agenda, key);
         }
-        let pending = pending.max(self.rewind_if_sourcing(context, key));
+        let pending = pending.max(self.consumers.rewind_if_sourcing(context, key));
         if !is_exempt {
             self.note_definition(context, key, true);
         }
-        self.set_creation(key, None);
+        self.consumers.set_creation(key, None);
         self.answer_change(context, (key.stream, &name), requester.clone(), pending, Answer::Info(key));
         Ok(())
     }
 
-    fn set_creation(&mut self, key: ConsumerKey, request: Option<WaitingRequest>) {
-        self.consumers.get_mut(&key).expect("the caller has found it").creation = request.map(Box::new);
-    }
-
-    /// Gives up the answers to creations that wait for a count. The next leader finds those consumers, and answers their requests.
-    pub(super) fn take_unanswered_creations(&mut self, of: StreamId) -> Vec<WaitingRequest> {
-        let mut requests = Vec::new();
-        self.leader.tasks.retain(|task| match task {
-            Task::ConsumerInfo(requester, key, ..) if key.stream == of && requester.answer_type == CONSUMER_CREATED => {
-                let request = self.consumers.get_mut(key).and_then(|entry| entry.creation.take());
-                request.map(|request| requests.push(*request)).is_none()
-            }
-            _ => true,
-        });
-        requests
-    }
-
     /// Tells how far a consumer is, when `pending` is flushed.
-    pub(super) fn consumer_info_after(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        key: ConsumerKey,
-        pending: Pending,
-    ) {
-        self.try_consumer_info(context, requester, key, pending, Barrier::default());
-    }
-
-    pub(super) fn try_consumer_info(
+    pub(super) fn consumer_info(
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
@@ -623,28 +729,28 @@ impl Home {
         pending: Pending,
         mut barrier: Barrier,
     ) {
-        if !self.consumers.contains_key(&key) {
-            return self.leader.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND);
+        if !self.consumers.entries.contains_key(&key) {
+            return self.agenda.answers.refuse(context, &requester, &errors::CONSUMER_NOT_FOUND);
         }
         if !context.store.has_acknowledged(key.stream, &mut barrier) || !context.store.is_counted(key) {
-            return self.leader.tasks.push(Task::ConsumerInfo(requester, key, pending, barrier));
+            return self.agenda.tasks.push(Task::ConsumerInfo(requester, key, pending, barrier));
         }
-        self.set_creation(key, None);
+        self.consumers.set_creation(key, None);
         // Somebody else may have made it just now.
         let pending = pending.max(context.store.consumer_made(key));
-        let entry = &self.consumers[&key];
+        let entry = &self.consumers.entries[&key];
         let config = shown(&entry.config);
         let info = info_of(context, key, entry, &config).expect("the store has each consumer of the home");
         // Copiers of earlier versions take whatever has headers for a heartbeat.
         let is_for_copier =
             requester.answer_type == CONSUMER_CREATED && config.copies() && !config.is_of_earlier_copier();
-        let headers = if is_for_copier { copiers::identity_headers(&self.streams[&key.stream]) } else { Vec::new() };
-        self.leader.answers.answer_with(context, key.stream, pending, &requester, &headers, &info);
-        self.let_deliver_after(context, key, pending);
+        let headers = if is_for_copier { copiers::identity_headers(&self.streams[key.stream]) } else { Vec::new() };
+        self.agenda.answers.answer_with(context, key.stream, pending, &requester, &headers, &info);
+        self.consumers.let_deliver_after(context, &mut self.agenda.tasks, key, pending);
     }
 
     /// Ends a consumer that a client wants to be gone.
-    pub(in crate::jetstream) fn asked_to_delete_consumer(
+    pub(super) fn asked_to_delete_consumer(
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
@@ -653,12 +759,12 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.leader.answers.refuse(context, requester, &errors::NOT_EMPTY);
+            return self.agenda.answers.refuse(context, requester, &errors::NOT_EMPTY);
         }
-        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
+            return self.agenda.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
-        let Some(key) = self.find_consumer(of, name.as_bytes()) else {
+        let Some(key) = self.streams.find_consumer(of, name.as_bytes()) else {
             return self.answer_change(context, (of, name), requester.clone(), Pending::NONE, Answer::NotFound);
         };
         let pending = self.end_consumer(context, key);
@@ -668,10 +774,10 @@ impl Home {
     /// Ends a consumer of a stream that stays. For nats-server the end of an interest stream's last one is a purge.
     fn end_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
         let pending = self.remove_consumer(context, key);
-        let (entry, draft) = (&self.streams[&key.stream], context.draft(key.stream));
+        let (entry, draft) = (&self.streams[key.stream], context.draft(key.stream));
         let is_purged = entry.config.retention == RetentionPolicy::Interest && entry.consumers.is_empty();
         if is_purged && draft.last_seq() == 0 && draft.config().first_seq == 0 {
-            self.begin_at_one(context, key.stream);
+            context.begin_at_one(key.stream);
         }
         pending
     }
@@ -682,12 +788,12 @@ impl Home {
         context: &mut Context<'_>,
         key: ConsumerKey,
     ) -> Option<Box<ConsumerEntry>> {
-        self.unbind(context, key);
-        let mut entry = self.consumers.remove(&key)?;
-        entry.set_end_of_pause(&mut self.leader.timers, key, None);
-        self.leader.flows.remove(&entry.flow);
-        self.leader.pulls.touch(context.now.tick(), key);
-        if let Some(stream) = self.streams.get_mut(&key.stream) {
+        self.consumers.unbind(context, key);
+        let mut entry = self.consumers.entries.remove(&key)?;
+        entry.set_end_of_pause(&mut self.agenda.timers, key, None);
+        self.consumers.flows.remove(&entry.flow);
+        self.consumers.pulls.touch(context.now.tick(), key);
+        if let Some(stream) = self.streams.get_mut(key.stream) {
             stream.consumers.remove(entry.name.as_bytes());
             stream.copiers -= usize::from(entry.config.copies());
             stream.listed -= usize::from(entry.config.is_listed());
@@ -716,12 +822,12 @@ impl Home {
         requests: impl Iterator<Item = u64>,
         pending: Pending,
     ) -> Pending {
-        let pending = self.leader.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
+        let pending = self.agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
-        self.leader.answers.announce(context, key.stream, pending, &advisory);
+        self.agenda.answers.announce(context, key.stream, pending, &advisory);
         for inbox in requests.filter_map(|request| entry.requests.get(&request)) {
             let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");
-            self.leader.answers.push_message(context, key.stream, pending, &letter, status, b"");
+            self.agenda.answers.push_message(context, key.stream, pending, &letter, status, b"");
         }
         pending
     }
@@ -729,8 +835,8 @@ impl Home {
     /// Ends a consumer that the engine has found inactive, unless a client has come since, or waits for the consumer's
     /// messages to be counted.
     pub(super) fn remove_if_inactive(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key) else { return };
-        let is_awaited = self.leader.tasks.iter().any(|task| match task {
+        let Some(entry) = self.consumers.entries.get(&key) else { return };
+        let is_awaited = self.agenda.tasks.iter().any(|task| match task {
             Task::Pull(asked) => {
                 asked.account == entry.account && asked.stream == entry.stream && asked.consumer == entry.name
             }
@@ -738,7 +844,8 @@ impl Home {
             _ => false,
         });
         let now = context.now.tick();
-        let since = if is_awaited || !self.is_served(key) { now } else { self.streams[&key.stream].served_since };
+        let since =
+            if is_awaited || !self.streams.is_served(key) { now } else { self.streams[key.stream].served_since };
         if now - since < entry.config.inactive_threshold {
             context.store.with_consumer(key, |consumer| consumer.note_activity(since));
         } else if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
@@ -747,7 +854,7 @@ impl Home {
     }
 
     /// A request for what there is to know of a consumer.
-    pub(in crate::jetstream) fn asked_for_consumer_info(
+    pub(super) fn asked_for_consumer_info(
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
@@ -756,27 +863,27 @@ impl Home {
         body: &[u8],
     ) {
         if !document::is_empty(body) {
-            return self.leader.answers.refuse(context, &requester, &errors::NOT_EMPTY);
+            return self.agenda.answers.refuse(context, &requester, &errors::NOT_EMPTY);
         }
-        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
-        let is_crowded = |key| self.consumers.get(&key).is_some_and(|entry| !entry.requests.is_empty());
-        match self.find_consumer(of, name.as_bytes()) {
-            Some(key) if is_crowded(key) && !self.streams[&of].is_writing_definition(name) => {
-                self.leader.crowded.push(key);
-                self.leader.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
+        let is_crowded = |key| self.consumers.entries.get(&key).is_some_and(|entry| !entry.requests.is_empty());
+        match self.streams.find_consumer(of, name.as_bytes()) {
+            Some(key) if is_crowded(key) && !self.streams[of].is_writing_definition(name) => {
+                self.consumers.crowded.push(key);
+                self.agenda.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
             }
             // The next turn finds out who listens, and libraries refuse to bind to a consumer that shows as bound.
-            Some(key) if self.leader.touched.contains(&key) && !self.streams[&of].is_writing_definition(name) => {
-                self.leader.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
+            Some(key) if self.consumers.touched.contains(&key) && !self.streams[of].is_writing_definition(name) => {
+                self.agenda.tasks.push(Task::ConsumerInfo(requester, key, Pending::NONE, Barrier::default()));
             }
             _ => self.answer_read(context, (of, name), requester),
         }
     }
 
     /// The names of a stream's consumers, or all that there is to know of them.
-    pub(in crate::jetstream) fn asked_for_consumers(
+    pub(super) fn asked_for_consumers(
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
@@ -787,57 +894,60 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let request: PageRequest = match document::read(document::optional(body), &requests::CONSUMER_PAGE, is_strict) {
             Ok(request) => request,
-            Err(text) => return self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
+            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
         };
-        let Some(of) = self.find(requester.account, stream.as_bytes()) else {
-            return self.leader.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
+            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
         };
         if !only_names {
             return self.consumer_list(context, requester, of, request.offset);
         }
-        let (page, listed) = self.consumer_page(of, request.offset, NAMES_PER_PAGE);
+        let (page, listed) = self.consumers.page(self.streams, of, request.offset, NAMES_PER_PAGE);
         let consumers = listed.into_iter().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect();
-        let pending = self.leader.answers.consumers_pending(requester.account, &requester.stream);
-        self.leader.answers.answer(context, of, pending, &requester, &ConsumerNames { page, consumers });
-    }
-
-    /// A page of the consumers that clients see, by name. Only that page is sorted.
-    fn consumer_page(&self, of: StreamId, offset: i64, limit: usize) -> (Page, Vec<(&[u8], ConsumerKey)>) {
-        let mut all = Vec::new();
-        if let Some(stream) = self.streams.get(&of) {
-            all.extend(stream.consumers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })));
-            if stream.listed < all.len() {
-                all.retain(|(_, key)| self.consumers.get(key).is_some_and(|entry| entry.config.is_listed()));
-            }
-        }
-        let page = Page::new(all.len(), offset, limit);
-        if page.offset + limit < all.len() {
-            all.select_nth_unstable(page.offset + limit);
-            all.truncate(page.offset + limit);
-        }
-        if page.offset < all.len() {
-            all.select_nth_unstable(page.offset);
-        }
-        all.drain(..page.offset);
-        all.sort_unstable();
-        (page, all)
+        let pending = self.agenda.answers.consumers_pending(requester.account, &requester.stream);
+        self.agenda.answers.answer(context, of, pending, &requester, &ConsumerNames { page, consumers });
     }
 
     pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, offset: i64) {
-        let (page, listed) = self.consumer_page(of, offset, CONSUMERS_PER_PAGE);
+        let (page, listed) = self.consumers.page(self.streams, of, offset, CONSUMERS_PER_PAGE);
         let keys = Vec::from_iter(listed.into_iter().map(|(_, key)| key));
         if keys.iter().any(|key| !context.store.is_counted(*key)) {
-            return self.leader.tasks.push(Task::ConsumerList(requester, of, offset));
+            return self.agenda.tasks.push(Task::ConsumerList(requester, of, offset));
         }
-        let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.get(key)?)));
+        let entries = keys.iter().filter_map(|key| Some((*key, self.consumers.entries.get(key)?)));
         let consumers = entries.filter_map(|(key, entry)| info_of(context, key, entry, &entry.config)).collect();
-        let pending = self.leader.answers.consumers_pending(requester.account, &requester.stream);
-        self.leader.answers.answer(context, of, pending, &requester, &ConsumerList { page, consumers });
+        let pending = self.agenda.answers.consumers_pending(requester.account, &requester.stream);
+        self.agenda.answers.answer(context, of, pending, &requester, &ConsumerList { page, consumers });
+    }
+}
+
+impl Home {
+    pub(in crate::jetstream) fn consumer_handler(&mut self) -> ConsumerHandler<'_> {
+        ConsumerHandler { consumers: &mut self.consumers, streams: &mut self.streams, agenda: &mut self.agenda }
     }
 
-    fn new_flow(&mut self) -> u64 {
-        self.leader.next_flow += 1;
-        self.tag | self.leader.next_flow
+    /// A request to make or change a consumer.
+    pub(super) fn asked_for_consumer(
+        &mut self,
+        context: &mut Context<'_>,
+        requester: &Requester,
+        request: Request<'_>,
+    ) {
+        match self.consumers.read_creation(context, &self.streams, requester, request) {
+            Ok(mut creation) => {
+                let scans =
+                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
+                        && self.streams.find_consumer(creation.of, creation.name.as_bytes()).is_none();
+                creation.scanning = scans.then(|| self.scans.begin_creation(creation.of, &creation.name));
+                self.begin_task(
+                    context,
+                    request.source,
+                    request.passed.payload.len(),
+                    Task::CreateConsumer(Box::new(creation)),
+                );
+            }
+            Err(error) => self.agenda.answers.refuse(context, requester, &error),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{ConsumerEntry, admit_update, await_first_client};
+use super::{ConsumerEntry, ConsumerHandler, Consumers, admit_update, await_first_client};
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
@@ -13,7 +13,7 @@ use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::definitions::Answer;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Context, Home, Requester, Timer, Timers};
+use crate::jetstream::home::{Agenda, Context, Requester, Timer, Timers};
 use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
@@ -32,9 +32,44 @@ impl ConsumerEntry {
     }
 }
 
-impl Home {
+impl Consumers {
+    /// Tells whoever listens to advisories that a pause has begun or ended.
+    pub(super) fn tell_pause(&mut self, context: &mut Context<'_>, agenda: &mut Agenda, key: ConsumerKey) {
+        let Some(entry) = self.entries.get(&key) else { return };
+        let until = entry.config.pause_until;
+        let is_paused = remaining(until, context.now.time()) > 0;
+        let advisory = advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
+        let pending =
+            agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, context.store.consumer_made(key));
+        agenda.answers.announce(context, key.stream, pending, &advisory);
+        self.await_end_of_pause(context, &mut agenda.timers, key);
+    }
+
+    /// If a consumer is paused, the end of that is to be told, too.
+    pub(super) fn await_end_of_pause(&mut self, context: &mut Context<'_>, timers: &mut Timers, key: ConsumerKey) {
+        let Some(entry) = self.entries.get_mut(&key) else { return };
+        let until = entry.config.pause_until.0.filter(|until| *until > context.now.time());
+        let timer = until.map(|until| (context.now.appointment(until), until));
+        entry.set_end_of_pause(timers, key, timer);
+    }
+
+    /// A pause until that time has run out, unless it was changed.
+    pub(in crate::jetstream::home) fn pause_ended(
+        &mut self,
+        context: &mut Context<'_>,
+        agenda: &mut Agenda,
+        key: ConsumerKey,
+        until: Time,
+    ) {
+        if self.entries.get(&key).is_some_and(|entry| entry.config.pause_until.0 == Some(until)) {
+            self.tell_pause(context, agenda, key);
+        }
+    }
+}
+
+impl ConsumerHandler<'_> {
     /// A request to let a consumer rest, or to end that.
-    pub(in crate::jetstream) fn asked_to_pause(
+    pub(in crate::jetstream::home) fn asked_to_pause(
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
@@ -43,7 +78,7 @@ impl Home {
         body: &[u8],
     ) {
         if let Err(error) = self.pause(context, requester, stream, name, body) {
-            self.leader.answers.refuse(context, requester, &error);
+            self.agenda.answers.refuse(context, requester, &error);
         }
     }
 
@@ -58,15 +93,15 @@ impl Home {
         let is_strict = !context.server.options.is_lenient;
         let PauseRequest { pause_until } =
             document::read(document::optional(body), &requests::PAUSE, is_strict).map_err(ApiError::json)?;
-        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        let key = self.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
-        let entry = self.consumers.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
+        let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let key = self.streams.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
+        let entry = self.consumers.entries.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
         let record = entry.record(context, key, &config);
         // The time adds its few bytes only once, so it does not count as growth.
         let bytes = context.store.consumer_meta(key).map_or(0, <[u8]>::len);
-        if !admit_update(context, &mut self.leader.updates_without_room, key, &config, bytes) {
+        if !admit_update(context, &mut self.consumers.updates_without_room, key, &config, bytes) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
         let updated =
@@ -76,43 +111,12 @@ impl Home {
         entry.config = Arc::new(config);
         await_first_client(context, key);
         if changes {
-            self.tell_pause(context, key);
+            self.consumers.tell_pause(context, self.agenda, key);
         }
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
         self.note_definition(context, key, true);
         self.answer_change(context, (of, name), requester.clone(), pending, Answer::Paused(answer));
         Ok(())
-    }
-
-    /// Tells whoever listens to advisories that a pause has begun or ended.
-    pub(in crate::jetstream::home) fn tell_pause(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key) else { return };
-        let until = entry.config.pause_until;
-        let is_paused = remaining(until, context.now.time()) > 0;
-        let advisory = advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
-        let pending = self.leader.answers.consumer_changed(
-            entry.account,
-            &entry.stream,
-            key.stream,
-            context.store.consumer_made(key),
-        );
-        self.leader.answers.announce(context, key.stream, pending, &advisory);
-        self.await_end_of_pause(context, key);
-    }
-
-    /// If a consumer is paused, the end of that is to be told, too.
-    pub(in crate::jetstream::home) fn await_end_of_pause(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
-        let until = entry.config.pause_until.0.filter(|until| *until > context.now.time());
-        let timer = until.map(|until| (context.now.appointment(until), until));
-        entry.set_end_of_pause(&mut self.leader.timers, key, timer);
-    }
-
-    /// A pause until that time has run out, unless it was changed.
-    pub(in crate::jetstream::home) fn pause_ended(&mut self, context: &mut Context<'_>, key: ConsumerKey, until: Time) {
-        if self.consumers.get(&key).is_some_and(|entry| entry.config.pause_until.0 == Some(until)) {
-            self.tell_pause(context, key);
-        }
     }
 }

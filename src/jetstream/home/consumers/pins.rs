@@ -9,12 +9,12 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, UnpinRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::{Context, Home, Requester, Timer};
+use crate::jetstream::home::{Context, Requester, Timer};
 use crate::shard::service::Outbox;
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
 
-use super::ConsumerEntry;
+use super::{ConsumerEntry, ConsumerHandler};
 
 /// Characters of an id.
 const ID_CHARS: usize = 22;
@@ -74,9 +74,9 @@ impl ConsumerEntry {
     }
 }
 
-impl Home {
+impl ConsumerHandler<'_> {
     /// A request to let a client go.
-    pub(in crate::jetstream) fn asked_to_unpin(
+    pub(in crate::jetstream::home) fn asked_to_unpin(
         &mut self,
         context: &mut Context<'_>,
         requester: &Requester,
@@ -86,9 +86,9 @@ impl Home {
     ) {
         let unpinned = document::read(body, &requests::UNPIN, false).map_err(ApiError::json).and_then(|request| {
             let UnpinRequest { group } = request;
-            let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-            let key = self.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
-            let entry = self.consumers.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
+            let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+            let key = self.streams.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
+            let entry = self.consumers.entries.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
             if group.is_empty() {
                 return Err(ApiError::json("consumer group not specified"));
             }
@@ -100,16 +100,16 @@ impl Home {
         match unpinned {
             Ok(key) => {
                 self.unpin(context, key, "admin");
-                self.leader.answers.answer(context, key.stream, Pending::NONE, requester, &Nothing {});
+                self.agenda.answers.answer(context, key.stream, Pending::NONE, requester, &Nothing {});
             }
-            Err(error) => self.leader.answers.refuse(context, requester, &error),
+            Err(error) => self.agenda.answers.refuse(context, requester, &error),
         }
     }
 
     fn unpin(&mut self, context: &mut Context<'_>, key: ConsumerKey, reason: &str) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
+        let Some(entry) = self.consumers.entries.get_mut(&key) else { return };
         entry.pin = None;
-        let account_name = self.streams.get(&key.stream).map_or("", |stream| &*stream.account_name);
+        let account_name = self.streams.get(key.stream).map_or("", |stream| &*stream.account_name);
         let issuer = Issuer::new(context.now, context.server);
         advisories::unpinned(issuer, context.out, &entry.group_of(account_name), reason);
         context.store.with_consumer(key, |consumer| consumer.unpin());
@@ -117,13 +117,13 @@ impl Home {
 
     /// Lets a client go that has not asked for messages for too long.
     pub(in crate::jetstream::home) fn check_pin(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key) else { return };
+        let Some(entry) = self.consumers.entries.get(&key) else { return };
         let Some(pin) = &entry.pin else { return };
         let due = pin.active_at + entry.config.priority_timeout;
         if due <= context.now.tick() {
             self.unpin(context, key, "timeout");
         } else {
-            self.leader.timers.insert((due, Timer::Pin(key)));
+            self.agenda.timers.insert((due, Timer::Pin(key)));
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
+use super::{ConsumerHandler, Consumers};
 use crate::auth::accounts::load::MemoryCharge;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::clock::Tick;
@@ -11,7 +12,7 @@ use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
-use crate::jetstream::home::{Context, Home, Task, Timer};
+use crate::jetstream::home::{Agenda, Context, Task, Timer, Timers};
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Interest, Letter, Outbox, PullRemainder, ReturnPath, Source, Surroundings};
 use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
@@ -126,18 +127,9 @@ fn read(body: &[u8], config: &ConsumerConfig) -> Result<NextRequest, String> {
     Ok(NextRequest { batch, group, ..NextRequest::default() })
 }
 
-impl Home {
-    /// Takes a request for messages.
-    pub(in crate::jetstream) fn pull(&mut self, context: &mut Context<'_>, asked: Asked) {
-        let key = self.find(asked.account, asked.stream.as_bytes());
-        match key.and_then(|of| self.find_consumer(of, asked.consumer.as_bytes())) {
-            Some(key) => self.behind_deliveries(context, key, |home, context| home.take_pull(context, key, asked)),
-            None => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
-        }
-    }
-
-    fn take_pull(&mut self, context: &mut Context<'_>, key: ConsumerKey, mut asked: Asked) {
-        let entry = self.consumers.get_mut(&key).expect("its stream has named it");
+impl Consumers {
+    fn take_pull(&mut self, context: &mut Context<'_>, agenda: &mut Agenda, key: ConsumerKey, mut asked: Asked) {
+        let entry = self.entries.get_mut(&key).expect("its stream has named it");
         if asked.reply.is_empty() {
             return;
         }
@@ -168,11 +160,11 @@ impl Home {
         let is_early = !context.store.has_acknowledged(key.stream, &mut asked.barrier);
         // Its time begins when the leader may deliver, or a short one would always end first.
         if is_early || !context.store.is_counted(key) || !context.store.has_delivery_lease(context.now, key) {
-            return self.leader.tasks.push(Task::Pull(Box::new(asked)));
+            return agenda.tasks.push(Task::Pull(Box::new(asked)));
         }
         if let Some((remainder, _)) = resumed {
             let Some(PullRemainder { batch, max_bytes, expires }) =
-                self.leader.pull_totals.resume(key, &asked.reply, remainder)
+                self.pull_totals.resume(key, &asked.reply, remainder)
             else {
                 return;
             };
@@ -208,15 +200,21 @@ impl Home {
             Err(NotAccepted::Waiting(SHORT_WAITING))
         };
         if matches!(outcome, Err(NotAccepted::Waiting(_))) && !asked.has_room {
-            self.leader.crowded.push(key);
-            return self.leader.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
+            self.crowded.push(key);
+            return agenda.tasks.push(Task::Pull(Box::new(Asked { has_room: true, ..asked })));
         }
-        self.leader.pull_totals.count(key, &asked.reply, pull);
+        self.pull_totals.count(key, &asked.reply, pull);
         match outcome {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));
                 let inbox = PullInbox::remote(now, asked.reply, request.idle_heartbeat);
-                self.add_pull(context, key, id, PullInbox { client, is_remote, path: asked.path, ..inbox });
+                self.add_pull(
+                    context,
+                    &mut agenda.timers,
+                    key,
+                    id,
+                    PullInbox { client, is_remote, path: asked.path, ..inbox },
+                );
             }
             Ok(None) => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
             Err(NotAccepted::NoMessages) => say(context.out, "404 No Messages"),
@@ -234,36 +232,43 @@ impl Home {
     }
 
     /// Takes note of a request that the engine has accepted.
-    pub(super) fn add_pull(&mut self, context: &Context<'_>, key: ConsumerKey, id: RequestId, mut inbox: PullInbox) {
+    pub(super) fn add_pull(
+        &mut self,
+        context: &Context<'_>,
+        timers: &mut Timers,
+        key: ConsumerKey,
+        id: RequestId,
+        mut inbox: PullInbox,
+    ) {
         let now = context.now.tick();
         if inbox.beat > 0 {
-            self.leader.timers.insert((now + inbox.beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
+            timers.insert((now + inbox.beat.min(HEARTBEAT_TIMER_NS_MAX), Timer::PullBeat(key, id.0)));
         }
-        let entry = self.consumers.get_mut(&key).expect("the caller has found it");
+        let entry = self.entries.get_mut(&key).expect("the caller has found it");
         let reply_bytes = inbox.reply.len() + inbox.path.as_ref().map_or(0, |path| path.inbox.len());
         inbox.memory.set(PULL_BYTES + reply_bytes, || context.server.accounts.load(entry.account));
         entry.requests.insert(id.0, inbox);
-        self.plan_pull_check(now, key);
+        self.plan_pull_check(timers, now, key);
         if context.is_replica(key.stream) {
-            self.leader.pulls.watch(key);
+            self.pulls.watch(key);
         }
     }
 
     /// Sets the timer that keeps requests of departed clients from holding off the inactive threshold, or from keeping much memory.
-    pub(in crate::jetstream::home) fn plan_pull_check(&mut self, now: Tick, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key) else { return };
+    pub(super) fn plan_pull_check(&mut self, timers: &mut Timers, now: Tick, key: ConsumerKey) {
+        let Some(entry) = self.entries.get(&key) else { return };
         let threshold = Some(entry.config.inactive_threshold).filter(|it| *it > 0 && !entry.requests.is_empty());
         if threshold.is_some() || entry.requests.len() > SHORT_WAITING as usize {
             let interval = threshold.unwrap_or(i64::MAX).clamp(CHECK_NS_MIN, HEARTBEAT_TIMER_NS_MAX).unsigned_abs();
             // All requests of an interval share one timer.
             let due = Tick::from_nanos((now.nanos() + 1).next_multiple_of(interval));
-            self.leader.timers.insert((due, Timer::PullCheck(key)));
+            timers.insert((due, Timer::PullCheck(key)));
         }
     }
 
     /// Closes the requests that came through an import which the configuration no longer has.
     pub(in crate::jetstream) fn close_revoked_pulls(&mut self, access: &AccessTable) {
-        let inboxes = self.consumers.values_mut().flat_map(|entry| entry.requests.values_mut());
+        let inboxes = self.entries.values_mut().flat_map(|entry| entry.requests.values_mut());
         for path in inboxes.filter_map(|inbox| inbox.path.as_mut()).filter(|path| !path.is_allowed_by(access)) {
             path.timeout_ns = 0;
         }
@@ -275,11 +280,11 @@ impl Home {
         context: &mut Context<'_>,
         around: &mut Surroundings<'_>,
     ) {
-        let mut crowded = std::mem::take(&mut self.leader.crowded);
+        let mut crowded = std::mem::take(&mut self.crowded);
         crowded.sort_unstable();
         crowded.dedup();
         for key in crowded {
-            let Some(entry) = self.consumers.get_mut(&key) else { continue };
+            let Some(entry) = self.entries.get_mut(&key) else { continue };
             let (account, interest) = (entry.account, &mut around.interest);
             let mut is_deserted = |inbox: &PullInbox| !inbox.is_reachable(*interest, account, context.now.tick());
             let waiting = entry.requests.iter();
@@ -296,8 +301,14 @@ impl Home {
     }
 
     /// Whoever waits for messages is told that the server is there, if nothing else has come for long.
-    pub(in crate::jetstream::home) fn beat_pull(&mut self, context: &mut Context<'_>, key: ConsumerKey, request: u64) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
+    pub(in crate::jetstream::home) fn beat_pull(
+        &mut self,
+        context: &mut Context<'_>,
+        timers: &mut Timers,
+        key: ConsumerKey,
+        request: u64,
+    ) {
+        let Some(entry) = self.entries.get_mut(&key) else { return };
         let Some(inbox) = entry.requests.get_mut(&request) else { return };
         let now = context.now.tick();
         if inbox.is_closed(now) {
@@ -312,7 +323,20 @@ impl Home {
             status(context.out, entry.account, &inbox.reply, "100 Idle Heartbeat", &more);
         }
         let due = (inbox.active_at + inbox.beat).min(now + HEARTBEAT_TIMER_NS_MAX);
-        self.leader.timers.insert((due, Timer::PullBeat(key, request)));
+        timers.insert((due, Timer::PullBeat(key, request)));
+    }
+}
+
+impl ConsumerHandler<'_> {
+    /// Takes a request for messages.
+    pub(in crate::jetstream::home) fn pull(&mut self, context: &mut Context<'_>, asked: Asked) {
+        let key = self.streams.find(asked.account, asked.stream.as_bytes());
+        match key.and_then(|of| self.streams.find_consumer(of, asked.consumer.as_bytes())) {
+            Some(key) => self
+                .consumers
+                .behind_deliveries(context, key, |it, context| it.take_pull(context, self.agenda, key, asked)),
+            None => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
+        }
     }
 }
 

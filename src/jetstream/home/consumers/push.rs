@@ -7,12 +7,14 @@
 //! receiver is also asked when as many messages wait as may, and with a heartbeat while any wait. A copier is asked as
 //! soon as it has been sent all there is, so that a work queue empties within a round trip.
 
-use super::ConsumerEntry;
 use super::pull::{last_delivery, status};
+use super::{ConsumerEntry, Consumers};
 use crate::base::clock::Tick;
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig};
 use crate::jetstream::api::subjects::{ACK, FLOW_CONTROL, number};
-use crate::jetstream::home::{Context, Home, Task, Timer};
+use crate::jetstream::home::pacing::Pacing;
+use crate::jetstream::home::table::Streams;
+use crate::jetstream::home::{Context, Task, Timer, Timers};
 use crate::shard::service::{Letter, Outbox, Surroundings};
 use crate::storage::consumer::{MemberId, Reply};
 use crate::storage::log::Pending;
@@ -120,39 +122,45 @@ impl ConsumerEntry {
     }
 }
 
-impl Home {
+impl Consumers {
     /// Begins to look who listens where a push consumer delivers to.
-    pub(in crate::jetstream::home) fn bind(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get(&key).filter(|entry| entry.push.is_some()) else { return };
+    pub(super) fn bind(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
+        let Some(entry) = self.entries.get(&key).filter(|entry| entry.push.is_some()) else { return };
         let subject = entry.config.deliver_subject.as_bytes();
         context.store.with_consumer(key, |consumer| consumer.mark_as_push());
         context.out.watch(entry.account, subject);
-        self.leader.bound.entry((entry.account, subject.into())).or_default().push(key);
-        self.leader.touched.push(key);
+        self.bound.entry((entry.account, subject.into())).or_default().push(key);
+        self.touched.push(key);
     }
 
     /// Whoever has made or reset a consumer is being answered: messages may follow.
     pub(in crate::jetstream::home) fn let_deliver(&mut self, key: ConsumerKey) {
-        if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut())
+        if let Some(push) = self.entries.get_mut(&key).and_then(|entry| entry.push.as_mut())
             && !std::mem::replace(&mut push.is_told, true)
         {
-            self.leader.touched.push(key);
+            self.touched.push(key);
         }
     }
 
     /// The same with an answer that waits for `pending`. On a replica every answer waits, and no message may come before
     /// it.
-    pub(super) fn let_deliver_after(&mut self, context: &mut Context<'_>, key: ConsumerKey, pending: Pending) {
-        if !context.is_replica(key.stream) || self.consumers[&key].push.as_ref().is_none_or(|push| push.is_told) {
+    pub(super) fn let_deliver_after(
+        &mut self,
+        context: &mut Context<'_>,
+        tasks: &mut Vec<Task>,
+        key: ConsumerKey,
+        pending: Pending,
+    ) {
+        if !context.is_replica(key.stream) || self.entries[&key].push.as_ref().is_none_or(|push| push.is_told) {
             return self.let_deliver(key);
         }
         let confirmed = context.store.confirmation(context.now, key.stream, pending);
-        self.leader.tasks.push(Task::LetDeliver(key, confirmed));
+        tasks.push(Task::LetDeliver(key, confirmed));
     }
 
     /// Ceases to look. Whoever listened gets nothing more.
-    pub(in crate::jetstream::home) fn unbind(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
+    pub(super) fn unbind(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
+        let Some(entry) = self.entries.get_mut(&key) else { return };
         let Some(push) = &mut entry.push else { return };
         if let Some(member) = push.member.take() {
             context.store.with_consumer(key, |consumer| consumer.leave(context.now.tick(), member));
@@ -160,18 +168,18 @@ impl Home {
         let subject = entry.config.deliver_subject.as_bytes();
         context.out.unwatch(entry.account, subject);
         let place = (entry.account, subject.into());
-        if let Some(keys) = self.leader.bound.get_mut(&place) {
+        if let Some(keys) = self.bound.get_mut(&place) {
             keys.retain(|known| *known != key);
             if keys.is_empty() {
-                self.leader.bound.remove(&place);
+                self.bound.remove(&place);
             }
         }
     }
 
     /// Somebody has begun or ceased to listen there.
     pub(in crate::jetstream) fn interest_changed(&mut self, account: crate::auth::AccountNo, subject: &[u8]) {
-        if let Some(keys) = self.leader.bound.get(&(account, subject.into())) {
-            self.leader.touched.extend(keys);
+        if let Some(keys) = self.bound.get(&(account, subject.into())) {
+            self.touched.extend(keys);
         }
     }
 
@@ -179,17 +187,20 @@ impl Home {
     pub(in crate::jetstream::home) fn bind_receivers(
         &mut self,
         context: &mut Context<'_>,
+        streams: &Streams,
+        pacing: &Pacing,
+        timers: &mut Timers,
         around: &mut Surroundings<'_>,
     ) {
-        for key in self.leader.touched.split_off(self.leader.touched.len().saturating_sub(CONSUMERS_PER_TURN)) {
-            if !self.is_served(key) {
+        for key in self.touched.split_off(self.touched.len().saturating_sub(CONSUMERS_PER_TURN)) {
+            if !streams.is_served(key) {
                 continue;
             }
-            let Some(entry) = self.consumers.get_mut(&key) else { continue };
+            let Some(entry) = self.entries.get_mut(&key) else { continue };
             let Some(push) = entry.push.as_mut().filter(|push| push.is_told && !push.awaits_reset) else { continue };
             let config = &entry.config;
             let (subject, group) = (config.deliver_subject.as_bytes(), config.deliver_group.as_bytes());
-            self.leader.pacing.forget(&mut entry.receivers);
+            pacing.forget(&mut entry.receivers);
             push.has_subscriber = around.interest.is_wanted(entry.account, subject);
             // A wildcard subscriber only looks on, and must not take the messages of a client that is away.
             let is_wanted = around.interest.is_named(entry.account, subject, group);
@@ -199,7 +210,7 @@ impl Home {
                     push.member = context.store.join(context.now, key, u32::MAX).ok().flatten();
                     push.active_at = now;
                     if push.beat > 0 {
-                        self.leader.timers.insert((now + push.beat, Timer::PushBeat(key)));
+                        timers.insert((now + push.beat, Timer::PushBeat(key)));
                     }
                 }
                 Some(member) if !is_wanted => {
@@ -212,8 +223,13 @@ impl Home {
     }
 
     /// Whoever listens is told that the server is there, if nothing else has come for long.
-    pub(in crate::jetstream::home) fn beat_push(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
+    pub(in crate::jetstream::home) fn beat_push(
+        &mut self,
+        context: &mut Context<'_>,
+        timers: &mut Timers,
+        key: ConsumerKey,
+    ) {
+        let Some(entry) = self.entries.get_mut(&key) else { return };
         let Some(push) = entry.push.as_mut().filter(|push| push.member.is_some()) else { return };
         let now = context.now.tick();
         let mut lacks_answer = false;
@@ -227,7 +243,7 @@ impl Home {
             let waiting = context.store.consumer(key).map_or(0, |consumer| consumer.info().num_ack_pending);
             lacks_answer = push.flow_control.as_ref().is_some_and(|flow| flow.lacks_answer(waiting));
         }
-        self.leader.timers.insert((push.active_at + push.beat, Timer::PushBeat(key)));
+        timers.insert((push.active_at + push.beat, Timer::PushBeat(key)));
         if lacks_answer {
             entry.ask_for_flow(context.out, context.random);
         }
@@ -241,7 +257,7 @@ impl Home {
         subject: &[u8],
         headers: &[u8],
     ) {
-        let Some(entry) = self.consumers.get_mut(&key) else { return };
+        let Some(entry) = self.entries.get_mut(&key) else { return };
         let Some(flow) = entry.push.as_mut().and_then(|push| push.flow_control.as_mut()) else { return };
         if !flow.answered(subject) {
             return;

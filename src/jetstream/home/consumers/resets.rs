@@ -2,14 +2,14 @@
 
 use serde::Serialize;
 
-use super::{copiers, info_of, shown};
+use super::{ConsumerHandler, copiers, info_of, shown};
 use crate::jetstream::api::answers::ConsumerInfo;
 use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::config::origins::IDENTITY_HEADER;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
-use crate::jetstream::home::{Context, Home, Requester, Task};
+use crate::jetstream::home::{Context, Requester, Task};
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
 use crate::wire::headers::header_value;
@@ -34,9 +34,9 @@ struct ResetAnswer<'a> {
     reset_seq: u64,
 }
 
-impl Home {
+impl ConsumerHandler<'_> {
     /// A request to let a consumer begin again. Nobody answers for one that does not exist.
-    pub(in crate::jetstream) fn asked_to_reset(
+    pub(in crate::jetstream::home) fn asked_to_reset(
         &mut self,
         context: &mut Context<'_>,
         requester: Requester,
@@ -45,21 +45,21 @@ impl Home {
         headers: &[u8],
         body: &[u8],
     ) {
-        let of = self.find(requester.account, stream.as_bytes());
-        let Some(key) = of.and_then(|of| self.find_consumer(of, name.as_bytes())) else { return };
+        let of = self.streams.find(requester.account, stream.as_bytes());
+        let Some(key) = of.and_then(|of| self.streams.find_consumer(of, name.as_bytes())) else { return };
         match document::read::<ResetRequest>(body, &requests::RESET, false) {
             Ok(ResetRequest { seq }) => {
                 let names_identity = header_value(headers, IDENTITY_HEADER).is_some();
                 self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
             }
-            Err(text) => self.leader.answers.refuse(context, &requester, &ApiError::json(text)),
+            Err(text) => self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
         }
     }
 
     /// Resets a consumer if it is known whether it may be, and answers when its messages are counted.
     pub(in crate::jetstream::home) fn go_on_resetting(&mut self, context: &mut Context<'_>, mut reset: Box<Reset>) {
         let key = reset.key;
-        let Some(entry) = self.consumers.get(&key) else { return };
+        let Some(entry) = self.consumers.entries.get(&key) else { return };
         if reset.done.is_none() {
             let config = &entry.config;
             let problem = match config.deliver_policy {
@@ -69,31 +69,31 @@ impl Home {
                 DeliverPolicy::ByStartTime => {
                     match context.store.first_since(key.stream, config.opt_start_time.0.unwrap_or(0)) {
                         Some(first) => (reset.seq < first).then_some("below start time"),
-                        None => return self.leader.tasks.push(Task::Reset(reset)),
+                        None => return self.agenda.tasks.push(Task::Reset(reset)),
                     }
                 }
                 DeliverPolicy::Last | DeliverPolicy::New | DeliverPolicy::LastPerSubject => Some("not allowed"),
             };
             if let Some(problem) = problem {
-                return self.leader.answers.refuse(context, &reset.requester, &ApiError::reset(problem));
+                return self.agenda.answers.refuse(context, &reset.requester, &ApiError::reset(problem));
             }
             if reset.seq == 0 {
                 let floor = context.store.consumer(key).map_or(0, |consumer| consumer.info().ack_floor.stream_seq);
                 reset.seq = floor + 1;
             }
-            reset.done = Some(self.reset_consumer(context, key, reset.seq));
+            reset.done = Some(self.consumers.reset(context, key, reset.seq));
         }
         if !context.store.is_counted(key) {
-            return self.leader.tasks.push(Task::Reset(reset));
+            return self.agenda.tasks.push(Task::Reset(reset));
         }
         let pending = reset.done.unwrap_or(Pending::NONE);
-        let entry = &self.consumers[&key];
+        let entry = &self.consumers.entries[&key];
         let config = shown(&entry.config);
         let Some(info) = info_of(context, key, entry, &config) else { return };
         let answer = ResetAnswer { info, reset_seq: reset.seq };
-        let stream = &self.streams[&key.stream];
+        let stream = &self.streams[key.stream];
         let headers = if reset.names_identity { copiers::identity_headers(stream) } else { Vec::new() };
-        self.leader.answers.answer_with(context, key.stream, pending, &reset.requester, &headers, &answer);
-        self.let_deliver_after(context, key, pending);
+        self.agenda.answers.answer_with(context, key.stream, pending, &reset.requester, &headers, &answer);
+        self.consumers.let_deliver_after(context, &mut self.agenda.tasks, key, pending);
     }
 }

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use super::pull::{PullInbox, status};
+use super::{ConsumerHandler, Consumers};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::jetstream::cluster::{self, PullChange, PullChanges, WaitingPull};
+use crate::jetstream::home::Context;
+use crate::jetstream::home::assignments::Assignments;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
-use crate::jetstream::home::{Context, Home};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::StreamId;
 use crate::storage::store::ConsumerKey;
@@ -62,50 +64,65 @@ fn consumer_seq_of(context: &Context<'_>, key: ConsumerKey) -> u64 {
     context.store.consumer(key).map_or(0, |consumer| consumer.info().delivered.consumer_seq)
 }
 
-impl Home {
-    /// When [`Home::share_changed_pulls`] has something to do.
+impl Consumers {
+    /// When [`Consumers::share_changed_pulls`] has something to do.
     pub(in crate::jetstream) fn pulls_due(&self) -> Option<Tick> {
-        self.leader.pulls.due
+        self.pulls.due
     }
 
-    pub(in crate::jetstream::home) fn share_changed_pulls(&mut self, context: &mut Context<'_>) {
-        if self.leader.pulls.due.take_if(|due| *due <= context.now.tick()).is_some() {
-            let changed = Vec::from_iter(std::mem::take(&mut self.leader.pulls.changed));
+    pub(in crate::jetstream::home) fn share_changed_pulls(
+        &mut self,
+        context: &mut Context<'_>,
+        assignments: &Assignments,
+    ) {
+        if self.pulls.due.take_if(|due| *due <= context.now.tick()).is_some() {
+            let changed = Vec::from_iter(std::mem::take(&mut self.pulls.changed));
             for keys in changed.chunk_by(|one, other| one.stream == other.stream) {
-                self.share_pulls(context, keys, |inbox| inbox.is_remote);
+                self.share_pulls(context, assignments, keys, |inbox| inbox.is_remote);
             }
         }
     }
 
     /// Leaves the requests of a stream that delivers no more to its next leader.
-    pub(in crate::jetstream::home) fn hand_over_pulls(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let (keys, stays) = (self.leader.pulls.consumers_of(of), !context.groups.is_leaving());
+    pub(in crate::jetstream::home) fn hand_over_pulls(
+        &mut self,
+        context: &mut Context<'_>,
+        assignments: &Assignments,
+        of: StreamId,
+    ) {
+        let (keys, stays) = (self.pulls.consumers_of(of), !context.groups.is_leaving());
         // All are told again: the successor may have joined since.
-        self.revoke_pulls(context, of);
+        self.revoke_pulls(context, assignments, of);
         let mut places = 0..HANDED_OVER_MAX;
-        self.share_pulls(context, &keys, |inbox| (inbox.is_remote || stays) && places.next().is_some());
+        self.share_pulls(context, assignments, &keys, |inbox| (inbox.is_remote || stays) && places.next().is_some());
         for key in keys {
-            let told = self.leader.pulls.told.get_mut(&key).map(std::mem::take).unwrap_or_default();
-            self.consumers.get_mut(&key).into_iter().for_each(|it| it.requests.retain(|id, _| !told.contains_key(id)));
+            let told = self.pulls.told.get_mut(&key).map(std::mem::take).unwrap_or_default();
+            self.entries.get_mut(&key).into_iter().for_each(|it| it.requests.retain(|id, _| !told.contains_key(id)));
         }
     }
 
     /// Takes back what was told of a stream.
-    pub(in crate::jetstream::home) fn revoke_pulls(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let keys = self.leader.pulls.consumers_of(of);
-        self.share_pulls(context, &keys, |_| false);
+    pub(in crate::jetstream::home) fn revoke_pulls(
+        &mut self,
+        context: &mut Context<'_>,
+        assignments: &Assignments,
+        of: StreamId,
+    ) {
+        let keys = self.pulls.consumers_of(of);
+        self.share_pulls(context, assignments, &keys, |_| false);
     }
 
     /// Tells what is new of the requests that `is_shared` selects, and that the others have ended. All `keys` are of one stream.
     fn share_pulls(
         &mut self,
         context: &mut Context<'_>,
+        assignments: &Assignments,
         keys: &[ConsumerKey],
         is_shared: impl FnMut(&PullInbox) -> bool,
     ) {
         let pulls = self.take_pull_changes(context, keys, is_shared);
         if let Some(key) = keys.first().filter(|_| !pulls.is_empty()) {
-            self.tell_pulls(context, key.stream, pulls, None);
+            assignments.tell_pulls(context, key.stream, pulls, None);
         }
     }
 
@@ -118,11 +135,11 @@ impl Home {
         let mut pulls = Vec::new();
         let is_understood = context.server.membership.version >= ClusterVersion::PAUSES;
         for key in keys {
-            let mut former = self.leader.pulls.told.remove(key).unwrap_or_default();
+            let mut former = self.pulls.told.remove(key).unwrap_or_default();
             let consumer_seq = consumer_seq_of(context, *key);
             for (id, request) in context.store.consumer(*key).into_iter().flat_map(Consumer::waiting_requests) {
-                let Some(entry) = self.consumers.get(key) else { break };
-                let told = self.leader.pulls.told.entry(*key).or_default();
+                let Some(entry) = self.entries.get(key) else { break };
+                let told = self.pulls.told.entry(*key).or_default();
                 let inbox = entry.requests.get(&id.0).filter(|inbox| is_understood && is_shared(inbox));
                 let Some((inbox, reply)) = inbox.zip(inbox.and_then(shareable_reply)) else {
                     continue;
@@ -138,16 +155,20 @@ impl Home {
         }
         pulls
     }
+}
 
+impl Assignments {
     fn tell_pulls(&self, context: &mut Context<'_>, of: StreamId, pulls: Vec<PullChange>, adopted: Option<u64>) {
-        if let Some((assigned, term)) = self.assigned.get(&of).zip(context.groups.term(of)) {
+        if let Some((assigned, term)) = self.get(of).zip(context.groups.term(of)) {
             cluster::share_pulls(
                 context.out,
                 PullChanges { number: assigned.number, term, at: context.now.tick(), pulls, adopted },
             );
         }
     }
+}
 
+impl ConsumerHandler<'_> {
     /// Serves the requests that a former leader has left. If their news `is_late`, that of their adoption may have been missed.
     /// Then only the log can show that they still wait: their consumer has delivered nothing since. The others are ended.
     pub(in crate::jetstream::home) fn adopt_pulls(
@@ -158,26 +179,27 @@ impl Home {
         is_late: bool,
         pulls: Vec<WaitingPull>,
     ) {
-        let of = self.numbers.get(&number).copied();
+        let of = self.streams.assignments.find(number);
         let Some((of, account)) = of.zip(context.server.accounts.number_of(account)) else { return };
         for WaitingPull { consumer, consumer_seq, reply, heartbeat_ns, request } in pulls {
-            let key = self.find_consumer(of, consumer.as_bytes());
-            if key.is_some_and(|key| self.leader.pull_totals.is_resumed(key, reply.as_bytes())) {
+            let key = self.streams.find_consumer(of, consumer.as_bytes());
+            if key.is_some_and(|key| self.consumers.pull_totals.is_resumed(key, reply.as_bytes())) {
                 continue;
             }
-            key.into_iter().for_each(|key| self.leader.pull_totals.count(key, reply.as_bytes(), request));
+            key.into_iter().for_each(|key| self.consumers.pull_totals.count(key, reply.as_bytes(), request));
             let key = key.filter(|key| !is_late || consumer_seq_of(context, *key) == consumer_seq);
             // A pinned client is chosen anew.
-            let key = key.filter(|key| self.consumers[key].push.is_none() && !request.is_pinned);
+            let key = key.filter(|key| self.consumers.entries[key].push.is_none() && !request.is_pinned);
             match key.and_then(|key| Some((key, context.store.pull(context.now, key, request).ok()??))) {
                 Some((key, id)) => {
                     let inbox = PullInbox::remote(context.now.tick(), reply.into_bytes().into(), heartbeat_ns);
-                    self.add_pull(context, key, id, inbox);
+                    self.consumers.add_pull(context, &mut self.agenda.timers, key, id, inbox);
                 }
                 None => status(context.out, account, reply.as_bytes(), LEADERSHIP_CHANGE, ""),
             }
         }
-        let pulls = self.take_pull_changes(context, &self.leader.pulls.consumers_of(of), |inbox| inbox.is_remote);
-        self.tell_pulls(context, of, pulls, Some(term));
+        let pulls =
+            self.consumers.take_pull_changes(context, &self.consumers.pulls.consumers_of(of), |inbox| inbox.is_remote);
+        self.streams.assignments.tell_pulls(context, of, pulls, Some(term));
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, hash_map};
 use std::ops::Bound;
 
+use super::ConsumerHandler;
 use super::pull::status;
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::{self, Leadership};
@@ -21,7 +22,7 @@ const ANNOUNCEMENTS_PER_TURN: usize = 64;
 
 /// What is left to do for the streams of one home.
 #[derive(Debug, Default)]
-pub(in crate::jetstream::home) struct Tenures {
+pub(in crate::jetstream) struct Tenures {
     openings: BTreeMap<StreamId, Opening>,
     /// The numbers of the consumers that have yet to be forgotten.
     closings: BTreeMap<StreamId, hash_map::IntoValues<Box<[u8]>, u32>>,
@@ -60,23 +61,14 @@ impl Tenures {
         let rest = announce_slice(context, of, Announcement { is_elected, from: 0 });
         self.announcements.extend(rest.map(|rest| (of, rest)));
     }
+
+    fn unopened(&self, context: &Context<'_>, stream: StreamId, count: usize) -> Vec<ConsumerKey> {
+        let from = Bound::Included(self.openings.get(&stream).map_or(0, |opening| opening.from));
+        context.store.consumers_from(stream, from).take(count).map(|number| ConsumerKey { stream, number }).collect()
+    }
 }
 
-impl Home {
-    /// Does one slice, and first of what clients wait for.
-    pub(in crate::jetstream::home) fn go_on_with_tenures(&mut self, context: &mut Context<'_>) {
-        let Tenures { openings, closings, announcements } = &mut self.leader.tenures;
-        openings.retain(|of, _| self.streams.contains_key(of));
-        if let Some(&of) = openings.keys().next() {
-            self.take_up(context, of);
-            self.tell_lead(context, of);
-        } else if let Some(&of) = closings.keys().next() {
-            self.close_consumers(context, of, CONSUMERS_PER_TURN);
-        } else if let Some((of, announcement)) = announcements.pop_first() {
-            announcements.extend(announce_slice(context, of, announcement).map(|rest| (of, rest)));
-        }
-    }
-
+impl ConsumerHandler<'_> {
     /// Opens a slice of the consumers of a replica, if more than that are left. Returns whether it has.
     pub(in crate::jetstream::home) fn open_some_consumers(
         &mut self,
@@ -84,51 +76,52 @@ impl Home {
         of: StreamId,
         account: AccountNo,
     ) -> bool {
-        let mut keys = self.unopened(context, of, CONSUMERS_PER_TURN + 1);
+        let mut keys = self.consumers.tenures.unopened(context, of, CONSUMERS_PER_TURN + 1);
         let Some(next) = keys.pop().filter(|_| keys.len() == CONSUMERS_PER_TURN && context.is_replica(of)) else {
             return false;
         };
-        if self.leader.tenures.opening_in(of).is_none() {
+        if self.consumers.tenures.opening_in(of).is_none() {
             // A table that grew on the way would move all its entries in one turn.
             let count = context.store.consumer_count(of);
-            self.consumers.reserve(count);
-            self.leader.flows.reserve(count);
-            self.streams.get_mut(&of).expect("a consumer has its stream").consumers.reserve(count);
+            self.consumers.entries.reserve(count);
+            self.consumers.flows.reserve(count);
+            self.streams.get_mut(of).expect("a consumer has its stream").consumers.reserve(count);
         }
         let opening = Opening { account, from: 0, unbound: Vec::new() };
-        self.leader.tenures.openings.entry(of).or_insert(opening).from = next.number;
-        cluster::prolong_pause(context.out, self.assigned[&of].number);
-        let touched = self.leader.touched.len();
+        self.consumers.tenures.openings.entry(of).or_insert(opening).from = next.number;
+        cluster::prolong_pause(context.out, self.streams.assignments[of].number);
+        let touched = self.consumers.touched.len();
         keys.into_iter().for_each(|key| self.open_consumer(context, key));
-        let opening = self.leader.tenures.openings.get_mut(&of).expect("it was entered above");
-        opening.unbound.extend(self.leader.touched.drain(touched..));
+        let opening = self.consumers.tenures.openings.get_mut(&of).expect("it was entered above");
+        opening.unbound.extend(self.consumers.touched.drain(touched..));
         true
     }
 
     /// The stream is served now.
     pub(in crate::jetstream::home) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.unopened(context, of, usize::MAX).into_iter().for_each(|key| self.open_consumer(context, key));
-        self.leader.touched.extend(self.leader.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
+        self.consumers
+            .tenures
+            .unopened(context, of, usize::MAX)
+            .into_iter()
+            .for_each(|key| self.open_consumer(context, key));
+        self.consumers
+            .touched
+            .extend(self.consumers.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
         if context.store.consumer_count(of) > 0 && context.server.membership.mode != cluster::Mode::Standalone {
-            self.leader.pull_totals.begin(context.now.tick(), of);
+            self.consumers.pull_totals.begin(context.now.tick(), of);
         }
     }
 
     pub(in crate::jetstream::home) fn abandon_opening(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if self.leader.tenures.openings.remove(&of).is_some() {
-            self.consumers_of(of).into_iter().for_each(|key| _ = self.forget_consumer(context, key));
+        if self.consumers.tenures.openings.remove(&of).is_some() {
+            self.streams.consumers_of(of).into_iter().for_each(|key| _ = self.forget_consumer(context, key));
         }
-    }
-
-    fn unopened(&self, context: &Context<'_>, stream: StreamId, count: usize) -> Vec<ConsumerKey> {
-        let from = Bound::Included(self.leader.tenures.openings.get(&stream).map_or(0, |opening| opening.from));
-        context.store.consumers_from(stream, from).take(count).map(|number| ConsumerKey { stream, number }).collect()
     }
 
     fn open_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) {
         let known = context.store.consumer_meta(key).and_then(KnownConsumer::decode);
         let Some(KnownConsumer { name, created, config: of_consumer }) = known else { return };
-        if let Some(older) = self.find_consumer(key.stream, name.as_bytes()) {
+        if let Some(older) = self.streams.find_consumer(key.stream, name.as_bytes()) {
             // Damage has taken the record of its deletion.
             self.remove_consumer(context, older);
         }
@@ -138,13 +131,13 @@ impl Home {
         }
         self.add_consumer(context, key, &name, of_consumer, created);
         let awaits_reset = acks_by_flow
-            && self.renumbered_at(key).is_some()
+            && self.consumers.renumbered_at(self.streams, key).is_some()
             && context.store.consumer(key).is_some_and(|consumer| consumer.info().delivered.consumer_seq == 0);
         if context.store.consumer(key).is_some_and(|consumer| consumer.is_inactive()) {
             // No client could come while it was withheld, and the engine tells only once.
             context.store.with_consumer(key, |consumer| consumer.note_activity(context.now.tick()));
         }
-        if let Some(push) = self.consumers.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
+        if let Some(push) = self.consumers.entries.get_mut(&key).and_then(|entry| entry.push.as_mut()) {
             (push.is_told, push.awaits_reset) = (true, awaits_reset);
         }
     }
@@ -156,8 +149,8 @@ impl Home {
         of: StreamId,
         entry: StreamEntry,
     ) {
-        self.leader.tenures.openings.remove(&of);
-        self.leader.tenures.closings.insert(of, entry.consumers.into_values());
+        self.consumers.tenures.openings.remove(&of);
+        self.consumers.tenures.closings.insert(of, entry.consumers.into_values());
         self.close_consumers(context, of, if entry.is_replica { CONSUMERS_PER_TURN } else { usize::MAX });
     }
 
@@ -168,7 +161,7 @@ impl Home {
         stream: StreamId,
         count: usize,
     ) {
-        let Some(mut numbers) = self.leader.tenures.closings.remove(&stream) else { return };
+        let Some(mut numbers) = self.consumers.tenures.closings.remove(&stream) else { return };
         for number in numbers.by_ref().take(count) {
             let consumer =
                 self.forget_consumer(context, ConsumerKey { stream, number }).expect("the stream has named it");
@@ -177,13 +170,24 @@ impl Home {
             }
         }
         if numbers.len() > 0 {
-            self.leader.tenures.closings.insert(stream, numbers);
+            self.consumers.tenures.closings.insert(stream, numbers);
         }
     }
+}
 
-    /// Whether the stream of a consumer is neither being opened nor closed.
-    pub(in crate::jetstream::home) fn is_served(&self, key: ConsumerKey) -> bool {
-        self.streams.get(&key.stream).is_some_and(|entry| entry.account.is_some())
+impl Home {
+    /// Does one slice, and first of what clients wait for.
+    pub(in crate::jetstream::home) fn go_on_with_tenures(&mut self, context: &mut Context<'_>) {
+        let Tenures { openings, closings, announcements } = &mut self.consumers.tenures;
+        openings.retain(|of, _| self.streams.contains(*of));
+        if let Some(&of) = openings.keys().next() {
+            self.take_up(context, of);
+            self.streams.tell_lead(context, &self.consumers.tenures, &self.forwarding, of);
+        } else if let Some(&of) = closings.keys().next() {
+            self.consumer_handler().close_consumers(context, of, CONSUMERS_PER_TURN);
+        } else if let Some((of, announcement)) = announcements.pop_first() {
+            announcements.extend(announce_slice(context, of, announcement).map(|rest| (of, rest)));
+        }
     }
 }
 

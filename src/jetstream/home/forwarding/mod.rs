@@ -23,7 +23,7 @@ mod frame;
 mod queue;
 mod takeover;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use self::forwarder::Forwarder;
@@ -31,14 +31,19 @@ pub(in crate::jetstream) use self::frame::HandoverFrame;
 use self::frame::{HandoverId, Step};
 pub(in crate::jetstream) use self::queue::Kept;
 use self::takeover::Takeover;
-use super::{Context, Home};
+use super::Context;
+use super::assignments::Assignments;
+use super::consumers::tenures::Tenures;
+use super::table::Streams;
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
+use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::cluster::{Fence, Overdue};
-use crate::shard::service::{Source, Surroundings};
+use crate::jetstream::listening::Pattern;
+use crate::shard::service::{Source, Subscription, Surroundings};
 use crate::storage::log::StreamId;
 use crate::storage::replication::GroupId;
 
@@ -77,12 +82,12 @@ impl FenceWait {
 
 /// The handovers of one home. A stream that is handed on at once has both parts: what the one releases, the other keeps.
 #[derive(Debug, Default)]
-pub(super) struct Forwarding {
+pub(in crate::jetstream) struct Forwarding {
     forwarders: BTreeMap<StreamId, Forwarder>,
     /// The same by the numbers and names of their streams, whose replicas may be gone.
     numbers: BTreeMap<u64, StreamId>,
     names: BTreeMap<(AccountNo, String), StreamId>,
-    /// The streams of those that are [new](Home::take_yielded).
+    /// The streams of those that are [new](Forwarding::take_yielded).
     yielded: BTreeSet<StreamId>,
     takeovers: BTreeMap<StreamId, Takeover>,
     overdue: Overdue,
@@ -133,45 +138,48 @@ impl Forwarding {
     fn numbered(&mut self, number: u64) -> Option<&mut Forwarder> {
         self.forwarders.get_mut(self.numbers.get(&number)?)
     }
-}
 
-impl Home {
     /// Whether any stream is between two leaders.
     #[inline]
     pub(in crate::jetstream) fn has_handovers(&self) -> bool {
-        !self.forwarding.forwarders.is_empty() || !self.forwarding.takeovers.is_empty()
+        !self.forwarders.is_empty() || !self.takeovers.is_empty()
     }
 
     /// Whether messages are on their way between two leaders. Until the next one is known, only the pause tells if one can come.
     /// A stream that had no group goes on here.
     pub(in crate::jetstream) fn is_transferring(&self) -> bool {
-        !self.forwarding.takeovers.is_empty()
-            || self.forwarding.forwarders.values().any(|it| it.successor().is_some() || it.id.term == 0)
+        !self.takeovers.is_empty() || self.forwarders.values().any(|it| it.successor().is_some() || it.id.term == 0)
     }
 
     /// The stream of that name, also if this server has just ceased to lead it.
-    pub(in crate::jetstream) fn find_in_handover(&self, account: AccountNo, name: &str) -> Option<StreamId> {
-        self.find(account, name.as_bytes()).or_else(|| self.forwarding.names.get(&(account, name.to_owned())).copied())
+    pub(in crate::jetstream) fn find_in_handover(
+        &self,
+        streams: &Streams,
+        account: AccountNo,
+        name: &str,
+    ) -> Option<StreamId> {
+        streams.find(account, name.as_bytes()).or_else(|| self.names.get(&(account, name.to_owned())).copied())
     }
 
     /// The streams for which it has begun to forward since the last call.
     pub(in crate::jetstream) fn take_yielded(&mut self) -> BTreeSet<StreamId> {
-        std::mem::take(&mut self.forwarding.yielded)
+        std::mem::take(&mut self.yielded)
     }
 
     /// Takes a message if its stream is between two leaders. Returns whether it is.
     #[cold]
     pub(in crate::jetstream) fn keep(
         &mut self,
+        streams: &Streams,
         server: &Server,
         of: StreamId,
         source: Source,
         kept: impl FnOnce() -> Kept,
     ) -> bool {
-        match (self.forwarding.takeovers.get_mut(&of), self.forwarding.forwarders.get_mut(&of)) {
+        match (self.takeovers.get_mut(&of), self.forwarders.get_mut(&of)) {
             (Some(takeover), _) => {
                 let kept = kept();
-                let widened = self.streams.get(&of).and_then(|entry| kept.fence_in(&entry.widenings));
+                let widened = streams.get(of).and_then(|entry| kept.fence_in(&entry.widenings));
                 takeover.keep(server, source, kept, widened);
             }
             (None, Some(forwarder)) => forwarder.keep(server, source, kept()),
@@ -181,13 +189,13 @@ impl Home {
     }
 
     /// From now on, what comes for a stream is for its next leader.
-    pub(super) fn begin_forwarding(&mut self, context: &mut Context<'_>, of: StreamId, group: GroupId) {
-        let entry = self.streams.get_mut(&of).filter(|entry| !entry.has_yielded);
+    pub(super) fn begin(&mut self, context: &mut Context<'_>, streams: &mut Streams, of: StreamId, group: GroupId) {
+        let entry = streams.get_mut(of).filter(|entry| !entry.has_yielded);
         let Some((account, entry)) = entry.and_then(|entry| Some((entry.account?, entry))) else { return };
         entry.has_yielded = true;
-        let entry = &self.streams[&of];
+        let entry = &streams[of];
         if entry.is_replica && context.server.membership.version < ClusterVersion::PAUSES {
-            return self.resubscribe(context, account, of, Some(&entry.config), None);
+            return self.resubscribe(context, streams, account, of, Some(&entry.config), None);
         }
         let id = HandoverId { group, term: context.groups.term(of).unwrap_or(0) };
         let me = ServerId::of(&context.server.name);
@@ -195,81 +203,93 @@ impl Home {
             id.send(context.out, *voter, Step::Offer);
         }
         let forwarder = Forwarder::new(context.now.tick(), id, account, entry);
-        self.forwarding.yielded.insert(of);
-        self.forwarding.numbers.insert(group.number, of);
-        self.forwarding.names.insert((account, entry.config.name.clone()), of);
-        self.forwarding.forwarders.insert(of, forwarder);
+        self.yielded.insert(of);
+        self.numbers.insert(group.number, of);
+        self.names.insert((account, entry.config.name.clone()), of);
+        self.forwarders.insert(of, forwarder);
     }
 
     /// Listens to other subjects for a stream that is handed over: another stream may get the former ones.
-    pub(in crate::jetstream) fn update_forwarding(
+    pub(in crate::jetstream) fn update(
         &mut self,
         context: &mut Context<'_>,
+        streams: &Streams,
         number: u64,
         subjects: &[String],
     ) {
-        let Some(&of) = self.forwarding.numbers.get(&number) else { return };
+        let Some(&of) = self.numbers.get(&number) else { return };
         // While it is in its place, the subscriptions stay.
-        let mut forwarder = self.forwarding.forwarders.remove(&of).expect("a number stands for a forwarder");
+        let mut forwarder = self.forwarders.remove(&of).expect("a number stands for a forwarder");
         let (account, old) = (forwarder.account, forwarder.config.clone());
         Arc::make_mut(&mut forwarder.config).subjects = subjects.to_vec();
-        forwarder.widenings.add(&context.server.fences, self.patterns(context.server, account, of, &old), context.out);
-        self.resubscribe(context, account, of, Some(&old), Some(&forwarder.config));
-        self.forwarding.forwarders.insert(of, forwarder);
+        forwarder.widenings.add(
+            &context.server.fences,
+            streams.patterns(context.server, account, of, &old),
+            context.out,
+        );
+        self.resubscribe(context, streams, account, of, Some(&old), Some(&forwarder.config));
+        self.forwarders.insert(of, forwarder);
     }
 
     /// Ceases to listen for a stream that is handed over, and drops what is left.
-    pub(super) fn end_forwarding(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(forwarder) = self.forwarding.remove(of) else { return };
-        self.resubscribe(context, forwarder.account, of, Some(&forwarder.config), None);
+    pub(super) fn end(&mut self, context: &mut Context<'_>, streams: &Streams, of: StreamId) {
+        let Some(forwarder) = self.remove(of) else { return };
+        self.resubscribe(context, streams, forwarder.account, of, Some(&forwarder.config), None);
         forwarder.close(context);
     }
 
     /// A stream has just been served for the first time in this leadership.
-    pub(super) fn begin_takeover(&mut self, context: &mut Context<'_>, of: StreamId, account: AccountNo) {
-        self.forwarding.takeovers.remove(&of).into_iter().for_each(|earlier| earlier.close(context));
-        let (now, entry) = (context.now.tick(), &self.streams[&of]);
+    pub(super) fn begin_takeover(
+        &mut self,
+        context: &mut Context<'_>,
+        streams: &mut Streams,
+        of: StreamId,
+        account: AccountNo,
+    ) {
+        self.takeovers.remove(&of).into_iter().for_each(|earlier| earlier.close(context));
+        let offer = streams.assignments.get_mut(of).and_then(|assigned| assigned.offer.take());
+        let (now, entry) = (context.now.tick(), &streams[of]);
         let history = context.groups.history(of);
         let is_valid =
             |id: HandoverId| id.term == 0 || history.as_ref().is_some_and(|it| it.is_unchanged_since(id.term));
         let new = |id| Takeover::new(now, id, (account, &entry.config.name), entry.fence);
-        let offer = self.assigned.get_mut(&of).and_then(|assigned| assigned.offer.take());
         let offer = offer.filter(|Offer(_, id)| is_valid(*id));
         let mut takeover = offer.map(|Offer(from, id)| new(id).after(now, from));
-        if let Some(own) = self.forwarding.remove(of) {
+        if let Some(own) = self.remove(of) {
             assert_eq!(own.account, account, "an account keeps its number");
-            self.resubscribe(context, account, of, Some(&own.config), Some(&entry.config));
+            self.resubscribe(context, streams, account, of, Some(&own.config), Some(&entry.config));
             if is_valid(own.id) && offer.is_none_or(|Offer(_, id)| id.term < own.id.term) {
                 takeover = Some(new(own.id).continuing(own.fence, own.queue));
             } else {
                 own.close(context);
             }
         }
-        self.forwarding.takeovers.extend(takeover.map(|takeover| (of, takeover)));
+        self.takeovers.extend(takeover.map(|takeover| (of, takeover)));
     }
 
     /// Takes a frame for a stream of this home, which is on `shard`.
-    pub(in crate::jetstream) fn hear_handover(
+    pub(in crate::jetstream) fn hear(
         &mut self,
         context: &mut Context<'_>,
+        assignments: &mut Assignments,
         shard: u16,
         from: ServerId,
         frame: HandoverFrame<'_>,
     ) {
-        let (id, of) = (frame.id, self.numbers.get(&frame.id.group.number));
+        let (id, of) = (frame.id, assignments.find(frame.id.group.number));
         match frame.step {
             Step::Offer => {
-                let assigned = of.and_then(|of| self.assigned.get_mut(of));
+                let assigned = of.and_then(|of| assignments.get_mut(of));
                 if let Some(assigned) = assigned.filter(|it| it.offer.is_none_or(|known| known.1.term < id.term)) {
                     assigned.offer = Some(Offer(from, id));
                 }
             }
-            Step::Listening | Step::Stop => match self.forwarding.numbered(id.group.number) {
+            Step::Listening | Step::Stop => match self.numbered(id.group.number) {
                 Some(forwarder) if forwarder.id == id => forwarder.hear(context, from, frame.step),
                 _ => id.send(context.out, from, Step::Aborted),
             },
             Step::Messages | Step::Overlapping | Step::Stopped | Step::Aborted => {
-                if let Some(takeover) = of.and_then(|of| self.forwarding.takeovers.get_mut(of)) {
+                if let Some(takeover) = of.and_then(|of| self.takeovers.get_mut(&of)) {
                     takeover.hear(context, shard, from, frame);
                 }
             }
@@ -278,35 +298,37 @@ impl Home {
 
     /// See [`crate::jetstream::cluster::sync_shards`].
     pub(in crate::jetstream) fn shards_synced(&mut self, number: u64) {
-        self.forwarding.numbered(number).into_iter().for_each(Forwarder::shards_synced);
+        self.numbered(number).into_iter().for_each(Forwarder::shards_synced);
     }
 
     /// A stream has a leader again, or cannot get one. Nobody will come who has not asked for its messages by now.
-    pub(in crate::jetstream) fn handover_ended(&mut self, context: &mut Context<'_>, number: u64) {
-        if self.forwarding.numbered(number).is_some_and(|it| it.successor().is_none() && it.id.term > 0) {
-            self.end_forwarding(context, self.forwarding.numbers[&number]);
+    pub(in crate::jetstream) fn handover_ended(&mut self, context: &mut Context<'_>, streams: &Streams, number: u64) {
+        if self.numbered(number).is_some_and(|it| it.successor().is_none() && it.id.term > 0) {
+            self.end(context, streams, self.numbers[&number]);
         }
     }
 
     /// Frames to and from a peer may have been lost.
-    pub(in crate::jetstream) fn link_lost(&mut self, context: &mut Context<'_>, peer: ServerId) {
-        self.assigned.values_mut().for_each(|assigned| _ = assigned.offer.take_if(|offer| offer.0 == peer));
-        self.forwarding.takeovers.values_mut().for_each(|takeover| takeover.link_lost(context, peer));
-        let cut_off = self.forwarding.forwarders.iter().filter(|(_, it)| it.successor() == Some(peer));
-        Vec::from_iter(cut_off.map(|(of, _)| *of)).into_iter().for_each(|of| self.end_forwarding(context, of));
+    pub(in crate::jetstream) fn link_lost(&mut self, context: &mut Context<'_>, streams: &mut Streams, peer: ServerId) {
+        streams.assignments.values_mut().for_each(|assigned| _ = assigned.offer.take_if(|offer| offer.0 == peer));
+        self.takeovers.values_mut().for_each(|takeover| takeover.link_lost(context, peer));
+        let cut_off = self.forwarders.iter().filter(|(_, it)| it.successor() == Some(peer));
+        Vec::from_iter(cut_off.map(|(of, _)| *of)).into_iter().for_each(|of| self.end(context, streams, of));
     }
 
     /// Goes on with the handovers. What it returns has to be taken before anything else.
-    pub(in crate::jetstream) fn forward(
+    pub(in crate::jetstream) fn turn(
         &mut self,
         context: &mut Context<'_>,
+        streams: &mut Streams,
+        tenures: &Tenures,
         around: &Surroundings<'_>,
     ) -> Vec<Released> {
-        let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
+        let Self { forwarders, takeovers, overdue, .. } = self;
         let (mut released, mut bytes) = (Vec::new(), SLICE_BYTES);
         let mut advance = |of: &StreamId, takeover: &mut Takeover| {
             let (account, mut forwarder) = (takeover.account, forwarders.get_mut(of));
-            if forwarder.is_none() && self.streams.get(of).is_none_or(|entry| entry.account.is_none()) {
+            if forwarder.is_none() && streams.get(*of).is_none_or(|entry| entry.account.is_none()) {
                 return true;
             }
             takeover.turn(context, overdue);
@@ -314,36 +336,65 @@ impl Home {
             takeover.release(&mut bytes, |source, kept| match &mut forwarder {
                 Some(forwarder) => forwarder.keep(context.server, source, kept),
                 None => {
-                    let tag = kept.kind.map(|kind| self.tag | kind | of.get());
+                    let tag = kept.kind.map(|kind| streams.tag() | kind | of.get());
                     released.push(Released { account, tag, source, kept });
                 }
             })
         };
         let taken_over = Vec::from_iter(takeovers.iter_mut().filter_map(|(of, it)| advance(of, it).then_some(*of)));
-        taken_over.into_iter().for_each(|of| self.end_takeover(context, of));
-        let Forwarding { forwarders, takeovers, overdue, .. } = &mut self.forwarding;
+        taken_over.into_iter().for_each(|of| self.end_takeover(context, streams, tenures, of));
+        let Self { forwarders, takeovers, overdue, .. } = self;
         let free = forwarders.iter_mut().filter(|(of, _)| !takeovers.contains_key(of));
         let ended = Vec::from_iter(free.filter_map(|(of, it)| it.turn(context, around, overdue).then_some(*of)));
-        ended.into_iter().for_each(|of| self.end_forwarding(context, of));
+        ended.into_iter().for_each(|of| self.end(context, streams, of));
         released
     }
 
-    fn end_takeover(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let takeover = self.forwarding.takeovers.remove(&of).expect("the caller has found it");
-        if let Some(forwarder) = self.forwarding.forwarders.get_mut(&of) {
+    fn end_takeover(&mut self, context: &mut Context<'_>, streams: &mut Streams, tenures: &Tenures, of: StreamId) {
+        let takeover = self.takeovers.remove(&of).expect("the caller has found it");
+        if let Some(forwarder) = self.forwarders.get_mut(&of) {
             forwarder.fence = forwarder.fence.max(takeover.fence());
-        } else if let Some(entry) = self.streams.get_mut(&of).filter(|entry| entry.account.is_some()) {
+        } else if let Some(entry) = streams.get_mut(of).filter(|entry| entry.account.is_some()) {
             entry.fence = entry.fence.max(takeover.fence());
             entry.interrupted_until = (!takeover.is_complete()).then(|| context.now.tick());
-            self.tell_lead(context, of);
+            streams.tell_lead(context, tenures, self, of);
         }
         takeover.close(context);
     }
 
-    /// When [`Home::forward`] has something to do.
-    pub(in crate::jetstream) fn forwarding_due(&self, now: Tick) -> Option<Tick> {
-        let Forwarding { forwarders, takeovers, .. } = &self.forwarding;
+    /// When [`Forwarding::turn`] has something to do.
+    pub(in crate::jetstream) fn due(&self, now: Tick) -> Option<Tick> {
+        let Self { forwarders, takeovers, .. } = self;
         let free = forwarders.iter().filter(|(of, _)| !takeovers.contains_key(of));
         free.map(|(_, it)| it.due(now)).chain(takeovers.values().map(|it| it.due(now))).min()
     }
+
+    /// Listens to what a stream takes with the configuration `new`, instead of `old`. In a handover the subscriptions stay.
+    pub(super) fn resubscribe(
+        &self,
+        context: &mut Context<'_>,
+        streams: &Streams,
+        account: AccountNo,
+        of: StreamId,
+        old: Option<&StreamConfig>,
+        new: Option<&StreamConfig>,
+    ) {
+        if self.is_forwarding(of) {
+            return;
+        }
+        let patterns = |config| streams.patterns(context.server, account, of, config);
+        let [old, new] = [old, new].map(|config| config.map(patterns).unwrap_or_default());
+        for (tag, pattern) in without(&new, &old).cloned() {
+            context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
+        }
+        for (tag, pattern) in without(&old, &new) {
+            context.out.unsubscribe(account, *tag, pattern);
+        }
+    }
+}
+
+/// Those of `subjects` that are not among `others`. There may be very many.
+fn without<'a>(subjects: &'a [Pattern], others: &'a [Pattern]) -> impl Iterator<Item = &'a Pattern> {
+    let others = others.iter().collect::<HashSet<_>>();
+    subjects.iter().filter(move |subject| !others.contains(subject))
 }

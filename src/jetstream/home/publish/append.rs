@@ -1,7 +1,7 @@
 //! The one way into a stream.
 //!
 //! Publishes, batches, schedules that fire, copies and restores differ in how they make their messages. All of them end
-//! in [`Home::append`], which checks the limits and stores the messages in one entry with the notes that they change.
+//! in [`Writer::append`], which checks the limits and stores the messages in one entry with the notes that they change.
 //! Nothing else happens unless that entry is made.
 
 use std::collections::HashMap;
@@ -9,12 +9,13 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
+use super::Writer;
 use super::republish::Stored;
 use crate::base::clock::Time;
 use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::home::Context;
 use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
-use crate::jetstream::home::{Context, Home};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
@@ -54,7 +55,7 @@ pub(in crate::jetstream::home) enum Rejection {
     Refused { index: usize, why: RefusalReason, after: Pending },
 }
 
-impl Home {
+impl Writer<'_> {
     /// Stores messages with all that they cause, or changes nothing. A duplicate changes nothing either.
     #[inline]
     pub(in crate::jetstream::home) fn append(
@@ -68,7 +69,7 @@ impl Home {
             Messages::One(one) => std::slice::from_ref(one),
             Messages::Batch(all) => all,
         };
-        let mut entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let mut entry = &mut self.streams[of];
         if entry.charge.is_memory() && !matches!(origin, Origin::Gap) && !has_memory_for(context, of, all) {
             return Err(Rejection::Quota(errors::INSUFFICIENT_RESOURCES));
         }
@@ -78,8 +79,8 @@ impl Home {
         if !matches!(origin, Origin::Gap)
             && let Some(quota) = entry.charge.quota(context.server).map_err(Rejection::Quota)?
         {
-            self.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
-            entry = self.streams.get_mut(&of).expect("checking deletes nothing");
+            self.streams.check_quota(context, of, &quota, all).map_err(Rejection::Quota)?;
+            entry = self.streams.get_mut(of).expect("checking deletes nothing");
         }
         let republishes = entry.republisher.is_some() && !matches!(origin, Origin::Archive | Origin::Gap);
         let predecessors = if republishes { predecessors(context, of, all)? } else { SmallVec::new() };
@@ -110,17 +111,18 @@ impl Home {
                 other => unreachable!("an append has ended with {other:?}"),
             };
 
-        if entry.charge.outdate() {
-            self.grown.push(of);
-        }
+        let is_outdated = entry.charge.outdate();
         let with_id = all.last().filter(|last| last.id.is_some());
         if !matches!(origin, Origin::Gap) {
             entry.note_last_id(with_id.and_then(|last| header_value(last.headers, "Nats-Msg-Id")));
         }
         if !planned.is_empty() {
             planned.into_iter().for_each(|(subject, due)| entry.schedules.set(subject, due));
-            entry.schedules.await_next(context.now, &mut self.leader.timers, of);
+            entry.schedules.await_next(context.now, &mut self.agenda.timers, of);
             self.sweep_schedules(context, of);
+        }
+        if is_outdated {
+            self.streams.queue_charge(of);
         }
         let first = admitted.seq + 1 - all.len() as u64;
         for ((before, message), seq) in predecessors.into_iter().zip(all).zip(first..) {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{Objection, Publish, Undecided, WaitingPublish};
+use super::{Objection, Publish, Undecided, WaitingPublish, Writer};
 use crate::base::clock::Tick;
 use crate::jetstream::API_LEVEL;
 use crate::jetstream::accounts::OpenBatch;
@@ -14,7 +14,8 @@ use crate::jetstream::advisories;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders};
 use crate::jetstream::api::subjects::number;
-use crate::jetstream::home::{Context, Home, StreamEntry, Timer};
+use crate::jetstream::home::table::Streams;
+use crate::jetstream::home::{Context, StreamEntry, Timer};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::stream::Admitted;
 use crate::wire::headers::header_value;
@@ -108,7 +109,24 @@ impl<'a> Part<'a> {
     }
 }
 
-impl Home {
+impl Streams {
+    /// Gives up batches whose next message has not come.
+    pub(in crate::jetstream::home) fn abandon_batches(&mut self, context: &mut Context<'_>, of: StreamId) {
+        let Some(entry) = self.get_mut(of) else { return };
+        let Some(account) = entry.account else { return };
+        let now = context.now.tick();
+        let timeout = context.server.options.batch.timeout;
+        let is_late = |batch: &Batch| batch.active_at + timeout <= now;
+        let late = entry.intake.batches.open.iter().filter(|(_, batch)| is_late(batch)).map(|(id, _)| id.clone());
+        for id in late.collect::<Vec<_>>() {
+            entry.intake.batches.remove(&id);
+            advisories::batch_abandoned(context, account, &entry.config.name, &id, "timeout");
+        }
+        entry.intake.fast_batches.retain(|_, batch| batch.active_at + super::fast::TIMEOUT_NS > now);
+    }
+}
+
+impl Writer<'_> {
     /// Takes a message of a batch.
     pub(super) fn take_part(
         &mut self,
@@ -117,7 +135,7 @@ impl Home {
         publish: &Publish<'_>,
         said: &PublishHeaders<'_>,
     ) -> Result<(), Undecided> {
-        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
+        let entry = self.streams.get_mut(of).expect("the message has found its stream");
         let refused = if entry.config.sealed {
             Some(errors::SEALED)
         } else if entry.is_too_large(publish) {
@@ -130,15 +148,15 @@ impl Home {
             self.refuse_publish(context, of, publish, Pending::NONE, &error);
             return Ok(());
         }
-        self.leader.batching.insert(of);
+        self.publishing.batching.insert(of);
         let outcome = Part::read(said, publish.headers).and_then(|part| entry.add_part(context, publish, part));
         let (id, messages, is_with_this) = match outcome {
             Ok(None) => {
                 if !entry.config.no_ack {
-                    self.leader.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
+                    self.agenda.answers.push(context, of, Pending::NONE, publish.account, publish.reply, b"");
                 }
                 let due = context.now.tick() + context.server.options.batch.timeout;
-                self.leader.timers.insert((due, Timer::Batches(of)));
+                self.agenda.timers.insert((due, Timer::Batches(of)));
                 return Ok(());
             }
             Ok(Some(complete)) => complete,
@@ -170,7 +188,7 @@ impl Home {
             }
             Err(Objection::Later) => {
                 // The last message will be looked at again.
-                let entry = self.streams.get_mut(&of).expect("the message has found its stream");
+                let entry = self.streams.get_mut(of).expect("the message has found its stream");
                 let mut messages = messages;
                 if is_with_this {
                     messages.pop();
@@ -185,21 +203,6 @@ impl Home {
                 Err(Undecided)
             }
         }
-    }
-
-    /// Gives up batches whose next message has not come.
-    pub(in crate::jetstream::home) fn abandon_batches(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let Some(entry) = self.streams.get_mut(&of) else { return };
-        let Some(account) = entry.account else { return };
-        let now = context.now.tick();
-        let timeout = context.server.options.batch.timeout;
-        let is_late = |batch: &Batch| batch.active_at + timeout <= now;
-        let late = entry.intake.batches.open.iter().filter(|(_, batch)| is_late(batch)).map(|(id, _)| id.clone());
-        for id in late.collect::<Vec<_>>() {
-            entry.intake.batches.remove(&id);
-            advisories::batch_abandoned(context, account, &entry.config.name, &id, "timeout");
-        }
-        entry.intake.fast_batches.retain(|_, batch| batch.active_at + super::fast::TIMEOUT_NS > now);
     }
 }
 

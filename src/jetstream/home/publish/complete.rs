@@ -6,12 +6,12 @@
 
 use super::append::{Origin, Rejection};
 use super::counters::Counters;
-use super::{Altered, Objection, Publish, WaitingPublish, checks_of, hash};
+use super::{Altered, Objection, Publish, WaitingPublish, Writer, checks_of, hash};
 use crate::base::subject::{SubjectList, has_wildcard, tokens};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{PublishHeaders, RollupHeader};
 use crate::jetstream::api::limits::{COMPARISONS_MAX, spend_comparison};
-use crate::jetstream::home::{Context, Home, StreamEntry};
+use crate::jetstream::home::{Context, StreamEntry};
 use crate::storage::log::StreamId;
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup};
@@ -45,7 +45,7 @@ impl Checked<'_> {
     }
 }
 
-impl Home {
+impl Writer<'_> {
     /// Stores the messages of a complete batch.
     pub(super) fn store_batch(
         &mut self,
@@ -53,7 +53,7 @@ impl Home {
         of: StreamId,
         messages: &[WaitingPublish],
     ) -> Result<Admitted, Objection> {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let (mut altered, mut counted, mut flaw) = (Vec::with_capacity(messages.len()), Counters::default(), None);
         for message in messages {
             match entry.alter_part(context, of, &message.publish(), &mut counted) {
@@ -81,7 +81,13 @@ impl Home {
         let admitted = self.append_batch(context, of, inbound.messages, flaw)?;
         let first = admitted.seq + 1 - messages.len() as u64;
         for ((seq, message), altered) in (first..).zip(messages).zip(altered) {
-            self.note_counter(context, of, message.publish().subject, seq, altered.and_then(|altered| altered.counter));
+            self.streams.note_counter(
+                context,
+                of,
+                message.publish().subject,
+                seq,
+                altered.and_then(|altered| altered.counter),
+            );
         }
         Ok(admitted)
     }
@@ -111,7 +117,7 @@ impl Home {
             let error = match (why, flaw) {
                 (RefusalReason::BadSubject, Some(flaw)) if index == sound => flaw.error,
                 (RefusalReason::DuplicateInBatch { .. }, _) => errors::DUPLICATE_IN_BATCH,
-                _ => self.refusal(context, of, why),
+                _ => self.streams.refusal(context, of, why),
             };
             // The engine checks the subject's number, the stream's, and the id. In a batch the order is the reverse.
             let Inbound { id, checks, .. } = messages[index];

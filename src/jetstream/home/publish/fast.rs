@@ -8,13 +8,13 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 
 use super::atomic::needs_other_level;
-use super::{Objection, Publish, Undecided};
+use super::{Objection, Publish, Undecided, Writer};
 use crate::base::clock::Tick;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
-use crate::jetstream::home::{Context, Home, Timer};
+use crate::jetstream::home::{Context, Timer};
 use crate::storage::log::{Pending, StreamId};
 use crate::wire::headers::header_value;
 
@@ -97,7 +97,7 @@ impl<'a> Part<'a> {
     }
 }
 
-impl Home {
+impl Writer<'_> {
     /// Takes a message of a fast batch, with the `reply` subject that its publisher has given it.
     pub(super) fn take_fast(
         &mut self,
@@ -106,7 +106,7 @@ impl Home {
         publish: &Publish<'_>,
         reply: &[u8],
     ) -> Result<(), Undecided> {
-        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
+        let entry = self.streams.get_mut(of).expect("the message has found its stream");
         let part = Part::read(reply);
         let known = part.as_ref().and_then(|part| entry.intake.fast_batches.get(part.id).cloned());
         let begins = |part: &Part<'_>| part.number == 1 && part.operation != Operation::Ping;
@@ -190,9 +190,9 @@ impl Home {
         self.tell(context, of, publish, &said);
         if is_over {
             self.end_fast(context, of, publish, part.id, &batch);
-        } else if let Some(entry) = self.streams.get_mut(&of) {
+        } else if let Some(entry) = self.streams.get_mut(of) {
             batch.active_at = context.now.tick();
-            self.leader.timers.insert((batch.active_at + TIMEOUT_NS, Timer::Batches(of)));
+            self.agenda.timers.insert((batch.active_at + TIMEOUT_NS, Timer::Batches(of)));
             entry.intake.fast_batches.insert(part.id.into(), batch);
         }
         Ok(())
@@ -200,7 +200,7 @@ impl Home {
 
     fn tell(&mut self, context: &mut Context<'_>, of: StreamId, publish: &Publish<'_>, said: &[(Pending, String)]) {
         for (pending, text) in said {
-            self.leader.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
+            self.agenda.answers.push(context, of, *pending, publish.account, publish.reply, text.as_bytes());
         }
     }
 
@@ -214,13 +214,13 @@ impl Home {
         id: &[u8],
         batch: &FastBatch,
     ) {
-        let entry = self.streams.get_mut(&of).expect("the message has found its stream");
+        let entry = self.streams.get_mut(of).expect("the message has found its stream");
         entry.intake.fast_batches.remove(id);
         let head = String::from_utf8_lossy(&entry.ack_head);
         let id = serde_json::to_string(&String::from_utf8_lossy(id)).expect("a string always serialises");
         let answer = format!("{head}{},\"batch\":{id},\"count\":{}}}", batch.stored, batch.last);
         let after = latest(context, of);
-        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
+        self.agenda.answers.push(context, of, after, publish.account, publish.reply, answer.as_bytes());
     }
 }
 

@@ -11,11 +11,18 @@ pub(super) mod republish;
 pub(super) mod schedules;
 pub(super) mod throttle;
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
 use self::append::{Origin, Rejection};
+use self::circles::CircleGuard;
 use self::counters::{Counter, Counters};
 use self::decimal::Decimal;
 use super::backlog::Waiting;
-use super::{Context, Home, StreamEntry};
+use super::notes::Notes;
+use super::positions::Positions;
+use super::table::Streams;
+use super::{Agenda, Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::base::subject::has_wildcard;
 use crate::base::work::WorkMeter;
@@ -24,7 +31,7 @@ use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, PublishHeaders, RollupHeader, Ttl};
 use crate::shard::routing::crossing::fast_batch_reply;
-use crate::shard::service::{ServiceMessage, Source, StreamOutcome};
+use crate::shard::service::{Backpressure, ServiceMessage, Source, StreamOutcome};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream::{Admitted, Checks, Inbound, RefusalReason, Rollup, SubjectSeq};
@@ -32,6 +39,29 @@ use crate::wire::headers::header_value;
 
 /// What a trace says of a message whose id is known.
 const DUPLICATE: &str = "msgid is duplicate";
+
+/// What one home keeps from one publish to the next, beside the intakes of its streams.
+#[derive(Debug, Default)]
+pub(in crate::jetstream) struct Publishing {
+    /// Publishers that wait for room in the log.
+    log_pressure: Backpressure,
+    /// Streams that may have atomic batches which are not complete.
+    batching: BTreeSet<StreamId>,
+    circles: CircleGuard,
+    /// Why the last publish that was not stored was not, for traces.
+    refusal: Option<Cow<'static, str>>,
+    /// For the text of an acknowledgement.
+    scratch: Vec<u8>,
+}
+
+/// Stores and purges messages, with the notes, republishes and answers that follow. It opens and closes no stream.
+pub(super) struct Writer<'a> {
+    pub(super) publishing: &'a mut Publishing,
+    pub(super) streams: &'a mut Streams,
+    pub(super) agenda: &'a mut Agenda,
+    pub(super) positions: &'a mut Positions,
+    pub(super) schedule_notes: &'a mut Notes,
+}
 
 /// A publish that cannot be decided yet.
 #[derive(Debug)]
@@ -147,28 +177,27 @@ impl WaitingPublish {
     }
 }
 
-impl Home {
-    /// Takes a message that a stream listens to.
-    #[inline]
-    pub(in crate::jetstream) fn publish(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
-        let publish = Publish::from(mail);
-        let Some(entry) = self.streams.get(&of) else { return };
-        let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
-        if !context.store.has_room() && !entry.charge.is_memory() {
-            let budget = &context.server.budget;
-            if !self.leader.log_pressure.admits(&context.store, budget, mail.source, bytes, context.out) {
-                return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
-            }
-        }
-        let is_in_line = !entry.intake.backlog.is_empty() || self.leader.backlog_budget.defers(of, &publish);
-        if entry.is_replica && !context.store.has_room_in(of) && !self.throttle(context, of, mail.source, bytes) {
-            return self.refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
-        }
-        if is_in_line || self.store_metered(context, of, &publish).is_err() {
-            self.keep_waiting(context, of, mail.source, Waiting::Publish(WaitingPublish::new(&publish)));
-        }
+impl Publishing {
+    pub(super) fn turn(&mut self, context: &mut Context<'_>, streams: &Streams) {
+        self.log_pressure.follow(&context.store, context.out);
+        self.batching.retain(|of| streams.get(*of).is_some_and(|entry| entry.intake.batches.bytes() > 0));
     }
 
+    pub(super) fn batch_bytes(&self, streams: &Streams) -> usize {
+        streams.intakes(&self.batching).map(|intake| intake.batches.bytes()).sum()
+    }
+
+    pub(super) fn rest(&mut self) {
+        self.scratch = Vec::new();
+    }
+
+    /// Why a publish was not stored, if one was not since the last call.
+    pub(in crate::jetstream) fn take_refusal(&mut self) -> Option<String> {
+        self.refusal.take().map(Into::into)
+    }
+}
+
+impl Streams {
     /// What a stream would make of a message, as far as it can tell at once.
     pub(in crate::jetstream) fn foresee(
         &self,
@@ -176,7 +205,7 @@ impl Home {
         of: StreamId,
         mail: &ServiceMessage<'_>,
     ) -> Option<StreamOutcome> {
-        let entry = self.streams.get(&of).filter(|_| context.store.draft(of).is_some())?;
+        let entry = self.get(of).filter(|_| context.store.draft(of).is_some())?;
         let mapped = entry.mapped(mail.subject, context.random);
         let publish = Publish { subject: mapped.as_deref().unwrap_or(mail.subject), ..Publish::from(mail) };
         let said = PublishHeaders::parse(publish.headers);
@@ -200,25 +229,36 @@ impl Home {
         })
     }
 
-    /// Why a publish was not stored, if one was not since the last call.
-    pub(in crate::jetstream) fn take_refusal(&mut self) -> Option<String> {
-        self.leader.refusal.take().map(Into::into)
-    }
-
-    /// [`Home::store_message`], at the expense of the turn's budget.
-    #[inline]
-    pub(super) fn store_metered(
+    /// Remembers what a message has made of the counter of its subject.
+    pub(super) fn note_counter(
         &mut self,
-        context: &mut Context<'_>,
+        context: &Context<'_>,
         of: StreamId,
-        publish: &Publish<'_>,
-    ) -> Result<(), Undecided> {
-        let meter = WorkMeter::start();
-        let outcome = self.store_message(context, of, publish);
-        self.leader.backlog_budget.charge(of, meter);
-        outcome
+        subject: &[u8],
+        seq: u64,
+        counter: Option<Counter>,
+    ) {
+        let Some(counter) = counter else { return };
+        let committed = context.store.stream(of).expect("the store has each stream of the home").last_seq();
+        self.get_mut(of)
+            .expect("it has just stored the value")
+            .intake
+            .counters
+            .remember(subject, seq, counter, committed);
     }
 
+    /// What a publisher is told.
+    fn refusal(&self, context: &mut Context<'_>, of: StreamId, why: RefusalReason) -> ApiError {
+        if why != RefusalReason::LastId {
+            return refusal_of(why);
+        }
+        let known = self.get(of).and_then(|entry| entry.intake.last_id.clone());
+        let id = known.or_else(|| last_id(context, of)).unwrap_or_default();
+        ApiError::wrong_last_id(&String::from_utf8_lossy(&id))
+    }
+}
+
+impl Writer<'_> {
     /// Stores a message, and answers when it is flushed.
     fn store_message(
         &mut self,
@@ -231,7 +271,7 @@ impl Home {
         }
         match self.store_one(context, of, publish) {
             Ok((Admitted { seq, after, duplicate: true, .. }, _)) => {
-                self.leader.refusal = Some(DUPLICATE.into());
+                self.publishing.refusal = Some(DUPLICATE.into());
                 self.acknowledge(context, of, publish, seq, after, b",\"duplicate\": true}");
             }
             Ok((Admitted { seq, after, .. }, None)) => self.acknowledge(context, of, publish, seq, after, b"}"),
@@ -254,7 +294,7 @@ impl Home {
         of: StreamId,
         publish: &Publish<'_>,
     ) -> Result<(Admitted, Option<Decimal>), Objection> {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let mapped = entry.mapped(publish.subject, context.random);
         let cleaned;
         let mut publish = Publish { subject: mapped.as_deref().unwrap_or(publish.subject), ..*publish };
@@ -292,13 +332,13 @@ impl Home {
             Err(Rejection::Quota(error)) => return Err(error.into()),
             Err(Rejection::Refused { why, after, .. }) => {
                 let objection = objection.filter(|_| why == RefusalReason::BadSubject);
-                let error = objection.unwrap_or_else(|| self.refusal(context, of, why));
+                let error = objection.unwrap_or_else(|| self.streams.refusal(context, of, why));
                 return Err(Objection::Refused(error, after));
             }
         };
         let counter = altered.as_ref().and_then(|altered| altered.counter.clone());
         let value = counter.as_ref().map(|counter| counter.value.clone());
-        self.note_counter(context, of, publish.subject, admitted.seq, counter);
+        self.streams.note_counter(context, of, publish.subject, admitted.seq, counter);
         Ok((admitted, value))
     }
 
@@ -316,35 +356,16 @@ impl Home {
         if publish.reply.is_empty() {
             return;
         }
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         if entry.config.no_ack {
             return;
         }
-        let answer = &mut self.scratch;
+        let answer = &mut self.publishing.scratch;
         answer.clear();
         answer.extend_from_slice(&entry.ack_head);
         answer.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
         answer.extend_from_slice(more);
-        self.leader.answers.push(context, of, after, publish.account, publish.reply, answer);
-    }
-
-    /// Remembers what a message has made of the counter of its subject.
-    pub(super) fn note_counter(
-        &mut self,
-        context: &Context<'_>,
-        of: StreamId,
-        subject: &[u8],
-        seq: u64,
-        counter: Option<Counter>,
-    ) {
-        let Some(counter) = counter else { return };
-        let committed = context.store.stream(of).expect("the store has each stream of the home").last_seq();
-        self.streams
-            .get_mut(&of)
-            .expect("it has just stored the value")
-            .intake
-            .counters
-            .remember(subject, seq, counter, committed);
+        self.agenda.answers.push(context, of, after, publish.account, publish.reply, answer);
     }
 
     pub(super) fn refuse_publish(
@@ -355,23 +376,57 @@ impl Home {
         after: Pending,
         error: &ApiError,
     ) {
-        self.leader.refusal = Some(error.description.clone());
-        let entry = &self.streams[&of];
+        self.publishing.refusal = Some(error.description.clone());
+        let entry = &self.streams[of];
         if entry.config.no_ack {
             return;
         }
         let answer = publish_failure(&entry.config.name, error);
-        self.leader.answers.push(context, of, after, publish.account, publish.reply, &answer);
+        self.agenda.answers.push(context, of, after, publish.account, publish.reply, &answer);
+    }
+}
+
+impl Home {
+    #[inline]
+    pub(super) fn writer(&mut self) -> Writer<'_> {
+        let Self { publishing, streams, agenda, positions, schedule_notes, .. } = self;
+        Writer { publishing, streams, agenda, positions, schedule_notes }
     }
 
-    /// What a publisher is told.
-    fn refusal(&self, context: &mut Context<'_>, of: StreamId, why: RefusalReason) -> ApiError {
-        if why != RefusalReason::LastId {
-            return refusal_of(why);
+    /// Takes a message that a stream listens to.
+    #[inline]
+    pub(in crate::jetstream) fn publish(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
+        let publish = Publish::from(mail);
+        let Some(entry) = self.streams.get(of) else { return };
+        let bytes = mail.subject.len() + mail.headers.len() + mail.payload.len();
+        if !context.store.has_room() && !entry.charge.is_memory() {
+            let budget = &context.server.budget;
+            if !self.publishing.log_pressure.admits(&context.store, budget, mail.source, bytes, context.out) {
+                return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
+            }
         }
-        let known = self.streams.get(&of).and_then(|entry| entry.intake.last_id.clone());
-        let id = known.or_else(|| last_id(context, of)).unwrap_or_default();
-        ApiError::wrong_last_id(&String::from_utf8_lossy(&id))
+        let is_in_line = !entry.intake.backlog.is_empty() || self.backlogs.budget.defers(of, &publish);
+        if entry.is_replica && !context.store.has_room_in(of) && !self.throttles.admits(context, of, mail.source, bytes)
+        {
+            return self.writer().refuse_publish(context, of, &publish, Pending::NONE, &errors::TOO_MANY_REQUESTS);
+        }
+        if is_in_line || self.store_metered(context, of, &publish).is_err() {
+            self.keep_waiting(context, of, mail.source, Waiting::Publish(WaitingPublish::new(&publish)));
+        }
+    }
+
+    /// [`Writer::store_message`], at the expense of the turn's budget.
+    #[inline]
+    pub(super) fn store_metered(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        publish: &Publish<'_>,
+    ) -> Result<(), Undecided> {
+        let meter = WorkMeter::start();
+        let outcome = self.writer().store_message(context, of, publish);
+        self.backlogs.budget.charge(of, meter);
+        outcome
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::Writer;
 use super::circles::{has_too_many_hops, hops};
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::Time;
 use crate::base::subject::is_valid_subscription;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::headers;
-use crate::jetstream::home::{Context, Home};
+use crate::jetstream::home::Context;
 use crate::shard::service::Letter;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::stream::{Marked, SUBJECT_BYTES_MAX};
@@ -40,7 +41,7 @@ impl Republisher {
     }
 }
 
-impl Home {
+impl Writer<'_> {
     /// The same for a marker, which the engine has made.
     pub(in crate::jetstream::home) fn republish_marker(
         &mut self,
@@ -57,18 +58,12 @@ impl Home {
     }
 
     /// Publishes a stored message again when `after` is flushed, if the stream does so.
-    pub(in crate::jetstream::home) fn republish(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        after: Pending,
-        stored: &Stored<'_>,
-    ) {
-        let Some(entry) = self.streams.get(&of) else { return };
+    pub(super) fn republish(&mut self, context: &mut Context<'_>, of: StreamId, after: Pending, stored: &Stored<'_>) {
+        let Some(entry) = self.streams.get(of) else { return };
         let Some((republisher, account)) = entry.republisher.as_ref().zip(entry.account) else { return };
         let Stored { subject, headers, payload, seq, time, before } = *stored;
         let Some(to) = republisher.mappings.map(subject, &mut |below| context.random.u32(..below)) else { return };
-        let (now, name, circles) = (context.now.tick(), &entry.config.name, &mut self.leader.circles);
+        let (now, name, circles) = (context.now.tick(), &entry.config.name, &mut self.publishing.circles);
         let is_valid = to.len() <= SUBJECT_BYTES_MAX && is_valid_subscription(&to);
         let hops = hops(headers);
         let ways = if hops > 0 { context.server.accounts.most_ways(account, &to) } else { 1 };
@@ -93,6 +88,6 @@ impl Home {
             payload = b"";
         }
         let headers = headers::located(headers, &entry.config.name, subject, seq, time, &more);
-        self.leader.answers.push_message(context, of, after, &Letter::publication(account, &to), &headers, payload);
+        self.agenda.answers.push_message(context, of, after, &Letter::publication(account, &to), &headers, payload);
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use foldhash::fast::RandomState;
 
 use super::append::{Origin, Rejection};
-use super::{Objection, Publish, Undecided};
+use super::{Objection, Publish, Undecided, Writer};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::base::subject::{has_wildcard, is_valid_literal, is_valid_subscription};
 use crate::jetstream::api::config::stream::RetentionPolicy;
@@ -20,7 +20,7 @@ use crate::jetstream::api::headers::{self, BEGIN, PublishHeaders};
 use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Context, Home, StreamEntry, Timer, Timers};
+use crate::jetstream::home::{Context, StreamEntry, Timer, Timers};
 use crate::storage::log::StreamId;
 use crate::storage::store::{Got, Messages, ReadError, Search};
 use crate::storage::stream::{Inbound, RefusalReason, Rollup};
@@ -204,7 +204,7 @@ impl StreamEntry {
     }
 }
 
-impl Home {
+impl Writer<'_> {
     /// Sets when the schedule of a subject is due, if it has one. The timer is set when the stream is served.
     pub(in crate::jetstream::home) fn reschedule(
         &mut self,
@@ -213,7 +213,7 @@ impl Home {
         subject: &[u8],
         due: Time,
     ) {
-        let schedules = &mut self.streams.get_mut(&of).expect("the caller has found the stream").schedules;
+        let schedules = &mut self.streams[of].schedules;
         if schedules.has(subject) {
             schedules.set(subject, Some(due));
             self.schedule_notes.write(context, of, subject, Some(&due.to_le_bytes()));
@@ -222,13 +222,13 @@ impl Home {
 
     /// Publishes what is due.
     pub(in crate::jetstream::home) fn run_schedules(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         if entry.account.is_none() || entry.config.sealed || context.server.options.is_importing {
             return;
         }
         let mut retry_ns = Some(RETRY_NS);
         for _ in 0..SLICE {
-            let Some(subject) = self.streams[&of].schedules.first_due(context.now.time()) else {
+            let Some(subject) = self.streams[of].schedules.first_due(context.now.time()) else {
                 retry_ns = None;
                 break;
             };
@@ -239,16 +239,16 @@ impl Home {
             }
             break;
         }
-        let schedules = &mut self.streams.get_mut(&of).expect("no schedule deletes its stream").schedules;
+        let schedules = &mut self.streams.get_mut(of).expect("no schedule deletes its stream").schedules;
         match retry_ns {
-            Some(ns) => schedules.set_timer(&mut self.leader.timers, of, Some(context.now.tick() + ns)),
-            None => schedules.await_next(context.now, &mut self.leader.timers, of),
+            Some(ns) => schedules.set_timer(&mut self.agenda.timers, of, Some(context.now.tick() + ns)),
+            None => schedules.await_next(context.now, &mut self.agenda.timers, of),
         }
     }
 
     /// Forgets the schedules whose messages are gone, once they are at least half of all. No quota counts them.
     pub(in crate::jetstream::home) fn sweep_schedules(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let schedules = &mut self.streams.get_mut(&of).expect("the caller has found the stream").schedules;
+        let schedules = &mut self.streams[of].schedules;
         if schedules.bytes <= 2 * (context.draft(of).bytes() + schedules.doubtful_bytes) + STALE_BYTES {
             return;
         }
@@ -270,7 +270,7 @@ impl Home {
 
     /// Moves or ends a schedule that has published nothing.
     fn pass_over(&mut self, context: &mut Context<'_>, of: StreamId, subject: &[u8], next: Option<Time>) {
-        self.streams.get_mut(&of).expect("the stream has the schedule").schedules.set(subject, next);
+        self.streams.get_mut(of).expect("the stream has the schedule").schedules.set(subject, next);
         self.schedule_notes.write(context, of, subject, next.map(Time::to_le_bytes).as_ref().map(|due| &due[..]));
     }
 
@@ -279,7 +279,7 @@ impl Home {
             return Err(Delay::Undecided);
         }
         let now = context.now.time();
-        let last = self.streams.get_mut(&of).expect("it has the schedule").schedules.find(context, of, subject)?;
+        let last = self.streams.get_mut(of).expect("it has the schedule").schedules.find(context, of, subject)?;
         // Restored schedules have not been checked, and the target becomes part of protocol lines.
         let schedule = last.as_ref().and_then(|last| Schedule::read(&last.headers).ok().flatten());
         let Some((last, schedule)) = last.as_ref().zip(schedule.filter(|schedule| is_valid_literal(schedule.target)))
@@ -294,7 +294,7 @@ impl Home {
         let content = content.as_ref().unwrap_or(last);
         let next = schedule.pattern.next(now).filter(|_| !matches!(schedule.pattern, Pattern::Once(_)));
         let headers = headers_of(&content.headers, subject, &schedule, next);
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let expires = schedule.lifetime().filter(|_| entry.config.allow_msg_ttl).map(|ttl| ttl.after(now));
         let is_interest = entry.config.retention == RetentionPolicy::Interest;
         let mapped = entry.mapped(schedule.target, context.random);
@@ -322,7 +322,7 @@ impl Home {
             Err(Rejection::Refused { .. }) => {
                 if next.is_none() {
                     context.store.force(context.now, Operation::Remove { of, seq: last.seq });
-                    self.note_growth(of);
+                    self.streams.note_growth(of);
                 }
                 self.pass_over(context, of, subject, next);
             }

@@ -15,9 +15,10 @@ use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
 use super::answers::refuse;
 use super::operations::Operation;
+use super::publish::Writer;
 use super::publish::append::{Origin, Rejection};
 use super::sourcing::Occasion;
-use super::{Context, Home, Leader, Requester, StreamEntry, Task, Timer};
+use super::{Agenda, Context, Home, Requester, StreamEntry, Task, Timer};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
@@ -28,6 +29,33 @@ use crate::shard::service::ServiceMessage;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
 use crate::storage::stream;
+
+impl Writer<'_> {
+    #[inline]
+    fn restore_change(&mut self, context: &mut Context<'_>, of: StreamId, change: Change<'_>) -> Result<(), Rejection> {
+        match change {
+            Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
+            Change::LiftLimits => {
+                let (config, meta) = (&self.streams[of].config, &self.streams[of].record().encode());
+                let config = stream::Config {
+                    max_messages: None,
+                    max_bytes: None,
+                    max_per_subject: None,
+                    ..while_restoring(config)
+                };
+                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+            }
+            Change::Remove(seq) => {
+                if context.store.apply(context.now, Operation::Remove { of, seq }).is_ok() {
+                    self.streams.note_growth(of);
+                }
+            }
+            Change::Positions(positions) => self.adopt_positions(context, of, positions),
+            Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
+        }
+        Ok(())
+    }
+}
 
 impl Home {
     /// Makes room for a stream whose data will come.
@@ -59,53 +87,52 @@ impl Home {
         owner: Owner,
         pending: Pending,
     ) {
-        let (account, tag) = (requester.account, self.copies_tag(of));
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
+        let (account, tag) = (requester.account, self.streams.copies_tag(of));
+        let entry = &mut self.streams[of];
         entry.charge.assign_to(account);
         let restore = Restore::new(context, requester, of, &entry.config, owner, tag);
-        let Leader { restores, answers, timers, .. } = &mut self.leader;
+        let Agenda { answers, timers, .. } = &mut self.agenda;
         if entry.is_replica {
             answers.open_replica(account, &entry.config.name, of);
         }
         let pending = answers.stream_changed(account, &entry.config.name, of, pending);
-        restores.begin(context, answers, timers, restore, pending);
+        self.restores.begin(context, answers, timers, restore, pending);
     }
 
     /// Takes a chunk for a stream that is being restored.
     pub(super) fn chunk_came(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
         if mail.reply.is_empty() {
-            return self.leader.restores.cancel(context, &mut self.leader.answers, of);
+            return self.restores.cancel(context, &mut self.agenda.answers, of);
         }
-        self.leader.restores.take_chunk(context.now.tick(), of, mail);
+        self.restores.take_chunk(context.now.tick(), of, mail);
         self.go_on_restoring(context, of);
     }
 
     /// Stores what has come, unless the restore has ended meanwhile.
     pub(super) fn go_on_restoring(&mut self, context: &mut Context<'_>, of: StreamId) {
-        if !self.leader.restores.has(of) {
+        if !self.restores.has(of) {
             return;
         }
-        if context.server.accounts.with_streams(&self.streams[&of].account_name).is_none() {
-            return self.leader.restores.give_up(context, &mut self.leader.answers, of, "the account has no JetStream");
+        if context.server.accounts.with_streams(&self.streams[of].account_name).is_none() {
+            return self.restores.give_up(context, &mut self.agenda.answers, of, "the account has no JetStream");
         }
-        // An append borrows the whole home, and looks at no restore.
-        let mut restores = std::mem::take(&mut self.leader.restores);
-        let progress = restores.store(context, of, &mut |context, change| self.restore_change(context, of, change));
-        self.leader.restores = restores;
+        let Self { restores, publishing, streams, agenda, positions, schedule_notes, .. } = self;
+        let mut writer = Writer { publishing, streams, agenda, positions, schedule_notes };
+        let progress = restores.store(context, of, &mut |context, change| writer.restore_change(context, of, change));
         match progress {
             Progress::Interrupted => {
                 context.store.wake_stream(of);
-                return self.leader.tasks.push(Task::Restore(of));
+                return self.agenda.tasks.push(Task::Restore(of));
             }
             Progress::Full(retry) => {
-                self.leader.timers.insert((retry, Timer::Room(of)));
+                self.agenda.timers.insert((retry, Timer::Room(of)));
                 return;
             }
             // Others need the room before the client has come to the end.
-            Progress::Failed if context.draft(of).messages() > 0 => self.clear(context, of),
+            Progress::Failed if context.draft(of).messages() > 0 => self.streams.clear(context, of),
             Progress::Failed | Progress::Stored => {}
         }
-        if let Some(contents) = self.leader.restores.answer(context, &mut self.leader.answers, of) {
+        if let Some(contents) = self.restores.answer(context, &mut self.agenda.answers, of) {
             self.finish_restore(context, of, contents);
         }
     }
@@ -113,48 +140,23 @@ impl Home {
     /// Tells whoever restores a stream that it is deleted, or led here no longer. Returns the account of a restore whose
     /// data was still coming.
     pub(super) fn end_restore(&mut self, context: &mut Context<'_>, of: StreamId) -> Option<AccountNo> {
-        if let Some(restorer) = self.streams.get_mut(&of).and_then(|entry| entry.intake.restorer.take()) {
+        if let Some(restorer) = self.streams.get_mut(of).and_then(|entry| entry.intake.restorer.take()) {
             // The next leader may still commit the end of the restore.
             refuse(context, &restorer, &errors::UNAVAILABLE);
         }
-        self.leader.restores.end(context, of)
-    }
-
-    #[inline]
-    fn restore_change(&mut self, context: &mut Context<'_>, of: StreamId, change: Change<'_>) -> Result<(), Rejection> {
-        match change {
-            Change::Append(message) => _ = self.append(context, of, Messages::One(message), Origin::Archive)?,
-            Change::LiftLimits => {
-                let (config, meta) = (&self.streams[&of].config, &self.streams[&of].record().encode());
-                let config = stream::Config {
-                    max_messages: None,
-                    max_bytes: None,
-                    max_per_subject: None,
-                    ..while_restoring(config)
-                };
-                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
-            }
-            Change::Remove(seq) => {
-                if context.store.apply(context.now, Operation::Remove { of, seq }).is_ok() {
-                    self.note_growth(of);
-                }
-            }
-            Change::Positions(positions) => self.adopt_positions(context, of, positions),
-            Change::Schedule { subject, due } => self.reschedule(context, of, subject, due),
-        }
-        Ok(())
+        self.restores.end(context, of)
     }
 
     /// Adds the rest of the archive to a stream that has all its messages, and serves it.
     fn finish_restore(&mut self, context: &mut Context<'_>, of: StreamId, contents: Contents) {
         let Contents { account, created, last, consumers, .. } = contents;
         // Numbers of messages that are gone are not given again.
-        self.skip_to(context, of, last);
-        let pending = match self.restore_consumers(context, of, account, consumers) {
+        self.writer().skip_to(context, of, last);
+        let pending = match self.consumer_handler().restore_consumers(context, of, account, consumers) {
             Ok(pending) => pending,
-            Err(why) => return self.leader.restores.give_up(context, &mut self.leader.answers, of, &why),
+            Err(why) => return self.restores.give_up(context, &mut self.agenda.answers, of, &why),
         };
-        let entry = self.streams.get_mut(&of).expect("a restore ends with its stream");
+        let entry = self.streams.get_mut(of).expect("a restore ends with its stream");
         (entry.created, entry.restored) = (created, Some(context.now.time()));
         (entry.salt, entry.is_candidate) = (Some(context.random.u64(..)), context.server.options.imports_candidates);
         (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
@@ -164,13 +166,17 @@ impl Home {
         let updated = context.store.force(context.now, operation).after;
         self.serve(context, of, account, Occasion::Found(updated));
         let pending = pending.max(updated);
-        let pending = self.announce(context, of, pending, account, &config.name, StreamEvent::Created);
-        let requester = self.leader.restores.finish(context, &mut self.leader.answers, of, pending);
-        match self.streams.get_mut(&of).filter(|entry| entry.number.is_some()) {
+        let pending =
+            self.agenda.answers.announce_stream(context, of, pending, account, &config.name, StreamEvent::Created);
+        let requester = self.restores.finish(context, &mut self.agenda.answers, of, pending);
+        match self.streams.get_mut(of).filter(|entry| entry.number.is_some()) {
             Some(entry) => {
                 entry.intake.restorer = Some(requester);
-                self.read_definitions(context, of);
-                self.consumers_of(of).into_iter().for_each(|key| self.note_definition(context, key, true));
+                self.streams.read_definitions(context, of);
+                self.streams
+                    .consumers_of(of)
+                    .into_iter()
+                    .for_each(|key| self.consumer_handler().note_definition(context, key, true));
                 self.report_restore(context, of, pending);
             }
             None => self.stream_info_after(context, requester, of, pending),

@@ -20,7 +20,7 @@ use indexmap::IndexMap;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use super::copier::Position;
-use super::keys_of;
+use super::{Sourcing, keys_of};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::is_blank;
@@ -32,9 +32,11 @@ use crate::jetstream::api::errors;
 use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
+use crate::jetstream::home::consumers::ConsumerHandler;
 use crate::jetstream::home::operations::{Denied, Operation};
 use crate::jetstream::home::publish::append::{Origin, Rejection};
-use crate::jetstream::home::publish::{hash, refusal_of, rollup_of};
+use crate::jetstream::home::publish::{Writer, hash, refusal_of, rollup_of};
+use crate::jetstream::home::table::Streams;
 use crate::jetstream::home::{Context, Home, Task};
 use crate::jetstream::records::KnownConsumer;
 use crate::shard::service::{ServiceMessage, Subscription};
@@ -128,92 +130,41 @@ fn subject_of(config: &StreamConfig) -> Option<String> {
     Some(subject(&config.name, token))
 }
 
-impl Home {
+impl Streams {
+    fn feed(&mut self, of: StreamId) -> &mut Option<Box<Feed>> {
+        &mut self[of].intake.sourcers.feed
+    }
+}
+
+impl Sourcing<'_> {
     /// Lets a stream that is served take archives if it has the marker, and tells whether it does.
     pub(super) fn open_feed(&mut self, context: &mut Context<'_>, of: StreamId) -> bool {
-        let entry = &self.streams[&of];
+        let entry = &self.streams[of];
         let Some((account, subject)) = entry.account.zip(subject_of(&entry.config)) else { return false };
-        self.suspend_sourcing(context, of);
-        let (pattern, tag) = (format!("{subject}*").into_bytes(), self.copies_tag(of));
+        self.suspend(context, of);
+        let (pattern, tag) = (format!("{subject}*").into_bytes(), self.streams.copies_tag(of));
         context.out.subscribe(&Subscription { account, pattern, tag, of_own_shard: false });
-        *self.feed(of) = Some(Box::new(Feed { account, subject, upload: None }));
+        *self.streams.feed(of) = Some(Box::new(Feed { account, subject, upload: None }));
         self.hold_schedules(of);
         true
     }
 
     /// Ends the feed of a stream, and tells whether there was one.
     pub(super) fn close_feed(&mut self, context: &mut Context<'_>, of: StreamId) -> bool {
-        let feed = self.streams.get_mut(&of).and_then(|entry| entry.intake.sourcers.feed.take());
+        let feed = self.streams.get_mut(of).and_then(|entry| entry.intake.sourcers.feed.take());
         let Some(Feed { account, subject, .. }) = feed.as_deref() else { return false };
-        context.out.unsubscribe(*account, self.copies_tag(of), format!("{subject}*").as_bytes());
+        context.out.unsubscribe(*account, self.streams.copies_tag(of), format!("{subject}*").as_bytes());
         true
     }
 
-    /// Takes a chunk and answers it.
-    pub(super) fn take_chunk(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
-        // What a server sends can be directed to any subject.
-        if mail.source.purpose_in_cluster().is_some() {
-            return;
-        }
-        let wanted = subject_of(&self.streams[&of].config);
-        let Some(feed) = self.feed(of) else { return };
-        let Some(offset) = mail.subject.strip_prefix(feed.subject.as_bytes()).and_then(number) else { return };
-        let (account, upload) = (feed.account, feed.upload.take());
-        let (reply, after) = if wanted.as_ref() == Some(&feed.subject) {
-            let begun = || Upload { archive: ArchiveReader::default(), offset, after: Pending::NONE };
-            match (offset == 0).then(begun).or(upload).filter(|upload| upload.offset == offset) {
-                Some(upload) => self.go_on_with(context, of, account, upload, mail.payload),
-                None => (Reply::Lost, Pending::NONE),
-            }
-        } else {
-            let after = self.leader.answers.stream_pending(account, &self.streams[&of].config.name);
-            self.configure_sourcing(context, of, super::Occasion::Configured(after));
-            (Reply::Ended, after)
-        };
-        let reply = serde_json::to_vec(&reply).expect("a string always serialises");
-        self.leader.answers.push(context, of, after, account, mail.reply, &reply);
+    /// What a schedule publishes would take the number of the origin's next message.
+    fn hold_schedules(&mut self, of: StreamId) {
+        let entry = &mut self.streams[of];
+        entry.schedules.set_timer(&mut self.agenda.timers, of, None);
     }
+}
 
-    /// Returns the answer to a chunk, and what that waits for.
-    fn go_on_with(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        account: AccountNo,
-        mut upload: Upload,
-        chunk: &[u8],
-    ) -> (Reply, Pending) {
-        upload.offset += chunk.len() as u64;
-        let mut consumers = IndexMap::new();
-        let mut outcome = upload.archive.push(chunk).map_err(Halt::from);
-        outcome = outcome.and_then(|()| self.take_entries(context, of, &mut upload, &mut consumers));
-        self.hold_schedules(of);
-        match self.resume_consumers(context, of, account, consumers) {
-            Ok(after) => upload.after = upload.after.max(after),
-            Err(why) => outcome = Err(Halt::Failed(why)),
-        }
-        let held_bytes_max = if context.server.budget.is_exhausted() { 0 } else { SPARE_BYTES };
-        let reply = match outcome {
-            Ok(()) if upload.archive.is_complete() && !self.streams[&of].has_written_definitions() => Reply::Busy,
-            Ok(()) if upload.archive.is_complete() => {
-                // Messages that came twice may not be committed yet either.
-                let last = context.store.pending_of(of, context.draft(of).last_seq());
-                return (Reply::Taken, context.store.confirmation(context.now, of, upload.after.max(last)));
-            }
-            Err(Halt::Failed(why)) => return (Reply::Refused(why), Pending::NONE),
-            _ if upload.archive.held_bytes() > held_bytes_max + 4 * context.server.max_payload => {
-                return (Reply::Refused("the archive needs too much memory".to_owned()), Pending::NONE);
-            }
-            Ok(()) => Reply::Taken,
-            Err(Halt::Later) => {
-                context.store.wake_stream(of);
-                Reply::Busy
-            }
-        };
-        self.feed(of).as_mut().expect("no entry ends its feed").upload = Some(upload);
-        (reply, Pending::NONE)
-    }
-
+impl Writer<'_> {
     /// Takes as many entries as are due in one turn. Consumers are only collected.
     fn take_entries(
         &mut self,
@@ -275,7 +226,7 @@ impl Home {
         if headers.len() + payload.len() > context.server.max_payload + ADDED_HEADER_BYTES {
             return Err(failed("it exceeds max_payload"));
         }
-        let (config, said) = (&self.streams[&of].config, PublishHeaders::parse(headers));
+        let (config, said) = (&self.streams[of].config, PublishHeaders::parse(headers));
         let message = Inbound {
             subject,
             headers,
@@ -316,7 +267,7 @@ impl Home {
         if !by_name.values().all(is_valid) {
             return Err("the position of a source is out of range".into());
         }
-        let config = &self.streams[&of].config;
+        let config = &self.streams[of].config;
         let sources = keys_of(config).into_iter().zip(&config.sources);
         let by_key = sources.filter_map(|(key, source)| Some((key, by_name.remove(&source.index_name())?))).collect();
         self.adopt_positions(context, of, &by_key);
@@ -329,7 +280,7 @@ impl Home {
         of: StreamId,
         removal: Operation<'_>,
     ) -> Result<Pending, Halt> {
-        self.note_growth(of);
+        self.streams.note_growth(of);
         match context.store.apply(context.now, removal) {
             Ok(applied) => Ok(applied.after),
             Err(Denied::Refused { why: RefusalReason::NotFound, after, .. }) => Ok(after),
@@ -337,7 +288,9 @@ impl Home {
             Err(_) => Err((&*errors::INSUFFICIENT_RESOURCES.description).into()),
         }
     }
+}
 
+impl ConsumerHandler<'_> {
     /// Creates and serves consumers from their entries, in the place of those with the same names.
     fn resume_consumers(
         &mut self,
@@ -349,31 +302,88 @@ impl Home {
         if entries.is_empty() {
             return Ok(Pending::NONE);
         }
-        let stream = self.streams[&of].config.name.clone();
+        let stream = self.streams[of].config.name.clone();
         if !context.server.has_room_for_consumers(account) {
             return Err(errors::INSUFFICIENT_RESOURCES.description.into_owned());
         }
         // Some may have been made even if this fails.
         let restored = self.replace_consumers(context, of, account, entries);
-        let made: Vec<_> = context.store.consumers(of).filter(|key| !self.consumers.contains_key(key)).collect();
+        let made: Vec<_> = context.store.consumers(of).filter(|key| !self.consumers.contains(*key)).collect();
         for key in made {
             let Some(known) = context.store.consumer_meta(key).and_then(KnownConsumer::decode) else { continue };
             self.add_consumer(context, key, &known.name, known.config, known.created);
             self.note_definition(context, key, true);
-            let after = self.leader.answers.consumer_changed(account, &stream, of, context.store.consumer_made(key));
+            let after = self.agenda.answers.consumer_changed(account, &stream, of, context.store.consumer_made(key));
             let confirmed = context.store.confirmation(context.now, of, after);
-            self.leader.tasks.push(Task::LetDeliver(key, confirmed));
+            self.agenda.tasks.push(Task::LetDeliver(key, confirmed));
         }
         restored
     }
+}
 
-    /// What a schedule publishes would take the number of the origin's next message.
-    fn hold_schedules(&mut self, of: StreamId) {
-        let entry = self.streams.get_mut(&of).expect("the caller has found the stream");
-        entry.schedules.set_timer(&mut self.leader.timers, of, None);
+impl Home {
+    /// Takes a chunk and answers it.
+    pub(super) fn take_chunk(&mut self, context: &mut Context<'_>, of: StreamId, mail: &ServiceMessage<'_>) {
+        // What a server sends can be directed to any subject.
+        if mail.source.purpose_in_cluster().is_some() {
+            return;
+        }
+        let wanted = subject_of(&self.streams[of].config);
+        let Some(feed) = self.streams.feed(of) else { return };
+        let Some(offset) = mail.subject.strip_prefix(feed.subject.as_bytes()).and_then(number) else { return };
+        let (account, upload) = (feed.account, feed.upload.take());
+        let (reply, after) = if wanted.as_ref() == Some(&feed.subject) {
+            let begun = || Upload { archive: ArchiveReader::default(), offset, after: Pending::NONE };
+            match (offset == 0).then(begun).or(upload).filter(|upload| upload.offset == offset) {
+                Some(upload) => self.go_on_with(context, of, account, upload, mail.payload),
+                None => (Reply::Lost, Pending::NONE),
+            }
+        } else {
+            let after = self.agenda.answers.stream_pending(account, &self.streams[of].config.name);
+            self.sourcing().configure(context, of, super::Occasion::Configured(after));
+            (Reply::Ended, after)
+        };
+        let reply = serde_json::to_vec(&reply).expect("a string always serialises");
+        self.agenda.answers.push(context, of, after, account, mail.reply, &reply);
     }
 
-    fn feed(&mut self, of: StreamId) -> &mut Option<Box<Feed>> {
-        &mut self.streams.get_mut(&of).expect("the caller has found the stream").intake.sourcers.feed
+    /// Returns the answer to a chunk, and what that waits for.
+    fn go_on_with(
+        &mut self,
+        context: &mut Context<'_>,
+        of: StreamId,
+        account: AccountNo,
+        mut upload: Upload,
+        chunk: &[u8],
+    ) -> (Reply, Pending) {
+        upload.offset += chunk.len() as u64;
+        let mut consumers = IndexMap::new();
+        let mut outcome = upload.archive.push(chunk).map_err(Halt::from);
+        outcome = outcome.and_then(|()| self.writer().take_entries(context, of, &mut upload, &mut consumers));
+        self.sourcing().hold_schedules(of);
+        match self.consumer_handler().resume_consumers(context, of, account, consumers) {
+            Ok(after) => upload.after = upload.after.max(after),
+            Err(why) => outcome = Err(Halt::Failed(why)),
+        }
+        let held_bytes_max = if context.server.budget.is_exhausted() { 0 } else { SPARE_BYTES };
+        let reply = match outcome {
+            Ok(()) if upload.archive.is_complete() && !self.streams[of].has_written_definitions() => Reply::Busy,
+            Ok(()) if upload.archive.is_complete() => {
+                // Messages that came twice may not be committed yet either.
+                let last = context.store.pending_of(of, context.draft(of).last_seq());
+                return (Reply::Taken, context.store.confirmation(context.now, of, upload.after.max(last)));
+            }
+            Err(Halt::Failed(why)) => return (Reply::Refused(why), Pending::NONE),
+            _ if upload.archive.held_bytes() > held_bytes_max + 4 * context.server.max_payload => {
+                return (Reply::Refused("the archive needs too much memory".to_owned()), Pending::NONE);
+            }
+            Ok(()) => Reply::Taken,
+            Err(Halt::Later) => {
+                context.store.wake_stream(of);
+                Reply::Busy
+            }
+        };
+        self.streams.feed(of).as_mut().expect("no entry ends its feed").upload = Some(upload);
+        (reply, Pending::NONE)
     }
 }
