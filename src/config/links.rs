@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use super::access::authorization::{self, AuthorizationBlock};
-use super::grammar::{Map, Node};
+use super::grammar::{Map, ValueNode};
 use super::keys::{Item, Key, KeyReader, read};
 use super::listeners::address;
 use super::listeners::tls::{self, TlsPeers};
@@ -242,7 +242,7 @@ pub(super) fn name(text: &str) -> Result<String, String> {
 
 /// An array of URLs, each as `parse` has it; one that occurs twice is worth a warning.
 pub(super) fn urls<T>(
-    node: &Node,
+    node: &ValueNode,
     reader: &mut KeyReader,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, String> {

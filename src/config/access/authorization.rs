@@ -9,7 +9,7 @@ use nkeys::KeyPairType;
 
 use crate::config::access::accounts::Access;
 use crate::config::access::permissions::{self, Permissions};
-use crate::config::grammar::{Map, Node, Position, Value};
+use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyDescription, KeyReader, rows};
 use crate::config::values::duration;
@@ -340,7 +340,7 @@ pub(crate) fn users(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<User>
 }
 
 /// Nothing if the entry had errors of its own, which have been noted.
-fn user(entry: &Node, reader: &mut KeyReader) -> Result<Option<User>, String> {
+fn user(entry: &ValueNode, reader: &mut KeyReader) -> Result<Option<User>, String> {
     let Value::Map(map) = &entry.value else {
         return Err(format!("Expected user entry to be a map, got {}", entry.value.kind()));
     };
@@ -367,7 +367,7 @@ fn user(entry: &Node, reader: &mut KeyReader) -> Result<Option<User>, String> {
     }))
 }
 
-fn connection_types(node: &Node) -> Result<Vec<ConnectionType>, String> {
+fn connection_types(node: &ValueNode) -> Result<Vec<ConnectionType>, String> {
     let read = |name: &String| {
         connection_type(name).ok_or_else(|| format!("invalid connection types [\"{}\"]", name.escape_debug()))
     };

@@ -12,7 +12,7 @@ use crate::config::access::accounts::Account;
 use crate::config::access::cycles;
 use crate::config::access::exporters::{self, Exporter, Exporters};
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
-use crate::config::grammar::{Node, Value};
+use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyDescription, KeyReader, rows};
 
@@ -251,7 +251,7 @@ fn latency(item: &Item<'_>, reader: &mut KeyReader) -> Result<Option<Latency>, S
 }
 
 /// A share from 1 to 100, with or without `%`.
-pub(crate) fn percentage(node: &Node) -> Result<u8, String> {
+pub(crate) fn percentage(node: &ValueNode) -> Result<u8, String> {
     let number = match &node.value {
         Value::Integer(number) => Some(*number),
         Value::Text(text) => text.trim().trim_end_matches('%').trim().parse().ok(),
@@ -402,7 +402,7 @@ fn entries<T>(
     many: &str,
     one: &str,
     reader: &mut KeyReader,
-    read: impl Fn(&Node, &mut KeyReader) -> Result<Option<T>, String>,
+    read: impl Fn(&ValueNode, &mut KeyReader) -> Result<Option<T>, String>,
 ) -> Result<Vec<T>, String> {
     let Value::Array(nodes) = &item.node.value else {
         return Err(format!("{many} should be an array, got {} ({one} entries are maps)", item.node.value.kind()));

@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use crate::base::subject;
-use crate::config::grammar::{Node, Value};
+use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
 
@@ -106,7 +106,7 @@ pub(crate) fn mappings(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Ma
     Ok(mappings)
 }
 
-fn mapping(source: &str, node: &Node, reader: &mut KeyReader) -> Result<Mapping, String> {
+fn mapping(source: &str, node: &ValueNode, reader: &mut KeyReader) -> Result<Mapping, String> {
     read::subject(source)?;
     let destinations = match &node.value {
         Value::Text(text) => {
@@ -162,7 +162,7 @@ const DESTINATION: &[Key<RawDestination>] = &[
     }),
 ];
 
-fn weight(node: &Node) -> Result<u8, String> {
+fn weight(node: &ValueNode) -> Result<u8, String> {
     let number = match &node.value {
         Value::Integer(number) => Some(*number),
         Value::Text(text) => text.strip_suffix('%').unwrap_or(text).trim().parse().ok(),
@@ -173,7 +173,7 @@ fn weight(node: &Node) -> Result<u8, String> {
 }
 
 /// Nothing if there were errors, which have been noted.
-fn destination(source: &str, node: &Node, reader: &mut KeyReader) -> Option<Destination> {
+fn destination(source: &str, node: &ValueNode, reader: &mut KeyReader) -> Option<Destination> {
     let Value::Map(map) = &node.value else {
         reader.error(&node.at, format!("Expected an entry for the mapping destination, got {}", node.value.kind()));
         return None;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::grammar::{Node, Value};
+use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader};
 
@@ -137,7 +137,7 @@ fn some(list: Vec<SubjectRule>) -> Option<Vec<SubjectRule>> {
     Some(list).filter(|list| !list.is_empty())
 }
 
-fn list(node: &Node, direction: Direction) -> Result<Vec<SubjectRule>, String> {
+fn list(node: &ValueNode, direction: Direction) -> Result<Vec<SubjectRule>, String> {
     let texts = match &node.value {
         Value::Text(_) | Value::Array(_) => read::texts(node)?,
         other => return Err(format!("Expected subject permissions to be a subject or an array, got {}", other.kind())),

@@ -30,7 +30,7 @@ mod words;
 pub(crate) use digest::digest;
 pub(crate) use document::{Sources, System, parse};
 pub(super) use parser::SURPLUS_BRACE;
-pub(crate) use value::{Entry, Map, Node, Position, Value};
+pub(crate) use value::{Entry, Map, Position, Value, ValueNode};
 
 use std::fmt;
 

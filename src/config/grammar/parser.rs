@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::document::{INCLUDE_DEPTH_MAX, ParseState, VALUES_MAX, parse_bytes};
 use super::scanner::{Scanner, error_at, is_blank, is_line_end, is_space};
 use super::words::{Scalar, classify};
-use super::{Entry, GrammarError, Map, Node, Position, Value};
+use super::{Entry, GrammarError, Map, Position, Value, ValueNode};
 
 /// Maps and arrays inside each other.
 const NESTING_MAX: usize = 64;
@@ -236,7 +236,7 @@ impl<'a, 's> Parser<'a, 's> {
         }
     }
 
-    fn value(&mut self) -> Result<Node, GrammarError> {
+    fn value(&mut self) -> Result<ValueNode, GrammarError> {
         let at = self.scanner.position();
         self.spend(1, &at)?;
         let value = match self.scanner.peek() {
@@ -247,7 +247,7 @@ impl<'a, 's> Parser<'a, 's> {
             Some('\'') => Value::Text(self.single_quoted()?),
             _ => return self.word(at),
         };
-        Ok(Node { value, at })
+        Ok(ValueNode { value, at })
     }
 
     /// Takes from the number of values that may still be read.
@@ -387,17 +387,17 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// A bare value: number, boolean, variable or text.
-    fn word(&mut self, at: Position) -> Result<Node, GrammarError> {
+    fn word(&mut self, at: Position) -> Result<ValueNode, GrammarError> {
         let ends = |c: char| is_blank(c) || is_line_end(c) || WORD_ENDS.contains(&c);
         let rest = self.scanner.rest();
         let word = &rest[..rest.find(ends).unwrap_or(rest.len())];
         let outcome =
             classify(word).map_err(|(what, hint)| GrammarError { hint: Some(hint), ..error_at(at.clone(), what) })?;
         match outcome {
-            Scalar::Text => Ok(Node { value: Value::Text(self.escaped(ends)?), at }),
+            Scalar::Text => Ok(ValueNode { value: Value::Text(self.escaped(ends)?), at }),
             Scalar::Value(value) => {
                 self.scanner.take_while(|c| !ends(c));
-                Ok(Node { value, at })
+                Ok(ValueNode { value, at })
             }
             Scalar::Variable(name) => {
                 self.scanner.take_while(|c| !ends(c));
@@ -407,7 +407,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// The value of a variable: from the innermost map that has defined it, else from the environment.
-    fn variable(&mut self, name: &str, at: Position) -> Result<Node, GrammarError> {
+    fn variable(&mut self, name: &str, at: Position) -> Result<ValueNode, GrammarError> {
         if let Some(found) = self.scopes.iter_mut().rev().find_map(|map| map.resolve(name)) {
             let (size, node) = (found.size(), found.clone());
             self.spend(size, &at)?;
@@ -426,7 +426,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     /// Value of an environment variable, read as if it stood in the file.
-    fn environment_value(&mut self, name: &str, text: &str, at: &Position) -> Result<Node, GrammarError> {
+    fn environment_value(&mut self, name: &str, text: &str, at: &Position) -> Result<ValueNode, GrammarError> {
         let mut expanding = std::mem::take(&mut self.expanding);
         expanding.push(name.to_owned());
         let mut inner = Parser {

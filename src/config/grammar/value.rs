@@ -37,7 +37,7 @@ pub(crate) enum Value {
     /// A date and time in UTC, as written: `2006-01-02T15:04:05Z`.
     DateTime(String),
     /// `[ … ]`
-    Array(Vec<Node>),
+    Array(Vec<ValueNode>),
     /// `{ … }`
     Map(Map),
 }
@@ -60,14 +60,14 @@ impl Value {
 
 /// A value and where it begins. What a variable stands for keeps the place at which it was written.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Node {
+pub(crate) struct ValueNode {
     /// The value.
     pub(crate) value: Value,
     /// Its first character.
     pub(crate) at: Position,
 }
 
-impl Node {
+impl ValueNode {
     /// Number of values in this one, itself included.
     pub(super) fn size(&self) -> usize {
         1 + match &self.value {
@@ -82,7 +82,7 @@ impl Node {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Entry {
     /// The value.
-    pub(crate) node: Node,
+    pub(crate) node: ValueNode,
     /// Position of the key.
     pub(crate) key_at: Position,
     /// True if a variable refers to it: such a key may have a name that means nothing otherwise.
@@ -121,7 +121,7 @@ impl Map {
     }
 
     /// Value of the variable `name`, if this map defines it.
-    pub(super) fn resolve(&mut self, name: &str) -> Option<&Node> {
+    pub(super) fn resolve(&mut self, name: &str) -> Option<&ValueNode> {
         let entry = self.0.get_mut(name)?;
         entry.is_variable = true;
         Some(&entry.node)

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 
 use super::Secret;
-use super::grammar::{Node, Value};
+use super::grammar::{Value, ValueNode};
 use super::keys::read;
 use super::keys::{Comparison, Item, Key, KeyChange, KeyDescription, KeyReader, compare, rows};
 use super::reload::LogValue;
@@ -201,7 +201,7 @@ fn secret(text: &str) -> Option<Secret> {
 }
 
 /// A number, or text that is a number with one of four suffixes. Below zero it is no limit.
-fn size(node: &Node) -> Result<Option<i64>, String> {
+fn size(node: &ValueNode) -> Result<Option<i64>, String> {
     let bytes = match &node.value {
         Value::Integer(bytes) => *bytes,
         Value::Text(text) => {

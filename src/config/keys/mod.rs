@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::PortSpec;
-use crate::config::grammar::{Map, Node, Position, Value};
+use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::flag::FlagNames;
 use crate::config::values::{self, duration};
 
@@ -423,7 +423,7 @@ pub(crate) struct Item<'a> {
     /// Position of the key.
     pub(crate) at: &'a Position,
     /// The value.
-    pub(crate) node: &'a Node,
+    pub(crate) node: &'a ValueNode,
     /// A variable refers to it.
     is_variable: bool,
 }

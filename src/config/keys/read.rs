@@ -5,32 +5,32 @@
 use std::time::Duration;
 
 use crate::base::subject;
-use crate::config::grammar::{Node, Value};
+use crate::config::grammar::{Value, ValueNode};
 use crate::config::values::duration;
 use crate::config::{ListenAddress, PortSpec};
 
-fn expected(what: &str, node: &Node) -> String {
+fn expected(what: &str, node: &ValueNode) -> String {
     let text = if let Value::Text(text) = &node.value { text } else { "" };
     let strange = text.chars().find(|c| c.is_whitespace() && !c.is_ascii());
     let strange = strange.map(|c| format!(" that holds U+{:04X}, which is no blank here", u32::from(c)));
     format!("expected {what}, got {}{}", node.value.kind(), strange.unwrap_or_default())
 }
 
-pub(crate) fn boolean(node: &Node) -> Result<bool, String> {
+pub(crate) fn boolean(node: &ValueNode) -> Result<bool, String> {
     match node.value {
         Value::Boolean(value) => Ok(value),
         _ => Err(expected("a boolean (true or false, unquoted)", node)),
     }
 }
 
-pub(crate) fn integer(node: &Node) -> Result<i64, String> {
+pub(crate) fn integer(node: &ValueNode) -> Result<i64, String> {
     match node.value {
         Value::Integer(value) => Ok(value),
         _ => Err(expected("an integer, unquoted", node)),
     }
 }
 
-pub(crate) fn text(node: &Node) -> Result<&str, String> {
+pub(crate) fn text(node: &ValueNode) -> Result<&str, String> {
     match &node.value {
         Value::Text(text) => Ok(text),
         _ => Err(format!("{} (quote it)", expected("a string", node))),
@@ -38,7 +38,7 @@ pub(crate) fn text(node: &Node) -> Result<&str, String> {
 }
 
 /// A number of seconds, or text with a unit.
-pub(crate) fn seconds(node: &Node) -> Result<Duration, String> {
+pub(crate) fn seconds(node: &ValueNode) -> Result<Duration, String> {
     const TOO_LONG: &str = "the duration is too long";
     match &node.value {
         Value::Integer(seconds) => {
@@ -63,7 +63,7 @@ pub(crate) fn duration_text(text: &str) -> Result<Duration, String> {
 }
 
 /// One text or an array of texts.
-pub(crate) fn texts(node: &Node) -> Result<Vec<String>, String> {
+pub(crate) fn texts(node: &ValueNode) -> Result<Vec<String>, String> {
     match &node.value {
         Value::Text(text) => Ok(vec![text.clone()]),
         Value::Array(_) => array_of_texts(node),
@@ -72,7 +72,7 @@ pub(crate) fn texts(node: &Node) -> Result<Vec<String>, String> {
 }
 
 /// An array of texts.
-pub(crate) fn array_of_texts(node: &Node) -> Result<Vec<String>, String> {
+pub(crate) fn array_of_texts(node: &ValueNode) -> Result<Vec<String>, String> {
     match &node.value {
         Value::Array(items) => items.iter().map(|item| text(item).map(str::to_owned)).collect(),
         _ => Err(expected("an array of strings", node)),
@@ -80,7 +80,7 @@ pub(crate) fn array_of_texts(node: &Node) -> Result<Vec<String>, String> {
 }
 
 /// A map of texts.
-pub(crate) fn map_of_texts(node: &Node) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn map_of_texts(node: &ValueNode) -> Result<Vec<(String, String)>, String> {
     match &node.value {
         Value::Map(map) => map
             .entries()
@@ -104,7 +104,7 @@ pub(crate) fn port(number: i64) -> Result<PortSpec, String> {
 }
 
 /// A port alone, or `host:port`, the host perhaps in brackets. No host if it is empty.
-pub(crate) fn address(node: &Node) -> Result<(Option<String>, PortSpec), String> {
+pub(crate) fn address(node: &ValueNode) -> Result<(Option<String>, PortSpec), String> {
     let text = match &node.value {
         Value::Integer(number) => return Ok((None, port(*number)?)),
         Value::Text(text) => text,
@@ -122,7 +122,7 @@ pub(crate) fn address(node: &Node) -> Result<(Option<String>, PortSpec), String>
 }
 
 /// An array of addresses, see [`address`].
-pub(crate) fn addresses(node: &Node) -> Result<Vec<ListenAddress>, String> {
+pub(crate) fn addresses(node: &ValueNode) -> Result<Vec<ListenAddress>, String> {
     let Value::Array(items) = &node.value else {
         return Err(expected("an array of addresses", node));
     };
@@ -152,7 +152,7 @@ pub(crate) fn public_nkey(text: &str, kind: &nkeys::KeyPairType, owner: &str) ->
 }
 
 /// Boolean of a key that can also be `enabled` or `disabled`.
-pub(crate) fn enabled(node: &Node) -> Option<Result<bool, String>> {
+pub(crate) fn enabled(node: &ValueNode) -> Option<Result<bool, String>> {
     let is = |text: &str, words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
     match &node.value {
         Value::Boolean(on) => Some(Ok(*on)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::ocsp;
 use crate::config::Options;
-use crate::config::grammar::{Map, Node, Value};
+use crate::config::grammar::{Map, Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
 use crate::wire::tls::{Certificate, HandshakeFirst, TlsOptions, TlsVersion, load_authorities, load_certificate};
@@ -407,7 +407,7 @@ fn handshake_first(item: &Item<'_>) -> Result<HandshakeFirst, String> {
     }
 }
 
-fn min_version(node: &Node) -> Result<TlsVersion, String> {
+fn min_version(node: &ValueNode) -> Result<TlsVersion, String> {
     match &node.value {
         Value::Text(text) => match text.as_str() {
             "1.2" => Ok(TlsVersion::V1_2),

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{or_zero, u32_value};
 use crate::config::Options;
-use crate::config::grammar::{self, Map, Node, Sources, Value};
+use crate::config::grammar::{self, Map, Sources, Value, ValueNode};
 use crate::config::keys::{Comparison, Key, compare, read, switch};
 use crate::config::reload::LogValue as _;
 
@@ -27,7 +27,7 @@ impl LogFormat {
 
     /// The format that a well-formed file asks for, whatever is wrong with its other keys.
     pub(crate) fn in_file(path: &Path, sources: &dyn Sources) -> Option<Self> {
-        fn find<'a>(map: &'a Map, key: &str) -> Option<&'a Node> {
+        fn find<'a>(map: &'a Map, key: &str) -> Option<&'a ValueNode> {
             map.entries().find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, entry)| &entry.node)
         }
         let root = grammar::parse(path, sources).ok()?.root;

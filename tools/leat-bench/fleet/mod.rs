@@ -8,7 +8,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use crate::failure::{Failure, Outcome};
-use crate::load::client::Link;
+use crate::load::client::LoadConnection;
 use crate::load::roles::latency_histogram;
 use crate::sys::{self, Poller, now_ns};
 
@@ -33,7 +33,7 @@ pub(crate) const ANSWER_NS_MAX: u64 = 20_000_000_000;
 /// One client of a service: its connection, and what it has under way.
 pub(crate) trait Session {
     /// The connection.
-    fn link(&mut self) -> &mut Link;
+    fn link(&mut self) -> &mut LoadConnection;
     /// Puts one more publish, due at this time, to the output.
     fn publish(&mut self, due_ns: u64);
     /// Publishes sent so far.
@@ -305,7 +305,7 @@ fn due_ns(number: u64, rate: f64, start_ns: u64) -> u64 {
 
 /// Reads once; returns whether there may be more.
 fn read(session: &mut impl Session, scratch: &mut [u8], tally: &mut Tally) -> Outcome<bool> {
-    let Some(count) = Link::read(&mut session.link().stream, scratch)? else {
+    let Some(count) = LoadConnection::read(&mut session.link().stream, scratch)? else {
         return Ok(false);
     };
     tally.now_ns = now_ns();

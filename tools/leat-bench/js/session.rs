@@ -5,7 +5,7 @@ use std::io::Write;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, write_stamp};
-use crate::load::client::{Control, Link, control};
+use crate::load::client::{Control, LoadConnection, control};
 use crate::load::frames::{Frames, Want, reply_of, sid_of, subject_of};
 use crate::units::ServerUrl;
 
@@ -20,7 +20,7 @@ const DIGITS: usize = 16;
 
 /// A connected client.
 pub(crate) struct Session {
-    link: Link,
+    link: LoadConnection,
     token: String,
     /// What it repeats, in turn.
     frames: Vec<Frame>,
@@ -74,7 +74,7 @@ impl Session {
             "SUB _INBOX.{token}.a.* {ANSWER_SID}\r\nSUB _INBOX.{token}.o.* {OUTCOME_SID}\r\n\
              SUB _INBOX.{token}.b {BATCH_SID}\r\nSUB _INBOX.{token}.f {FEED_SID}\r\n"
         );
-        let link = Link::open(url, subscriptions.as_bytes(), Want::Whole)?;
+        let link = LoadConnection::open(url, subscriptions.as_bytes(), Want::Whole)?;
         let (frames, answers) = (Vec::new(), Vec::new());
         Ok(Session {
             link,
@@ -194,7 +194,7 @@ fn refuse_errors(body: &[u8]) -> Outcome<()> {
 }
 
 impl fleet::Session for Session {
-    fn link(&mut self) -> &mut Link {
+    fn link(&mut self) -> &mut LoadConnection {
         &mut self.link
     }
 

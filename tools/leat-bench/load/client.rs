@@ -19,8 +19,8 @@ const SETUP_PATIENCE: Duration = Duration::from_secs(20);
 const COMPACT_BYTES: usize = 256 << 10;
 
 /// A logged-in connection.
-pub(crate) struct Link {
-    /// The socket; non-blocking once `Link` is made.
+pub(crate) struct LoadConnection {
+    /// The socket; non-blocking once `LoadConnection` is made.
     pub(crate) stream: TcpStream,
     /// Position inside the server's stream.
     pub(crate) reader: FrameReader,
@@ -90,15 +90,15 @@ pub(crate) fn resolve(url: &ServerUrl) -> Outcome<SocketAddr> {
 /// that the other one had before.
 pub(crate) fn await_route(near: &ServerUrl, far: &ServerUrl) -> Outcome<()> {
     let subject = format!("leat-bench.route.{}", std::process::id());
-    let mut here = Link::open(near, format!("SUB {subject} 1\r\n").as_bytes(), Want::Counts)?;
-    let mut there = Link::open(far, b"", Want::Counts)?;
+    let mut here = LoadConnection::open(near, format!("SUB {subject} 1\r\n").as_bytes(), Want::Counts)?;
+    let mut there = LoadConnection::open(far, b"", Want::Counts)?;
     let mut buffer = [0; 4096];
     let begin = Instant::now();
     while begin.elapsed() < SETUP_PATIENCE {
         there.out.extend_from_slice(format!("PUB {subject} 0\r\n\r\n").as_bytes());
         there.flush()?;
         std::thread::sleep(Duration::from_millis(1));
-        if let Some(count) = Link::read(&mut here.stream, &mut buffer)?
+        if let Some(count) = LoadConnection::read(&mut here.stream, &mut buffer)?
             && memchr::memmem::find(&buffer[..count], b"MSG ").is_some()
         {
             return Ok(());
@@ -107,9 +107,9 @@ pub(crate) fn await_route(near: &ServerUrl, far: &ServerUrl) -> Outcome<()> {
     Err(Failure::new(format!("no message gets from {far} to {near}: they are not of one cluster")))
 }
 
-impl Link {
+impl LoadConnection {
     /// Connects, logs in, sends `subscriptions` (complete SUB lines) and waits until the server has taken it all.
-    pub(crate) fn open(url: &ServerUrl, subscriptions: &[u8], want: Want) -> Outcome<Link> {
+    pub(crate) fn open(url: &ServerUrl, subscriptions: &[u8], want: Want) -> Outcome<LoadConnection> {
         let address = resolve(url)?;
         let at_url = |error: io::Error| Failure::new(format!("{url}: {error}"));
         let mut stream = TcpStream::connect_timeout(&address, SETUP_PATIENCE)
@@ -140,7 +140,7 @@ impl Link {
             }
         }
         stream.set_nonblocking(true).map_err(at_url)?;
-        Ok(Link { stream, reader, out: Vec::new(), out_at: 0, writable: true })
+        Ok(LoadConnection { stream, reader, out: Vec::new(), out_at: 0, writable: true })
     }
 
     /// Whether output waits to be written.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use hdrhistogram::Histogram;
 
 use super::block::{Block, read_stamp};
-use super::client::{Control, Link, control};
+use super::client::{Control, LoadConnection, control};
 use super::frames::{Frames, words};
 use super::plan::{Counters, Group, Shared};
 use super::requests::{Requester, Responder};
@@ -172,7 +172,7 @@ impl Publisher {
     }
 
     /// Writes the next part of the block. Returns whether there is more that could be written at once.
-    pub(crate) fn pump(&mut self, link: &mut Link, turn: &Turn<'_>) -> Outcome<bool> {
+    pub(crate) fn pump(&mut self, link: &mut LoadConnection, turn: &Turn<'_>) -> Outcome<bool> {
         if self.phase != Phase::Sending || !link.writable {
             return Ok(false);
         }
@@ -246,7 +246,7 @@ impl Publisher {
         }
     }
 
-    fn finish_if_complete(&mut self, link: &mut Link, turn: &Turn<'_>) {
+    fn finish_if_complete(&mut self, link: &mut LoadConnection, turn: &Turn<'_>) {
         if self.begun == self.limit || turn.shared.stop.load(Relaxed) {
             self.finish(&mut link.out);
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use super::client::Link;
+use super::client::LoadConnection;
 use super::drive::Target;
 use super::pace::Pacer;
 use super::plan::{PlannedConnection, Shared};
@@ -46,7 +46,7 @@ pub(crate) struct Worker {
 }
 
 struct Connection {
-    link: Link,
+    link: LoadConnection,
     role: Role,
     readable: bool,
     closing: bool,
@@ -85,7 +85,7 @@ impl Worker {
         let mut senders = 0;
         for connection in planned {
             let far = target.sub_url.as_ref().filter(|_| connection.role.only_receives());
-            let link = Link::open(far.unwrap_or(&target.url), &connection.subscriptions, connection.want)?;
+            let link = LoadConnection::open(far.unwrap_or(&target.url), &connection.subscriptions, connection.want)?;
             let token = worker.connections.len();
             worker.poller.add(&link.stream, token)?;
             senders += u64::from(connection.role.is_sender());
@@ -271,12 +271,12 @@ impl Connection {
     fn read(&mut self, scratch: &mut [u8], turn: &mut Turn<'_>) -> Outcome<bool> {
         let mut more = true;
         for _ in 0..READS_PER_TURN {
-            let Some(count) = Link::read(&mut self.link.stream, scratch)? else {
+            let Some(count) = LoadConnection::read(&mut self.link.stream, scratch)? else {
                 more = false;
                 break;
             };
             turn.now_ns = now_ns();
-            let Link { reader, out, .. } = &mut self.link;
+            let LoadConnection { reader, out, .. } = &mut self.link;
             let role = &mut self.role;
             reader.feed(&scratch[..count], &mut |found| role.on_frames(found, out, turn))?;
             // A short read has emptied the socket; the next arrival is a new event. Only the end must still be read.

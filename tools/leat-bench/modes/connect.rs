@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::failure::{Failure, Outcome};
-use crate::load::client::{Control, Link, connect_line, control, resolve};
+use crate::load::client::{Control, LoadConnection, connect_line, control, resolve};
 use crate::load::drive::Target;
 use crate::load::frames::{FrameReader, Frames, Want};
 use crate::load::roles::latency_histogram;
@@ -111,7 +111,7 @@ enum Stage {
 }
 
 struct Member {
-    link: Link,
+    link: LoadConnection,
     stage: Stage,
     began_ns: u64,
 }
@@ -193,7 +193,13 @@ impl Crowd {
         self.poller.add(&stream, token)?;
         self.opening.push_back(token);
         self.members.push(Member {
-            link: Link { stream, reader: FrameReader::new(Want::Counts), out: Vec::new(), out_at: 0, writable: true },
+            link: LoadConnection {
+                stream,
+                reader: FrameReader::new(Want::Counts),
+                out: Vec::new(),
+                out_at: 0,
+                writable: true,
+            },
             stage: Stage::Connecting,
             began_ns,
         });
@@ -220,8 +226,8 @@ impl Crowd {
             if !ready.readable {
                 continue;
             }
-            while let Some(count) = Link::read(&mut member.link.stream, &mut self.scratch)? {
-                let Link { reader, out, .. } = &mut member.link;
+            while let Some(count) = LoadConnection::read(&mut member.link.stream, &mut self.scratch)? {
+                let LoadConnection { reader, out, .. } = &mut member.link;
                 let stage = &mut member.stage;
                 reader.feed(&self.scratch[..count], &mut |found| {
                     let Frames::Line(line) = found else {

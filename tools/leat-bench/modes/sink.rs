@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::time::Duration;
 
 use crate::failure::{Failure, Outcome};
-use crate::load::client::Link;
+use crate::load::client::LoadConnection;
 use crate::load::frames::{FrameReader, Frames, Want, words};
 use crate::sys::{self, Poller};
 
@@ -54,7 +54,7 @@ pub(crate) fn serve(address: SocketAddr) -> Outcome<()> {
 }
 
 struct Peer {
-    link: Link,
+    link: LoadConnection,
 }
 
 #[derive(Clone)]
@@ -85,7 +85,7 @@ impl Sink {
             let token = self.peers.len();
             self.poller.add(&stream, token)?;
             self.peers.push(Some(Peer {
-                link: Link {
+                link: LoadConnection {
                     stream,
                     reader: FrameReader::new(Want::Whole),
                     out: format!("{INFO} \r\n").into_bytes(),
@@ -126,7 +126,7 @@ impl Sink {
         let Some(mut peer) = self.peers[token].take() else {
             return false;
         };
-        let count = match Link::read(&mut peer.link.stream, &mut self.scratch) {
+        let count = match LoadConnection::read(&mut peer.link.stream, &mut self.scratch) {
             Ok(Some(count)) => count,
             Ok(None) => {
                 self.peers[token] = Some(peer);

@@ -6,7 +6,7 @@ use std::io::Write;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, read_stamp, write_stamp};
-use crate::load::client::{Control, Link, control};
+use crate::load::client::{Control, LoadConnection, control};
 use crate::load::frames::{Frames, Want, reply_of, sid_of, subject_of};
 use crate::stan::wire::{self, GUID_BYTES, Subjects};
 use crate::units::ServerUrl;
@@ -20,7 +20,7 @@ const FEED_SID: u64 = 10;
 /// A registered client.
 pub(crate) struct Session {
     /// Its connection.
-    pub(crate) link: Link,
+    pub(crate) link: LoadConnection,
     id: String,
     token: String,
     subjects: Subjects,
@@ -69,7 +69,7 @@ impl Session {
             "SUB _INBOX.{token}.hb {HEARTBEAT_SID}\r\nSUB _INBOX.{token}.r {ANSWER_SID}\r\n\
              SUB _STAN.acks.{token} {PUBLISH_ACK_SID}\r\n"
         );
-        let link = Link::open(url, subscriptions.as_bytes(), Want::Whole)?;
+        let link = LoadConnection::open(url, subscriptions.as_bytes(), Want::Whole)?;
         Ok(Session {
             link,
             id: id.to_owned(),
@@ -162,7 +162,7 @@ impl Session {
 }
 
 impl fleet::Session for Session {
-    fn link(&mut self) -> &mut Link {
+    fn link(&mut self) -> &mut LoadConnection {
         &mut self.link
     }
 
@@ -198,7 +198,7 @@ impl fleet::Session for Session {
 
     fn feed(&mut self, bytes: &[u8], tally: &mut Tally) -> Outcome<()> {
         let Session { link, acknowledged, feeds, unanswered, answers, .. } = self;
-        let Link { reader, out, .. } = link;
+        let LoadConnection { reader, out, .. } = link;
         reader.feed(bytes, &mut |found| {
             let (head, body) = match found {
                 Frames::Line(line) => {

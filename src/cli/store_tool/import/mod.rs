@@ -56,7 +56,7 @@ use self::broker::Broker;
 use self::client::Client;
 use self::consumers::Consumer;
 use self::found::Found;
-use self::node::Node;
+use self::node::ClusterNode;
 use self::report::{Event, Printed, Report};
 use self::staging::{Progress, Staging};
 use self::stream::{Damages, Stored};
@@ -207,8 +207,10 @@ impl OldStore {
             channels::import(&self.directory, self.channel_key.as_ref(), to, report)?;
         }
         let mut damages = Damages::default();
-        let node =
-            to.is_for_cluster.then(|| Node::open(&self.directory, &self.stream_keys, &mut damages)).transpose()?;
+        let node = to
+            .is_for_cluster
+            .then(|| ClusterNode::open(&self.directory, &self.stream_keys, &mut damages))
+            .transpose()?;
         report.damages(&damages)?;
         let mut complete = to.progress.as_ref().map_or(0, Progress::read).min(self.streams.len());
         let earlier =
@@ -234,7 +236,7 @@ impl OldStore {
 }
 
 /// What is to be said of a candidate that an interrupted import has taken.
-fn look_again(node: &Node, found: &Found) -> Result<StreamCopy, String> {
+fn look_again(node: &ClusterNode, found: &Found) -> Result<StreamCopy, String> {
     let (stored, mut copy) = node.candidate(found, &mut Damages::default())?;
     let mut damages = Damages::default();
     stored.archive(&mut damages, &mut |_| true);
@@ -326,7 +328,7 @@ fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Fa
     Ok(())
 }
 
-fn take(broker: &Broker, found: &Found, node: Option<&Node>) -> Taken {
+fn take(broker: &Broker, found: &Found, node: Option<&ClusterNode>) -> Taken {
     let mut damages = Damages::default();
     let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), replicas: 1, copy: None };
     let opened = match node {

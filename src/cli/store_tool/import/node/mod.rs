@@ -42,7 +42,7 @@ const META_GROUP: &str = "_meta_";
 
 /// What a node knows of its cluster.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct ClusterNode {
     /// The folder of its Raft logs.
     groups: PathBuf,
     keys: Vec<Secret>,
@@ -52,7 +52,7 @@ pub(super) struct Node {
     legacy: Legacy,
 }
 
-impl Node {
+impl ClusterNode {
     /// Reads the log of the meta group.
     ///
     /// # Errors
