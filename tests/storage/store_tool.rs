@@ -171,6 +171,35 @@ fn inspect_shows_everything() {
 }
 
 #[test]
+fn a_stream_that_is_set_aside_has_its_name() {
+    skip_on_peer("a_stream_that_is_set_aside_has_its_name");
+    let directory = new_directory(1);
+    let mut writer = Writer::new(directory.path(), 0);
+    let meta = format!("js\0{}", json!({"account": "A", "created": 5, "config": {"name": "S"}}));
+    // The prefix is how the files mark an unreplicated stream that is set aside.
+    for (number, prefix) in [(1, "jetstream twin\0"), (2, "")] {
+        let of = writer.stream(&format!("{prefix}{meta}"), Config::default());
+        writer.publish(of, "s", &payload(number));
+        writer.settle();
+    }
+    writer.stop();
+
+    let facts: Value = serde_json::from_str(&tool("inspect", directory.path(), &["--json"]).stdout).unwrap();
+    let streams = facts["logs"][0]["streams"].as_array().unwrap().iter();
+    let shown = Value::from_iter(streams.map(|it| json!([it["name"], it["jetstream"]["account"], it["set_aside"]])));
+    assert_eq!(shown, json!([["S", "A", true], ["S", "A", false]]));
+    let text = tool("inspect", directory.path(), &[]).stdout;
+    assert!(text.contains("stream 1 (S) [set aside]: 1 message") && text.contains("stream 2 (S): 1 message"), "{text}");
+    let served = tool("dump", directory.path(), &["S"]).stdout;
+    assert!(served.contains("<message 00000002>"), "{served}");
+
+    let (file, at) = find(directory.path(), &payload(1));
+    flip(&file, at);
+    let text = tool("verify", directory.path(), &[]).stdout;
+    assert!(text.contains("of stream 1 (A > S) [set aside] are damaged"), "{text}");
+}
+
+#[test]
 fn dump_prints_what_was_stored() {
     skip_on_peer("dump_prints_what_was_stored");
     let directory = orders(true);

@@ -66,6 +66,12 @@ pub(crate) fn full_name(meta: &[u8]) -> Option<String> {
     }
 }
 
+/// A stream in a line of text.
+pub(crate) fn stream(number: u64, name: Option<&str>, is_set_aside: bool) -> String {
+    let name = name.map(|name| format!(" ({})", name.escape_debug())).unwrap_or_default();
+    format!("stream {number}{name}{}", if is_set_aside { " [set aside]" } else { "" })
+}
+
 /// So many things.
 #[must_use]
 pub(crate) fn count(number: u64, one: &str) -> String {

@@ -113,6 +113,8 @@ pub(crate) struct StreamFacts {
     pub(crate) incarnation: u64,
     /// Its name, if what its protocol has stored with it tells one.
     pub(crate) name: Option<String>,
+    /// It is kept and not served.
+    pub(crate) set_aside: bool,
     /// What its protocol has stored with it.
     pub(crate) meta: Bytes,
     /// What clients see of it, if it is one of JetStream.
@@ -340,10 +342,11 @@ fn foreign(slot: Slot, repairs: &[Repair]) -> String {
 fn facts_of_stream(reading: &mut Reading<'_>, of: StreamId) -> Option<StreamFacts> {
     let state = reading.state(of);
     let store = reading.store();
-    let (stream, meta) = (store.stream(of)?, store.stream_meta(of)?);
+    let (stream, meta) = (store.stream(of)?, store.meta_before_aside(of)?);
     Some(StreamFacts {
         incarnation: of.get(),
         name: describe::name(meta),
+        set_aside: reading.is_set_aside(of),
         meta: Bytes::of(meta),
         jetstream: JetStreamFacts::of(meta),
         config: stream.config().clone(),

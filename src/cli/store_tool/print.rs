@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::describe::{Place, count};
+use super::describe::{self, Place, count};
 use super::inspect::{ConsumerFacts, Inspection, LogFacts, StreamFacts};
 use super::verify::Verification;
 
@@ -78,10 +78,7 @@ fn log_facts(log: &LogFacts, out: &mut impl Write) -> io::Result<()> {
 }
 
 fn stream_facts(stream: &StreamFacts, out: &mut impl Write) -> io::Result<()> {
-    write!(out, "  stream {}", stream.incarnation)?;
-    if let Some(name) = &stream.name {
-        write!(out, " ({})", name.escape_debug())?;
-    }
+    write!(out, "  {}", describe::stream(stream.incarnation, stream.name.as_deref(), stream.set_aside))?;
     let StreamFacts { first_seq, last_seq, .. } = stream;
     writeln!(
         out,

@@ -78,6 +78,13 @@ impl<'a> Reading<'a> {
         &self.report
     }
 
+    /// Whether a stream is kept and not served. Replicas are read without their state, which the report has instead.
+    pub(crate) fn is_set_aside(&self, of: StreamId) -> bool {
+        let mut replicas = self.report.replica_records.iter();
+        self.store.streams.is_set_aside(of)
+            || replicas.any(|(replica, records)| *replica == of && records.state.is_empty())
+    }
+
     /// Exact numbers of a stream; `None` if what they are counted from cannot be read.
     pub(crate) fn state(&mut self, of: StreamId) -> Option<State> {
         loop {

@@ -57,7 +57,7 @@ pub struct LogVerdict {
     pub(crate) messages: u64,
     /// What is wrong, in the order of the log.
     pub problems: Vec<Problem>,
-    /// Names of streams.
+    /// What lines call the streams that exist.
     names: BTreeMap<StreamId, String>,
 }
 
@@ -69,10 +69,7 @@ impl LogVerdict {
     }
 
     fn stream(&self, of: StreamId) -> String {
-        match self.names.get(&of) {
-            Some(name) => format!("stream {} ({})", of.get(), name.escape_debug()),
-            None => format!("stream {}", of.get()),
-        }
+        self.names.get(&of).cloned().unwrap_or_else(|| describe::stream(of.get(), None, false))
     }
 }
 
@@ -276,8 +273,9 @@ fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> 
     let store = reading.store();
     survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
     audit.opened(&reading);
-    let name = |of| Some((of, describe::full_name(store.stream_meta(of)?)?));
-    let names = store.streams().filter_map(name).collect();
+    let name = |of| store.meta_before_aside(of).and_then(describe::full_name);
+    let named = |of: StreamId| (of, describe::stream(of.get(), name(of).as_deref(), reading.is_set_aside(of)));
+    let names = store.streams().map(named).collect();
     let Audit { segments, batches, bytes, messages, problems, .. } = audit;
     Ok(LogVerdict { log, segments, batches, bytes, messages, problems, names })
 }
