@@ -5,8 +5,8 @@ use std::io::Write;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, write_stamp};
-use crate::load::client::{Control, LoadConnection, control};
-use crate::load::frames::{Frames, Want, reply_of, sid_of, subject_of};
+use crate::load::client::{LoadConnection, whole_message};
+use crate::load::frames::{Want, reply_of, sid_of, subject_of};
 use crate::units::ServerUrl;
 
 /// Subscription ids.
@@ -239,16 +239,7 @@ impl fleet::Session for Session {
     fn feed(&mut self, bytes: &[u8], tally: &mut Tally) -> Outcome<()> {
         let mut reader = std::mem::replace(&mut self.link.reader, crate::load::frames::FrameReader::new(Want::Whole));
         let outcome = reader.feed(bytes, &mut |found| {
-            let (head, body) = match found {
-                Frames::Line(line) => {
-                    if control(line)? == Control::Ping {
-                        self.link.out.extend_from_slice(b"PONG\r\n");
-                    }
-                    return Ok(());
-                }
-                Frames::Message { head, body } => (head, body),
-                Frames::Run { .. } => return Err(Failure::new("messages were counted that should be read")),
-            };
+            let Some((head, body)) = whole_message(found, &mut self.link.out)? else { return Ok(()) };
             match sid_of(head) {
                 Some(OUTCOME_SID) => self.take_outcome(head, body, tally),
                 Some(BATCH_SID) => self.take_message(head, body, true, tally),

@@ -77,6 +77,18 @@ pub(crate) fn connect_line(url: &ServerUrl) -> Vec<u8> {
     format!("CONNECT {options}\r\n").into_bytes()
 }
 
+/// The line and the body, if a reader of whole messages has found one. A PING is answered into `out`.
+#[inline]
+pub(crate) fn whole_message<'a>(found: Frames<'a>, out: &mut Vec<u8>) -> Outcome<Option<(&'a [u8], &'a [u8])>> {
+    match found {
+        Frames::Message { head, body } => return Ok(Some((head, body))),
+        Frames::Run { .. } => return Err(Failure::new("messages were counted that should be read")),
+        Frames::Line(line) if control(line)? == Control::Ping => out.extend_from_slice(b"PONG\r\n"),
+        Frames::Line(_) => {}
+    }
+    Ok(None)
+}
+
 /// Resolves a server's name to its first address.
 pub(crate) fn resolve(url: &ServerUrl) -> Outcome<SocketAddr> {
     (url.host.as_str(), url.port)

@@ -6,8 +6,8 @@ use std::io::Write;
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, read_stamp, write_stamp};
-use crate::load::client::{Control, LoadConnection, control};
-use crate::load::frames::{Frames, Want, reply_of, sid_of, subject_of};
+use crate::load::client::{LoadConnection, whole_message};
+use crate::load::frames::{Want, reply_of, sid_of, subject_of};
 use crate::stan::wire::{self, GUID_BYTES, Subjects};
 use crate::units::ServerUrl;
 
@@ -200,16 +200,7 @@ impl fleet::Session for Session {
         let Session { link, acknowledged, feeds, unanswered, answers, .. } = self;
         let LoadConnection { reader, out, .. } = link;
         reader.feed(bytes, &mut |found| {
-            let (head, body) = match found {
-                Frames::Line(line) => {
-                    if control(line)? == Control::Ping {
-                        out.extend_from_slice(b"PONG\r\n");
-                    }
-                    return Ok(());
-                }
-                Frames::Message { head, body } => (head, body),
-                Frames::Run { .. } => return Err(Failure::new("messages were counted that should be read")),
-            };
+            let Some((head, body)) = whole_message(found, out)? else { return Ok(()) };
             if head.starts_with(b"HMSG") {
                 let subject = String::from_utf8_lossy(subject_of(head)).into_owned();
                 return Err(Failure::new(format!(
