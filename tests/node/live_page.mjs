@@ -50,9 +50,52 @@ const cases = {
     await shows('dialog[open] dt:text-is("ack_wait") + dd', "600 s");
     await page.keyboard.press("Escape");
     await open("Streams");
+    await shows("#silent", "");
+    await shows('a[href="#streams"] b', "1");
     await ask("kill");
-    await lists({ Stream: "FAR", "Replicas (★ leader)": "n2 offline", State: "offline" });
     await shows("#health", "Degraded");
+    assert.equal(await page.textContent('a[href="#consumers"] b'), "0", "consumers go with their server");
+    await lists({ Stream: "FAR", "Replicas (★ leader)": "n2 offline", State: "offline" });
+    await shows("#silent", /waiting for n2\.$/);
+  },
+
+  async merging() {
+    /** `leaders` has the listed streams. The server leads `total`, and each listed one of those has a consumer. */
+    function listsOf(server, total, leaders) {
+      const rows = Object.entries(leaders).map(([name, leader]) => ["A", name, leader === server ? 1 : null, "ok", leader, []]);
+      const consumers = rows.filter(([, , count]) => count).map(([account, stream]) => [account, stream, `on ${server}`, "ok"]);
+      return {
+        server,
+        streams: { columns: "account name consumers state leader peers", rows, total },
+        consumers: { columns: "account stream name state", rows: consumers, total: consumers.length },
+      };
+    }
+    async function counts(streams, consumers) {
+      await shows('a[href="#streams"] b', String(streams));
+      await shows('a[href="#consumers"] b', String(consumers));
+    }
+    const data = { servers: [listsOf("a", 1, { S1: "a", S2: "b", S3: "b" })], silent: ["b", "removed"], leaderless: [] };
+    const overview = await (await fetch(`${url}/server.json`)).json();
+    overview.data.meta = { leader: "a", peers: [["b", "online"]] };
+    await page.route("**/server.json", (route) => route.fulfill({ json: overview }));
+    await page.route("**/streams.json", (route) => route.fulfill({ json: { interval_ms: 1000, next_ms: 0, data } }));
+    await page.goto(url);
+    await counts(3, 1);
+    await shows("#silent:visible", /waiting for b\.$/);
+
+    // b has left out S3, which a lists, and two more.
+    Object.assign(data, { servers: [data.servers[0], listsOf("b", 4, { S2: "b" })], silent: [] });
+    await counts(5, 2);
+    await shows("#silent", "");
+
+    // Both lists are cut.
+    data.servers[0] = listsOf("a", 3, { S1: "a", S2: "b" });
+    await counts(7, 2);
+
+    // Since b's answer, S1 has moved to a, and S4 has lost its leader.
+    data.servers = [listsOf("a", 1, { S1: "a" }), listsOf("b", 2, { S1: "b", S4: "b" })];
+    data.leaderless = [["A", "S4", [["b", false]]]];
+    await counts(2, 1);
   },
 
   async names() {

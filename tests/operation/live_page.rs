@@ -126,6 +126,13 @@ fn any_server_shows_the_streams_of_the_others_and_why_consumers_stand_still() {
 }
 
 #[test]
+fn cut_missing_and_outdated_lists_count_each_stream_once() {
+    skip_on_peer("the live page");
+    let server = Server::builder().shards(1).monitor().args(&["-js", "-sd", "store"]).start();
+    browse("merging", &format!("{}/live", server.monitor_url()), &Value::Null, |request| panic!("{request}?"));
+}
+
+#[test]
 fn names_stay_text_below_a_base_path_and_over_a_restart() {
     skip_on_peer("the live page");
     let config = Config::new("jetstream { store_dir: store }\nhttp_base_path: /a/b\nwrite_deadline: \"10m\"");

@@ -34,7 +34,7 @@ struct Table<R> {
     /// The names, with blanks between them.
     columns: &'static str,
     rows: Vec<R>,
-    /// The rows and those that were left out.
+    /// The rows and those that were left out. A stream counts only at its leader.
     total: usize,
 }
 
@@ -42,6 +42,8 @@ struct Table<R> {
 struct StreamsDocument<L> {
     /// The [`ServerLists`] of each, this one first.
     servers: Vec<Box<RawValue>>,
+    /// The names of the servers whose lists are missing.
+    silent: Vec<String>,
     leaderless: Vec<L>,
 }
 
@@ -116,11 +118,13 @@ pub(super) fn streams(Shared { sampler, reporter, .. }: &Shared) -> Text {
     let sample = sampler.streams();
     let all = sample.value.as_ref()?;
     // Who may look at an edge is not to see the other tenants of its hub.
-    let mut servers = reporter.peer_lists.renew(if all.is_edge { &[] } else { &all.servers });
+    let (mut servers, mut silent) = reporter.peer_lists.renew(if all.is_edge { &[] } else { &all.servers });
+    let here = sampler.facts().server_name;
+    silent.retain(|name| *name != here);
     servers.insert(0, lists(sampler, &sample, |_| true, ROWS_MAX)?);
     let leaderless =
         all.leaderless.iter().filter(|_| !all.is_edge).map(|it| (&it.account, &it.name, &it.servers)).collect();
-    Some((to_raw_value(&StreamsDocument { servers, leaderless }).ok()?, sample.pause))
+    Some((to_raw_value(&StreamsDocument { servers, silent, leaderless }).ok()?, sample.pause))
 }
 
 /// The streams that are wanted and the consumers, up to so many of each.
@@ -132,7 +136,6 @@ pub(super) fn lists(
 ) -> Option<Box<RawValue>> {
     let (all, facts) = (sample.value.as_ref()?, sampler.facts());
     let streams = all.streams.iter().filter(|row| is_wanted(row));
-    let unwanted = all.streams.len() - streams.clone().count();
     let streams = streams.take(rows_max).map(|row @ StreamRow { summary: it, state, leader, .. }| {
         let (storage, peers) = (if it.is_memory { "memory" } else { "file" }, peers(&row.peers, row.is_led_here()));
         (&*it.account, &it.name, storage, it.messages, it.bytes, it.last_seq, it.consumers, state.name(), leader, peers)
@@ -143,7 +146,7 @@ pub(super) fn lists(
         streams: Table {
             columns: "account name storage messages bytes last_seq consumers state leader peers",
             rows: streams.collect(),
-            total: all.stream_count() - unwanted,
+            total: all.led_count,
         },
         consumers: Table {
             columns: "account stream name pending unacknowledged redelivered waiting delivered state \

@@ -56,8 +56,8 @@ impl PeerLists {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the latest lists of these servers, and has them asked again.
-    pub(super) fn renew(&self, servers: &[String]) -> Vec<Box<RawValue>> {
+    /// Returns the latest lists of these servers and the names of those without any, and has all asked again.
+    pub(super) fn renew(&self, servers: &[String]) -> (Vec<Box<RawValue>>, Vec<String>) {
         let mut answers = self.answers();
         let is_current = |it: &Answer| it.requests_since < UNANSWERED_MAX && it.received.elapsed() < AGE_MAX;
         *answers =
@@ -67,7 +67,8 @@ impl PeerLists {
             // One that waits stands for this one too.
             _ = self.want.try_send(());
         }
-        answers.values().flatten().map(|it| it.lists.clone()).collect()
+        let silent = answers.iter().filter(|(_, answer)| answer.is_none()).map(|(name, _)| name.clone()).collect();
+        (answers.values().flatten().map(|it| it.lists.clone()).collect(), silent)
     }
 
     /// `None` unless one is [wanted](Self::wanted).
@@ -105,4 +106,24 @@ pub(in crate::monitor) fn answer(sampler: &Sampler, request: &[u8]) -> Option<Bo
     counts
         .map_while(|rows| lists(sampler, &sample, StreamRow::is_led_here, rows))
         .find(|it| it.get().len() <= bytes_max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_either_listed_or_named_as_silent() {
+        let (peers, servers) = (PeerLists::new(), ["a", "b"].map(String::from));
+        let renew = || {
+            let (lists, silent) = peers.renew(&servers);
+            (lists.len(), silent.concat())
+        };
+        assert_eq!(renew(), (0, "ab".to_owned()));
+        peers.receive(br#"{"server":"a"}"#);
+        for _ in 0..UNANSWERED_MAX {
+            assert_eq!(renew(), (1, "b".to_owned()));
+        }
+        assert_eq!(renew(), (0, "ab".to_owned()));
+    }
 }

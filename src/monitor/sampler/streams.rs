@@ -26,6 +26,8 @@ pub(in crate::monitor) struct Streams {
     pub(in crate::monitor) is_edge: bool,
     /// The counts and sums include those for which the lists have no room. This one is by [`State`].
     pub(in crate::monitor) stream_counts: [usize; State::ALL.len()],
+    /// Streams that this server leads.
+    pub(in crate::monitor) led_count: usize,
     pub(in crate::monitor) consumer_count: usize,
     pub(in crate::monitor) durable_count: usize,
     pub(in crate::monitor) messages: u64,
@@ -93,6 +95,7 @@ impl Streams {
         let here = source.facts().server_name;
         for row in streams.into_iter().map(|summary| StreamRow::new(summary, &membership, &here)) {
             all.stream_counts[row.state as usize] += 1;
+            all.led_count += usize::from(row.is_led_here());
             all.messages += row.summary.messages;
             all.bytes += row.summary.bytes;
             all.streams.push(row);

@@ -1,5 +1,6 @@
 // The lower part of the page: streams, consumers, connections and slow clients. The address names the list in view.
 
+import { offlineServers } from "./overview.js";
 import { Table } from "./table.js";
 import { NOTHING, badge, bytes, duration, exact, fill, micros, serverBadge, short } from "./text.js";
 
@@ -125,18 +126,29 @@ const lists = {
     scope: "Connections that are behind with reading, and the last that were cut off for it",
   },
 };
-for (const list of Object.values(lists)) Object.assign(list, { rows: [], total: null });
+for (const list of Object.values(lists)) Object.assign(list, { rows: [], total: null, silent: [] });
 
 const table = new Table(byId("list"), byId("details"));
 const tab = (key) => document.querySelector(`nav a[href="#${key}"]`);
 const offered = () => Object.keys(lists).filter((key) => !tab(key).hidden);
 const inView = () => offered().find((key) => `#${key}` === location.hash) ?? offered()[0];
 
+/** The names of the cluster's other servers, and of those among them that are offline. */
+let members = [];
+let offline = [];
+/** The last arguments of `showStreams`. */
+let lastStreams = null;
+
 /** The lists of JetStream are offered only where there is one. */
 export function setServer(server) {
   const hasChanged = tab("streams").hidden === Boolean(server.jetstream);
   tab("streams").hidden = tab("consumers").hidden = !server.jetstream;
   if (hasChanged) draw();
+  const before = JSON.stringify([members, offline]);
+  members = server.meta?.peers.map(([name]) => name) ?? [];
+  offline = offlineServers(server);
+  // The next lists may be minutes away.
+  if (lastStreams && before !== JSON.stringify([members, offline])) showStreams(...lastStreams);
 }
 
 /** The rows of one table of a server, each with the server and the time of its sample. */
@@ -150,20 +162,39 @@ function rowsOf({ server, uptime_ms, ...tables }, key) {
 }
 
 const leftOut = (servers, key) => servers.reduce((sum, it) => sum + it[key].total - it[key].rows.length, 0);
+/** Only the leader of a stream counts its consumers. */
+const isFromLeader = (row) => Number.isFinite(row.consumers);
+/** Of rows with the same id the last counts. */
+const unique = (key, rows) => [...new Map(rows.map((row) => [lists[key].id(row), row])).values()];
 
-export function showStreams({ servers, leaderless }, interval_ms) {
-  const unled = leaderless.map(([account, name, replicas]) => {
+export function showStreams(data, interval_ms) {
+  lastStreams = [data, interval_ms];
+  const servers = data.servers.filter(({ server }) => !offline.includes(server));
+  // Removed servers are still asked, but not missed.
+  const asked = [...data.silent, ...data.servers.map(({ server }) => server)];
+  const isMissed = (name) => asked.includes(name) && !servers.some(({ server }) => server === name);
+  lists.streams.silent = lists.consumers.silent = members.filter(isMissed);
+  const unled = data.leaderless.map(([account, name, replicas]) => {
     const peers = replicas.map(([server, isOnline]) => [server, isOnline ? "online" : "offline"]);
     const state = replicas.some(([, isOnline]) => isOnline) ? "leaderless" : "offline";
     return { account, name, storage: NOTHING, leader: "", peers, state };
   });
   // A leader knows more than a follower here, unless it has ceased to lead since its answer.
-  const [own, ...others] = servers.map((server) => rowsOf(server, "streams"));
-  const isOutdated = new Set([...unled, ...own.filter((row) => row.consumers !== null)].map(lists.streams.id));
-  const streams = [...unled, ...own, ...others.flat().filter((row) => !isOutdated.has(lists.streams.id(row)))];
+  const listed = servers.map((server) => rowsOf(server, "streams"));
+  const [own, ...others] = listed;
+  const outdated = new Set([...unled, ...own.filter(isFromLeader)].map(lists.streams.id));
+  const isCurrent = (account, name) => !outdated.has(lists.streams.id({ account, name }));
+  const streams = unique("streams", [...unled, ...own, ...others.flat().filter((row) => isCurrent(row.account, row.name))]);
   streams.forEach((row) => (row.trouble = Object.keys(STATES).indexOf(row.state)));
-  show("streams", streams, leftOut(servers, "streams"), interval_ms);
-  const consumers = servers.flatMap((server) => rowsOf(server, "consumers"));
+  // A stream that its leader has left out may be listed all the same, by its follower here.
+  const followed = streams.filter((row) => !isFromLeader(row));
+  const more = servers.reduce((sum, { server, streams: { total } }, at) => {
+    const shown = listed[at].filter(isFromLeader).length + followed.filter((row) => row.leader === server).length;
+    return sum + Math.max(total - shown, 0);
+  }, 0);
+  show("streams", streams, more, interval_ms);
+  const [here, ...elsewhere] = servers.map((server) => rowsOf(server, "consumers"));
+  const consumers = [...here, ...elsewhere.flat().filter((row) => isCurrent(row.account, row.stream))];
   consumers.forEach((row) => (row.trouble = Number(row.state !== "ok")));
   show("consumers", consumers, leftOut(servers, "consumers"), interval_ms);
 }
@@ -175,7 +206,7 @@ export function showConnections(server, interval_ms) {
   show("slow", slow, leftOut([server], "slow"), interval_ms);
 }
 
-/** Of rows with the same id the last counts. `more` have been left out. */
+/** `more` rows have been left out. */
 function show(key, rows, more, interval_ms) {
   const list = lists[key];
   const earlier = new Map(list.rows.map((row) => [row.id, row]));
@@ -189,7 +220,7 @@ function show(key, rows, more, interval_ms) {
       row[rate] = seconds === 0 ? before[rate] : growth >= 0 ? growth / seconds : null;
     }
   }
-  list.rows = [...new Map(rows.map((row) => [row.id, row])).values()];
+  list.rows = unique(key, rows);
   Object.assign(list, { total: list.rows.length + more, interval_ms });
   tab(key).querySelector("b").className = `badge ${list.rows.some((row) => row.trouble > 0) ? "warn" : ""}`;
   fill(tab(key).querySelector("b"), exact(list.total));
@@ -201,8 +232,12 @@ function draw() {
   const list = lists[key];
   for (const other of Object.keys(lists)) tab(other).ariaCurrent = other === key ? "true" : null;
   const count = table.show(list, byId("filter").value);
+  const isComplete = list.silent.length === 0;
+  const empty = isComplete ? list.empty : "None on the servers that have answered.";
+  byId("silent").hidden = isComplete;
+  fill(byId("silent"), isComplete ? "" : `This list may be incomplete: waiting for ${list.silent.join(", ")}.`);
   byId("empty").hidden = count > 0;
-  fill(byId("empty"), list.total === null ? "Loading…" : list.total === 0 ? list.empty : "Nothing matches the filter.");
+  fill(byId("empty"), list.total === null ? "Loading…" : list.total === 0 ? empty : "Nothing matches the filter.");
   const notes = [list.scope];
   if (list.rows.length < list.total) notes.push(`only the ${exact(list.rows.length)} that most need attention`);
   if (count < list.rows.length) notes.push(`${exact(count)} of them match`);

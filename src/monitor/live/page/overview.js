@@ -26,12 +26,16 @@ export function showHealth(state, problem, tone = problem ? "bad" : "good") {
   fill(byId("problem"), problem ?? "");
 }
 
+export function offlineServers({ meta }) {
+  return meta?.peers.filter(([, state]) => state === "offline").map(([name]) => name) ?? [];
+}
+
 export function showServer(server) {
   document.title = `${server.name} · Leat`;
   fill(byId("name"), server.name);
   const about = [`Leat ${server.version}`, `up ${duration(server.uptime_ms / 1000)}`];
   fill(byId("about"), [...about, ...(server.cluster ? [`cluster ${server.cluster}`] : [])].join(" · "));
-  const offline = server.meta?.peers.filter(([, state]) => state === "offline").map(([name]) => name) ?? [];
+  const offline = offlineServers(server);
   if (server.problem || offline.length === 0) showHealth(server.problem ? "Unhealthy" : "Healthy", server.problem);
   else showHealth("Degraded", `This server is healthy. Offline in its cluster: ${offline.join(", ")}.`, "warn");
   tile("clients", exact(server.clients), "", `${exact(server.subscriptions)} subscriptions`);
