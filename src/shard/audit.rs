@@ -13,8 +13,8 @@ impl Shard {
             ring_input,
             spilled: self.siblings.is_spilled(),
             spill_bytes: self.siblings.spill_bytes(),
-            held: conns().filter(|conn| !conn.held.is_empty()).count(),
-            unserved: self.ready.len()
+            held: conns().filter(|conn| conn.stops.is_held()).count(),
+            unserved: self.local.due.ready.len()
                 + usize::from(!self.local.intake.is_empty())
                 + conns().filter(|conn| conn.out.pending() > 0 && !conn.blocked).count(),
         }

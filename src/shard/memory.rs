@@ -23,8 +23,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use super::connection::conn::Input;
-use super::connection::pacing::pace_bytes;
 use super::io::Io;
+use super::local::TIGHT_PACE_BYTES;
 use super::service::signals::Signal;
 use super::slots::ConnSlot;
 use super::{Local, Shard};
@@ -49,9 +49,6 @@ const TRIM_THRESHOLDS: Range<usize> = 3 << 20..64 << 20;
 const ALL_CLEAR_NS: u64 = 60_000_000_000;
 /// What a busy process takes for buffers that no figure covers, about.
 const BUFFER_BYTES: usize = 16 << 20;
-/// Pacing and stall gates begin here while connections are short of memory.
-const TIGHT_PACE_BYTES: usize = 64 << 10;
-const TIGHT_GATE_BYTES: usize = 1 << 20;
 
 /// What memory is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -372,7 +369,7 @@ impl Meter {
 
 impl Local {
     fn signal_pressure(&mut self, shards: u16) {
-        self.signals.extend((0..shards).map(|shard| (shard, Signal::Pressure)));
+        self.due.signals.extend((0..shards).map(|shard| (shard, Signal::Pressure)));
     }
 
     /// Charges a connection for its buffers, after a read or a write. One that is being closed is let off.
@@ -393,13 +390,13 @@ impl Shard {
     /// The budget's part of the beginning of a turn.
     pub(super) fn refresh_budget<I: Io>(&mut self, io: &mut I) {
         // No figure covers buffers that are kept for reuse, and a shard that never rests would keep them for ever.
-        if self.config.budget.is_nearly_outgrown() && self.now >= self.local.meter.next_release {
-            self.local.meter.next_release = self.now + TRIM_NS;
+        if self.config.budget.is_nearly_outgrown() && self.local.now >= self.local.meter.next_release {
+            self.local.meter.next_release = self.local.now + TRIM_NS;
             self.local.buffers.trim();
             self.trim_service();
         }
         // No request is to be refused by a sample from before the shard slept.
-        if !self.config.budget.has_room_to_grow() && self.config.budget.sample(io, self.now) {
+        if !self.config.budget.has_room_to_grow() && self.config.budget.sample(io, self.local.now) {
             self.local.signal_pressure(self.config.shards);
         }
     }
@@ -408,9 +405,9 @@ impl Shard {
     pub(super) fn keep_to_budget<I: Io>(&mut self, io: &mut I) {
         let budget = &*self.config.budget;
         let has_grown = self.local.meter.tell(budget);
-        let has_news = budget.sample(io, self.now);
+        let has_news = budget.sample(io, self.local.now);
         if has_grown {
-            budget.hurry_sample(self.now);
+            budget.hurry_sample(self.local.now);
         }
         // Only growth wakes the others: shards that woke each other for what they cannot give back would never rest.
         if has_news || has_grown && budget.has_excess_caches() {
@@ -418,10 +415,7 @@ impl Shard {
         }
         let (used, room) = (budget.used(Use::Connections), budget.room_for_connections());
         let resident = budget.resident.load(Relaxed);
-        let is_tight = used.min(resident) > room / 2;
-        let (pace, gate) = (pace_bytes(self.config.max_pending), self.config.gate_bytes());
-        self.local.pace_bytes = if is_tight { pace.min(TIGHT_PACE_BYTES) } else { pace };
-        self.local.gate_bytes = if is_tight && !self.local.drops_at_gate { gate.min(TIGHT_GATE_BYTES) } else { gate };
+        self.local.thresholds.set_tight(used.min(resident) > room / 2, self.config.max_pending);
         if used > room && resident > budget.target() {
             self.cut_off_largest(used - room, room / usize::from(self.config.shards), budget.is_exhausted());
         }
@@ -448,7 +442,7 @@ impl Shard {
             if bytes == 0 {
                 return;
             }
-            self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
+            self.local.due.cut_off.push((slot, CloseReason::SlowConsumerPending));
             bytes = bytes.saturating_sub(pending);
         }
     }

@@ -62,6 +62,7 @@ pub(crate) mod fake;
 pub mod io;
 mod ledger;
 pub mod links;
+mod local;
 pub mod memory;
 pub mod neighbours;
 pub(crate) mod peers;
@@ -80,20 +81,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
-
 pub use turn::Next;
 
 use self::connection::admission::Admission;
-use self::connection::blocks::BlockPool;
-use self::connection::buffers::Buffers;
 use self::connection::client_pauses::ClientPauses;
-use self::connection::conn::{Conn, Sub};
+use self::connection::conn::Conn;
 use self::connection::rates::Buckets;
-use self::connection::timers::Timers;
-use self::links::batch::Origin;
 use self::links::siblings::{Links, Siblings};
-use self::memory::{Budget, Meter};
+use self::local::Local;
+use self::memory::Budget;
 use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
 use self::neighbours::handover::ClusterNotice;
@@ -103,20 +99,16 @@ use self::routing::accounts::Accounts;
 use self::routing::changed::ChangedAccounts;
 use self::routing::crossing::Awaited;
 use self::routing::inquiries::Inquiries;
-use self::routing::latency::{Arrivals, Latencies};
-use self::routing::traced::Tracer;
+use self::routing::latency::Arrivals;
 use self::service::hosted::Hosted;
-use self::service::intake::Intake;
-use self::service::signals::Signals;
-use self::slots::{ConnSlot, Slots, SubSlot};
-use self::snapshot::{ClosedRecords, Counters};
-use crate::auth::{AccessTable, AccountNo, Decision, Looks};
+use self::slots::ConnSlot;
+use self::snapshot::ClosedRecords;
+use crate::auth::{AccessTable, AccountNo, Decision};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::digit;
 use crate::config::Options;
 use crate::config::access::authorization::ConnectionType;
 use crate::config::rates::Rates;
-use crate::wire::errors::CloseReason;
 use crate::wire::info::ServerInfo;
 
 /// The options that concern a shard. Durations in nanoseconds.
@@ -250,11 +242,6 @@ impl Config {
         self.max_pending.saturating_mul(if conn.neighbour.is_some() { PENDING_FACTOR } else { 1 })
     }
 
-    /// Stall gates rise above this.
-    fn gate_bytes(&self) -> usize {
-        self.max_pending / 4 * 3
-    }
-
     /// Time for them to be written.
     fn write_deadline(&self, conn: &Conn) -> u64 {
         conn.neighbour
@@ -351,58 +338,6 @@ impl ServerState {
     }
 }
 
-/// State that deliveries touch, apart from accounts and siblings so that both can be borrowed at once.
-#[derive(Debug)]
-struct Local {
-    conns: Slots<ConnSlot, Conn>,
-    subs: Slots<SubSlot, Sub>,
-    buffers: Buffers,
-    counters: Counters,
-    meter: Meter,
-    /// Rules that were looked at for verdicts about subjects.
-    looks: Looks,
-    /// Connections with output to write at the end of the turn.
-    dirty: Vec<ConnSlot>,
-    /// Connections with so much output that it is written before the turn ends.
-    large: Vec<ConnSlot>,
-    /// Connections to be closed.
-    cut_off: Vec<(ConnSlot, CloseReason)>,
-    /// Subscriptions that have reached their limit.
-    finished: Vec<SubSlot>,
-    /// Publishers that hit a stall gate, milliseconds to wait.
-    stalls: Vec<(Origin, u8)>,
-    /// Connections of this shard to be read more slowly.
-    stalled: Vec<ConnSlot>,
-    /// Messages and relays for the service, if there is one.
-    intake: Intake,
-    /// There is a service, also while it is away at work.
-    hosts_service: bool,
-    signals: Signals,
-    /// The way to the thread of the system account, once that runs.
-    system: Option<system::Attached>,
-    scratch: Vec<u8>,
-    /// Counts bursts, so that a connection knows one that it has met before.
-    bursts: u32,
-    hasher: RandomState,
-    /// Deliveries are observed: the log shows the protocol, or the message at hand is traced.
-    traces: bool,
-    tracer: Tracer,
-    latencies: Latencies,
-    /// `max_pending`.
-    pending_max: usize,
-    /// Connections fall behind above this; never more than `gate_bytes`.
-    pace_bytes: usize,
-    /// Stall gates rise above this.
-    gate_bytes: usize,
-    /// A connection is written to whenever its queue passes a multiple of two to the power of this.
-    flush_shift: u32,
-    /// The same for a connection to another server.
-    neighbour_flush_shift: u32,
-    drops_at_gate: bool,
-    /// Time of this turn.
-    now: u64,
-}
-
 /// One shard.
 pub struct Shard {
     config: Config,
@@ -420,11 +355,8 @@ pub struct Shard {
     local: Local,
     admission: Admission,
     client_pauses: ClientPauses,
-    /// Connections that may have something to read or room to write.
-    ready: Vec<ConnSlot>,
     /// Empty between turns: the list that is worked off while the next one fills.
     serving: Vec<ConnSlot>,
-    timers: Timers,
     /// Read buffer of all connections: left-over bytes, then fresh ones.
     read_buffer: Vec<u8>,
     /// A buffer for the next partial command.
@@ -447,8 +379,6 @@ pub struct Shard {
     /// Nothing may leave, because the service has not been told everything that led to it.
     withholds: bool,
     rng: fastrand::Rng,
-    /// Time of this turn.
-    now: u64,
     /// Last turn that had something to do.
     busy_at: u64,
     /// Buffers for reuse have been freed since then.
@@ -462,37 +392,7 @@ impl Shard {
         let siblings = Siblings::new(links);
         let accounts = Accounts::new(&config.access, !siblings.is_empty());
         let awaited = Awaited::new(shared.answer_tag, siblings.shard());
-        let local = Local {
-            conns: Slots::default(),
-            subs: Slots::default(),
-            buffers: Buffers::new(BlockPool::new(&config)),
-            counters: Counters::default(),
-            meter: Meter::default(),
-            looks: 0,
-            dirty: Vec::new(),
-            large: Vec::new(),
-            cut_off: Vec::new(),
-            finished: Vec::new(),
-            stalls: Vec::new(),
-            stalled: Vec::new(),
-            intake: Intake::default(),
-            hosts_service: false,
-            signals: Signals::new(),
-            system: None,
-            scratch: Vec::new(),
-            bursts: 0,
-            hasher: RandomState::default(),
-            traces: crate::host::logging::trace_enabled(),
-            tracer: Tracer::default(),
-            latencies: Latencies::default(),
-            pending_max: config.max_pending,
-            pace_bytes: connection::pacing::pace_bytes(config.max_pending),
-            gate_bytes: config.gate_bytes(),
-            flush_shift: routing::deliver::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
-            neighbour_flush_shift: neighbours::delivery::FLUSH_BYTES.min(config.max_pending).max(1).ilog2(),
-            drops_at_gate: config.no_fast_producer_stall,
-            now: 0,
-        };
+        let local = Local::new(&config);
         let mut shard = Self {
             config,
             shared,
@@ -506,9 +406,7 @@ impl Shard {
             client_pauses: ClientPauses::default(),
             cluster: Arc::default(),
             local,
-            ready: Vec::new(),
             serving: Vec::new(),
-            timers: Timers::default(),
             read_buffer: Vec::new(),
             spare_partial: Vec::new(),
             rebuilt: Vec::new(),
@@ -522,7 +420,6 @@ impl Shard {
             removals: 0,
             withholds: false,
             rng: fastrand::Rng::with_seed(seed),
-            now: 0,
             busy_at: 0,
             is_trimmed: true,
         };

@@ -21,13 +21,13 @@ use crate::wire::errors::{CloseReason, Lapse, Quoted, Violation};
 impl Shard {
     /// Works by `config` from now on; gives the number of connections that may stay.
     pub(crate) fn reload<I: Io>(&mut self, io: &mut I, config: &Config) -> usize {
-        self.now = io.now();
+        self.local.now = io.now();
         self.tell_neighbours();
         let before = std::mem::replace(&mut self.config, config.clone()).access;
         let changed = config.access.changed_since(Some(&before));
         self.awaited.forget_revoked(&before, &config.access);
-        self.local.traces = logging::trace_enabled();
-        self.local.drops_at_gate = config.no_fast_producer_stall;
+        self.local.tracer.observes = logging::trace_enabled();
+        self.local.thresholds.drops_at_gate = config.no_fast_producer_stall;
         let retired = config.access.retired_since(&before);
         self.dissolve_audiences(&retired);
         self.accounts.configure(&config.access, &[&retired[..], &changed].concat());
@@ -39,7 +39,7 @@ impl Shard {
         self.configure_service();
         for slot in self.open_slots() {
             let conn = &self.local.conns[slot];
-            if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(io, slot) {
+            if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(slot) {
                 continue;
             }
             self.ping_earlier(slot);
@@ -51,10 +51,10 @@ impl Shard {
                     self.start_pings(slot);
                 }
                 // It goes on receiving as who it was while its second CONNECT is judged.
-                Stage::Undecided if conn.has_entered => self.review(io, slot, &before),
+                Stage::Undecided if conn.has_entered => self.review(slot, &before),
                 // What these say of themselves is judged by the new access table when it is there, or judged again.
                 Stage::Unauthenticated | Stage::Undecided => {}
-                Stage::Open => self.review(io, slot, &before),
+                Stage::Open => self.review(slot, &before),
             }
         }
         self.open_slots().len()
@@ -82,19 +82,19 @@ impl Shard {
     /// Closes `count` connections, whichever, because the server has more than it may; and of each account as many as
     /// it has too many. To be called when all shards know the limits.
     fn close_excess<I: Io>(&mut self, io: &mut I, count: usize) {
-        self.now = io.now();
+        self.local.now = io.now();
         let mut slots = self.open_slots();
         self.rng.shuffle(&mut slots);
         let (excess, others) = slots.split_at(count.min(slots.len()));
         for &slot in excess {
-            self.close(io, slot, CloseReason::MaximumConnections);
+            self.close(slot, CloseReason::MaximumConnections);
         }
         let access = self.config.access.clone();
         for &slot in others {
             let conn = &mut self.local.conns[slot];
             if conn.has_entered && access.account(conn.account).evict() {
                 conn.has_entered = false;
-                self.close(io, slot, CloseReason::MaximumAccountConnections);
+                self.close(slot, CloseReason::MaximumAccountConnections);
             }
         }
     }
@@ -107,15 +107,15 @@ impl Shard {
     /// The next ping comes no later than the interval allows.
     fn ping_earlier(&mut self, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
-        let latest = self.now + self.config.ping_interval(conn.kind());
+        let latest = self.local.now + self.config.ping_interval(conn.kind());
         if conn.pings.due > latest {
             conn.pings.due = latest;
-            self.timers.set_coarse(self.now, latest, (slot, conn.cid, Timer::Ping));
+            self.local.due.timers.set_coarse(self.local.now, latest, (slot, conn.cid, Timer::Ping));
         }
     }
 
     /// Looks whether a client may stay what it is. `before` is the access table that was in force.
-    fn review<I: Io>(&mut self, io: &mut I, slot: ConnSlot, before: &AccessTable) {
+    fn review(&mut self, slot: ConnSlot, before: &AccessTable) {
         let conn = &self.local.conns[slot];
         // Time has not made the account expire if it got a token that had expired before.
         let had_time = |account| before.account_expires(account) == self.config.access.account_expires(account);
@@ -123,26 +123,26 @@ impl Shard {
             Review::Stays(grant) => {
                 self.renew(slot, self.config.access.confined(grant));
                 if self.has_too_many_subs(slot) {
-                    self.close(io, slot, CloseReason::MaximumSubscriptions);
+                    self.close(slot, CloseReason::MaximumSubscriptions);
                 }
             }
             Review::Gone if broken(Rule::GoneStay) => {}
-            Review::Gone => self.close(io, slot, CloseReason::UserGone),
+            Review::Gone => self.close(slot, CloseReason::UserGone),
             Review::Lapsed(Lapse::Account) if !had_time(conn.account) => {
-                self.close_denied(io, slot, CloseReason::AuthorizationViolation)
+                self.close_denied(slot, CloseReason::AuthorizationViolation)
             }
-            Review::Lapsed(lapse) => self.close(io, slot, CloseReason::Lapsed(lapse)),
-            Review::ByProxy(fault) => self.close_denied(io, slot, CloseReason::Proxy(fault)),
-            Review::Denied => self.close_denied(io, slot, CloseReason::AuthorizationViolation),
+            Review::Lapsed(lapse) => self.close(slot, CloseReason::Lapsed(lapse)),
+            Review::ByProxy(fault) => self.close_denied(slot, CloseReason::Proxy(fault)),
+            Review::Denied => self.close_denied(slot, CloseReason::AuthorizationViolation),
         }
     }
 
-    fn close_denied<I: Io>(&mut self, io: &mut I, slot: ConnSlot, end: CloseReason) {
+    fn close_denied(&mut self, slot: ConnSlot, end: CloseReason) {
         let conn = &self.local.conns[slot];
         let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
         self.advise_refusal(slot, self.local.conns[slot].account, end, None);
-        self.close(io, slot, end);
+        self.close(slot, end);
     }
 
     fn renew(&mut self, slot: ConnSlot, grant: Grant) {

@@ -234,8 +234,7 @@ fn named_account(text: &[u8]) -> String {
 impl Shard {
     /// Does what the thread of the system account asks for. An answer that nobody waits for changes nothing.
     pub(crate) fn do_for_system<I: Io>(&mut self, io: &mut I, task: Task) {
-        self.now = io.now();
-        self.local.now = self.now;
+        self.local.now = io.now();
         match task {
             Task::Attach(mailbox) => self.attach(mailbox),
             Task::Listen(account, pattern, queue) => {
@@ -272,7 +271,7 @@ impl Shard {
             }
             Task::Close(cids, reason, found) => {
                 for slot in self.slots_of(&cids) {
-                    self.close(io, slot, reason);
+                    self.close(slot, reason);
                     let _ = found.try_send(());
                 }
             }

@@ -14,6 +14,7 @@ use std::io::IoSlice;
 
 use super::Shard;
 use super::connection::outbound::SEGMENTS_PER_WRITE;
+use super::connection::stops::Stop;
 use super::connection::timers::Timer;
 use super::io::{Io, Sent};
 use super::links::batch::SiblingInterest;
@@ -46,23 +47,22 @@ pub enum Next {
 impl Shard {
     /// One turn. `woken` are the connections that became readable or writable since the last one.
     pub fn turn<I: Io>(&mut self, io: &mut I, woken: &mut Vec<ConnSlot>) -> Next {
-        self.now = io.now();
-        self.local.now = self.now;
+        self.local.now = io.now();
         for slot in woken.drain(..) {
             if slot.is_of_link() {
                 self.peers.wake(slot);
             } else {
-                self.make_ready(slot);
+                self.local.make_ready(slot);
             }
         }
-        let had_work = !self.ready.is_empty();
+        let had_work = !self.local.due.ready.is_empty();
         self.begin_service_turn(io);
         self.run_timers(io);
         self.refresh_budget(io);
         let looked = self.look(io);
         self.finish_logins(io);
         let mut serving = std::mem::take(&mut self.serving);
-        std::mem::swap(&mut self.ready, &mut serving);
+        std::mem::swap(&mut self.local.due.ready, &mut serving);
         let reads = (READS_PER_TURN / serving.len().max(1)).max(1);
         for slot in serving.drain(..) {
             self.serve(io, slot, reads);
@@ -75,10 +75,11 @@ impl Shard {
         self.finish(io);
         let worked = had_work || looked || served;
         if worked {
-            self.busy_at = self.now;
+            self.busy_at = self.local.now;
             self.is_trimmed = false;
         }
-        if !self.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() || self.links_go_on() {
+        if !self.local.due.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() || self.links_go_on()
+        {
             return Next::Again;
         }
         if !self.siblings.is_empty() {
@@ -101,8 +102,8 @@ impl Shard {
             self.settle(io);
             // A sibling that sleeps must hear of whatever found room just now: it was not there when this turn rang.
             let moved = !broken(Rule::SilentRecheck) && self.siblings.ring(io);
-            let may_speak = !self.must_keep_silent() && !self.local.dirty.is_empty();
-            if moved || may_speak || !self.ready.is_empty() || self.links_go_on() {
+            let may_speak = !self.must_keep_silent() && !self.local.due.dirty.is_empty();
+            if moved || may_speak || !self.local.due.ready.is_empty() || self.links_go_on() {
                 return true;
             }
         }
@@ -115,26 +116,24 @@ impl Shard {
 
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
-        let (admission, latencies) = (self.admission.deadline(), self.local.latencies.due_at(self.now));
-        [self.timers.next(), trim, admission, self.service_due_at(), self.replies_due_at(), self.peers.deadline()]
-            .into_iter()
-            .chain([latencies, self.new_accounts.deadline()])
-            .flatten()
-            .min()
+        let (admission, latencies) = (self.admission.deadline(), self.local.latencies.due_at(self.local.now));
+        [
+            self.local.due.timers.next(),
+            trim,
+            admission,
+            self.service_due_at(),
+            self.replies_due_at(),
+            self.peers.deadline(),
+        ]
+        .into_iter()
+        .chain([latencies, self.new_accounts.deadline()])
+        .flatten()
+        .min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
     fn keeps_buffers(&self) -> bool {
         !self.is_trimmed || self.local.buffers.bytes() > 0
-    }
-
-    pub(super) fn make_ready(&mut self, slot: ConnSlot) {
-        if let Some(conn) = self.local.conns.get_mut(slot)
-            && !conn.ready
-        {
-            conn.ready = true;
-            self.ready.push(slot);
-        }
     }
 
     /// Handles what other shards have sent so far. `true` if there was something.
@@ -187,7 +186,7 @@ impl Shard {
 
     /// The end of a turn.
     fn finish<I: Io>(&mut self, io: &mut I) {
-        self.pause_stalled();
+        self.local.pause_stalled();
         if broken(Rule::SocketsBeforeRings) {
             self.flush_dirty(io);
         }
@@ -199,9 +198,9 @@ impl Shard {
         self.flush_dirty(io);
         self.keep_to_budget(io);
         // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.
-        while !self.local.cut_off.is_empty() || !self.local.signals.is_empty() {
-            for (slot, reason) in std::mem::take(&mut self.local.cut_off) {
-                self.close(io, slot, reason);
+        while !self.local.due.cut_off.is_empty() || !self.local.due.signals.is_empty() {
+            for (slot, reason) in std::mem::take(&mut self.local.due.cut_off) {
+                self.close(slot, reason);
             }
             self.send_signals();
             self.settle(io);
@@ -214,21 +213,21 @@ impl Shard {
 
     fn flush_dirty<I: Io>(&mut self, io: &mut I) {
         if self.must_keep_silent() {
-            for slot in &self.local.dirty {
+            for slot in &self.local.due.dirty {
                 if let Some(conn) = self.local.conns.get_mut(*slot) {
                     conn.out.end_part(&mut self.local.buffers);
                 }
             }
             return;
         }
-        while !self.local.dirty.is_empty() {
-            let mut dirty = std::mem::take(&mut self.local.dirty);
+        while !self.local.due.dirty.is_empty() {
+            let mut dirty = std::mem::take(&mut self.local.due.dirty);
             for slot in dirty.drain(..) {
                 self.flush(io, slot);
                 self.finish_close(io, slot);
             }
-            if self.local.dirty.is_empty() {
-                self.local.dirty = dirty;
+            if self.local.due.dirty.is_empty() {
+                self.local.due.dirty = dirty;
             }
         }
     }
@@ -254,25 +253,16 @@ impl Shard {
         self.gather_interest();
         self.siblings.commit_interest();
         self.siblings.commit_messages(io.now());
-        let (conns, dirty, ready) = (&mut self.local.conns, &mut self.local.dirty, &mut self.ready);
         self.siblings.settle(|(slot, cid), sibling, fate| {
             // The connection may have been closed since it fed the list, and its slot may have another one.
-            let Some(conn) = conns.get_mut(slot).filter(|conn| conn.cid == cid) else { return };
+            let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { return };
             match fate {
                 Fate::Passed => conn.fed -= sibling,
                 Fate::Held => {
                     conn.fed -= sibling;
-                    conn.held |= sibling;
+                    conn.stops.add(Stop::Spill(sibling));
                 }
-                Fate::Released => {
-                    conn.held -= sibling;
-                    if conn.held.is_empty() && !std::mem::replace(&mut conn.ready, true) {
-                        ready.push(slot);
-                    }
-                    if conn.held.is_empty() && !std::mem::replace(&mut conn.dirty, true) {
-                        dirty.push(slot);
-                    }
-                }
+                Fate::Released => self.local.resume(slot, Stop::Spill(sibling)),
             }
         });
     }
@@ -300,7 +290,7 @@ impl Shard {
     /// Writes to connections with much output in mid-turn; rings go first here too. Tells the service what is urgent.
     #[inline(always)]
     pub(super) fn flush_if_large<I: Io>(&mut self, io: &mut I) {
-        if !self.local.large.is_empty() || self.local.intake.is_urgent {
+        if !self.local.due.large.is_empty() || self.local.intake.is_urgent {
             self.flush_large(io);
         }
     }
@@ -310,19 +300,19 @@ impl Shard {
             return;
         }
         self.attend_service(io);
-        if self.local.large.is_empty() {
+        if self.local.due.large.is_empty() {
             return;
         }
         self.settle(io);
         self.siblings.ring(io);
         if self.must_keep_silent() {
             // They stay dirty, and are written to when there is room.
-            return self.local.large.clear();
+            return self.local.due.large.clear();
         }
-        let mut large = std::mem::take(&mut self.local.large);
+        let mut large = std::mem::take(&mut self.local.due.large);
         for slot in large.drain(..) {
             let Some(conn) = self.local.conns.get(slot) else { continue };
-            if conn.closing.is_some() || !conn.held.is_empty() {
+            if conn.closing.is_some() || conn.stops.is_held() {
                 continue;
             }
             self.flush(io, slot);
@@ -330,12 +320,12 @@ impl Shard {
                 && conn.out.pending() > self.config.max_pending(conn)
                 && conn.closing.is_none()
             {
-                self.local.cut_off.push((slot, CloseReason::SlowConsumerPending));
+                self.local.due.cut_off.push((slot, CloseReason::SlowConsumerPending));
             }
         }
-        self.local.large = large;
-        for (slot, reason) in std::mem::take(&mut self.local.cut_off) {
-            self.close(io, slot, reason);
+        self.local.due.large = large;
+        for (slot, reason) in std::mem::take(&mut self.local.due.cut_off) {
+            self.close(slot, reason);
         }
     }
 
@@ -350,13 +340,13 @@ impl Shard {
         let Some(conn) = self.local.conns.get_mut(slot) else { return };
         conn.dirty = false;
         conn.out.end_part(&mut self.local.buffers);
-        let waits = !conn.held.is_empty() && !broken(Rule::OutputNotHeld);
+        let waits = conn.stops.is_held() && !broken(Rule::OutputNotHeld);
         if waits || conn.out.pending() == 0 {
             return;
         }
         conn.blocked = false;
         if std::mem::take(&mut conn.has_messages) {
-            conn.last_activity = self.now;
+            conn.last_activity = self.local.now;
         }
         while conn.out.pending() > 0 {
             let mut slices = [IoSlice::new(&[]); SEGMENTS_PER_WRITE];
@@ -375,7 +365,7 @@ impl Shard {
                     conn.out.clear(&mut self.local.buffers);
                     conn.has_left |= conn.has_paused_input() || conn.rate_limit.is_some();
                     if conn.closing.is_none() && !conn.has_left {
-                        self.local.cut_off.push((slot, CloseReason::WriteError));
+                        self.local.due.cut_off.push((slot, CloseReason::WriteError));
                     }
                     return;
                 }
@@ -386,32 +376,32 @@ impl Shard {
         }
         if conn.blocked && conn.write_goal == 0 {
             conn.write_goal = conn.written + conn.out.pending() as u64;
-            conn.write_due = self.now + self.config.write_deadline(conn);
-            self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+            conn.write_due = self.local.now + self.config.write_deadline(conn);
+            self.local.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
         }
     }
 
     fn run_timers<I: Io>(&mut self, io: &mut I) {
-        while let Some(due) = self.timers.take_due(self.now) {
+        while let Some(due) = self.local.due.timers.take_due(self.local.now) {
             for (slot, cid, timer) in due {
-                if self.local.conns.get(slot).is_some_and(|conn| conn.cid == cid) {
+                if self.local.has(slot, cid) {
                     self.timer_fired(io, slot, timer);
                 }
             }
         }
-        if self.admission.deadline().is_some_and(|at| at <= self.now) {
-            self.tend_admission(io);
+        if self.admission.deadline().is_some_and(|at| at <= self.local.now) {
+            self.tend_admission();
         }
-        if self.new_accounts.deadline().is_some_and(|at| at <= self.now) {
+        if self.new_accounts.deadline().is_some_and(|at| at <= self.local.now) {
             self.check_new_accounts();
         }
         self.forget_old_replies();
-        if self.local.latencies.due_at(self.now).is_some_and(|at| at <= self.now) {
+        if self.local.latencies.due_at(self.local.now).is_some_and(|at| at <= self.local.now) {
             // Who wants the documents may have subscribed on another shard.
             self.take_interest();
             self.report_latencies(io);
         }
-        if self.keeps_buffers() && self.now >= self.busy_at + TRIM_AFTER {
+        if self.keeps_buffers() && self.local.now >= self.busy_at + TRIM_AFTER {
             self.is_trimmed = true;
             self.local.buffers.trim();
             self.siblings.trim();

@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 
 use super::conn::{Conn, Input};
+use super::stops::Stop;
 use crate::shard::Shard;
-use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
 
@@ -87,17 +87,17 @@ impl Shard {
     pub(super) fn reserve_input(&mut self, slot: ConnSlot, bytes: usize) -> bool {
         let (room, awaits_disk) = (self.room_for_input(), self.config.budget.is_disk_behind());
         let (admission, conn) = (&mut self.admission, &mut self.local.conns[slot]);
-        (conn.reservation.since, conn.reservation.progress_at) = (self.now, self.now);
+        (conn.reservation.since, conn.reservation.progress_at) = (self.local.now, self.local.now);
         let is_next = admission.waiting.is_empty() && !awaits_disk;
         if conn.neighbour.is_some() || is_next && admission.admit(conn, bytes, room) {
             return true;
         }
-        conn.suspensions += 1;
+        conn.stops.add(Stop::Admission);
         self.local.counters.stalled_clients += 1;
         admission.waiting.push_back((slot, conn.cid));
-        admission.check_at.get_or_insert(self.now + self.config.write_deadline / CHECKS_PER_DEADLINE);
+        admission.check_at.get_or_insert(self.local.now + self.config.write_deadline / CHECKS_PER_DEADLINE);
         if awaits_disk {
-            admission.retry_at.get_or_insert(self.now + RETRY_NS);
+            admission.retry_at.get_or_insert(self.local.now + RETRY_NS);
         }
         false
     }
@@ -117,17 +117,17 @@ impl Shard {
             if let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid)
                 && let Input::Block { want, .. } = conn.input
             {
-                if self.config.budget.is_disk_behind() && self.now - conn.reservation.since < self.config.write_deadline
+                if self.config.budget.is_disk_behind()
+                    && self.local.now - conn.reservation.since < self.config.write_deadline
                 {
-                    self.admission.retry_at = Some(self.now + RETRY_NS);
+                    self.admission.retry_at = Some(self.local.now + RETRY_NS);
                     return;
                 }
                 if !self.admission.admit(conn, want, room) {
                     return;
                 }
-                conn.suspensions -= 1;
-                (conn.last_input, conn.reservation.progress_at) = (self.now, self.now);
-                self.make_ready(slot);
+                conn.last_input = self.local.now;
+                self.local.resume(slot, Stop::Admission);
             }
             self.admission.waiting.pop_front();
         }
@@ -139,21 +139,21 @@ impl Shard {
     }
 
     /// Does what is due while clients wait.
-    pub(crate) fn tend_admission<I: Io>(&mut self, io: &mut I) {
-        if self.admission.check_at.is_some_and(|at| at <= self.now) {
-            self.close_stuck_senders(io);
+    pub(crate) fn tend_admission(&mut self) {
+        if self.admission.check_at.is_some_and(|at| at <= self.local.now) {
+            self.close_stuck_senders();
         }
         self.admit_waiting();
     }
 
     /// Closes the clients that others wait for in vain: their message is older than the write deadline, and they send
     /// next to nothing of it.
-    fn close_stuck_senders<I: Io>(&mut self, io: &mut I) {
-        let (now, deadline) = (self.now, self.config.write_deadline);
+    fn close_stuck_senders(&mut self) {
+        let (now, deadline) = (self.local.now, self.config.write_deadline);
         let interval = deadline / CHECKS_PER_DEADLINE;
         self.admission.check_at = Some(now + interval);
         let is_stuck = |conn: &Conn| {
-            let is_unread = conn.ready || conn.suspensions != 0 || !conn.held.is_empty() || conn.stalled_until != 0;
+            let is_unread = conn.ready || conn.stops.any();
             let Reservation { bytes, since, progress_at } = conn.reservation;
             bytes != 0 && !is_unread && now - since >= deadline && now - progress_at >= interval
         };
@@ -162,7 +162,7 @@ impl Shard {
             let label = self.local.conns[slot].label();
             tracing::warn!("{label} - Stopped in the middle of a message while others wait for memory");
             self.local.counters.stale_connections += 1;
-            self.close(io, slot, CloseReason::StaleConnection);
+            self.close(slot, CloseReason::StaleConnection);
         }
     }
 }

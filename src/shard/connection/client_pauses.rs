@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::stops::Stop;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::Index;
 use crate::shard::Shard;
@@ -125,7 +126,7 @@ impl Shard {
             return false;
         }
         pause.clients.push((slot, conn.cid));
-        conn.suspensions += 1;
+        conn.stops.add(Stop::Pause);
         conn.begin_read_ahead();
         true
     }
@@ -134,9 +135,8 @@ impl Shard {
         let Pause { subjects, clients } = self.client_pauses.end(number);
         subjects.account.into_iter().for_each(|account| self.tell_deferred(account));
         for (slot, cid) in clients {
-            if let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) {
-                conn.read_ahead.iter_mut().for_each(|kept| kept.is_paused = false);
-                self.end_suspension(slot);
+            if self.local.has(slot, cid) {
+                self.local.resume(slot, Stop::Pause);
             }
         }
     }

@@ -49,7 +49,7 @@ impl Shard {
         command: Command<'_>,
         block: Option<&Bytes>,
     ) -> bool {
-        if self.local.traces {
+        if self.local.tracer.observes {
             trace::command(&self.local.conns[slot], &command);
         }
         match command {
@@ -71,7 +71,7 @@ impl Shard {
 
     fn execute_rare<I: Io>(&mut self, io: &mut I, slot: ConnSlot, command: Command<'_>) {
         if let Command::Subscribe { .. } | Command::Unsubscribe { .. } | Command::Connect(_) = command {
-            self.local.conns[slot].last_activity = self.now;
+            self.local.conns[slot].last_activity = self.local.now;
         }
         match command {
             Command::Subscribe { subject, queue, sid } => self.subscribe(slot, subject, queue, sid),
@@ -79,20 +79,20 @@ impl Shard {
             Command::Pong => {
                 let conn = &mut self.local.conns[slot];
                 if conn.pings.outstanding > 0 {
-                    conn.pings.rtt = (self.now - conn.pings.sent_at).max(1);
+                    conn.pings.rtt = (self.local.now - conn.pings.sent_at).max(1);
                 }
                 conn.pings.outstanding = 0;
             }
             Command::Connect(json) => self.connect(io, slot, json),
             Command::Info(json) => {
                 if !connect::is_object(json) {
-                    self.close(io, slot, CloseReason::ParseError);
+                    self.close(slot, CloseReason::ParseError);
                 }
             }
             Command::Error(text) => {
                 let label = self.local.conns[slot].label();
                 tracing::error!("{label} - Client Error {}", String::from_utf8_lossy(text));
-                self.close(io, slot, CloseReason::ClientError);
+                self.close(slot, CloseReason::ClientError);
             }
             Command::Ok | Command::Publish(_) | Command::Ping => {}
         }
@@ -160,7 +160,7 @@ impl Shard {
             // What these are told depends on whether they may.
             if self.permission(slot, subject) == Permission::Denied {
                 let conn = &mut self.local.conns[slot];
-                return conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.now);
+                return conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.local.now);
             }
             rules = None;
         }
@@ -296,7 +296,7 @@ impl Shard {
 
     /// Removes subscriptions that have had their last message.
     pub(crate) fn remove_finished(&mut self) {
-        for sub_slot in std::mem::take(&mut self.local.finished) {
+        for sub_slot in std::mem::take(&mut self.local.due.finished) {
             let sub = &self.local.subs[sub_slot];
             tracing::debug!(
                 "{} - Auto-unsubscribe limit of {} reached for sid '{}'",
@@ -318,7 +318,7 @@ impl Shard {
         self.tell_filter(sub_slot, false);
         let sub = self.local.remove_sub(sub_slot);
         let conn = &self.local.conns[sub.conn];
-        if self.local.traces {
+        if self.local.tracer.observes {
             trace::removal(conn, &sub);
         }
         let account = &mut self.accounts[conn.account];
@@ -368,16 +368,13 @@ impl Shard {
             return;
         }
         conn.out.write(&mut self.local.buffers, text);
-        if !conn.dirty {
-            conn.dirty = true;
-            self.local.dirty.push(slot);
-        }
-        if self.local.traces {
+        self.local.due.write(slot, conn);
+        if self.local.tracer.observes {
             trace::text(conn, text);
         }
         // A client that only asks and never reads is bounded like any other.
-        if conn.out.pending() > self.local.pending_max {
-            self.local.large.push(slot);
+        if conn.out.pending() > self.local.thresholds.pending_max {
+            self.local.due.large.push(slot);
         }
     }
 }

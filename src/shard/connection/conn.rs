@@ -1,22 +1,10 @@
 //! A connection as its shard sees it, and a subscription.
 //!
-//! What keeps a connection from being read or written to:
-//!
-//! | field | reading | writing | ends |
-//! |---|---|---|---|
-//! | `stage` is `Undecided` | stops | | with the verdict about the login (`finish_logins`) |
-//! | `held` | stops | stops | when the spill lists that hold its messages are empty (`settle`) |
-//! | `suspensions` | stops | | when each service that has asked for it has room again (`Signal::Resume`), its pause is over (`client_pauses.rs`), and its large message is admitted (`admission.rs`) |
-//! | `stall` | stops for this turn | | with the turn, which makes a pause of it (`pause_stalled`) |
-//! | `stalled_until` | stops | | at that time (`Timer::StallEnd`), which a stall gate or a rate limit has set |
-//! | `gated_until` | 16 KiB a millisecond | | at that time |
-//! | `blocked` | | the socket is full | when the poller reports room (`serve`), or with the next output |
-//! | `closing` | stops | only what is queued | when that is written, or `lingers` ends (`Timer::Linger`) |
-//!
-//! Besides, no connection is written to while anything of its shard waits for room in a ring (`must_keep_silent`).
+//! [`super::stops`] says what keeps a connection from being read. It is not written to while its socket is full (`blocked`),
+//! while it is held, or while anything of its shard waits for room in a ring (`must_keep_silent`).
 //!
 //! `ready` and `dirty` mean that the shard's list of that name has the connection: it is read, or written to, next
-//! time. `fed` becomes `held` at the end of the turn if the batch for that sibling finds no room in its ring.
+//! time. It is held at the end of the turn if the batch for a sibling in `fed` finds no room in its ring.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,6 +19,7 @@ use super::outbound::Outbound;
 use super::pacing::Lag;
 use super::rates::RateLimit;
 use super::read_ahead::ReadAhead;
+use super::stops::Stops;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
 use crate::config::DEFAULT_ACCOUNT;
@@ -193,16 +182,7 @@ pub(crate) struct Conn {
     pub(crate) has_left: bool,
     /// Siblings whose open batch holds something of this connection.
     pub(crate) fed: SiblingMask,
-    /// Siblings whose spill list holds something of this connection: not read.
-    pub(crate) held: SiblingMask,
-    /// For how many reasons it is not read: services that have asked for it, a large message that waits for room.
-    pub(crate) suspensions: u32,
-    /// Milliseconds that the stall gates of its subscribers ask it to wait, gathered during one read.
-    pub(crate) stall: u8,
-    /// Not read before this time; 0 when the pause is over.
-    pub(crate) stalled_until: u64,
-    /// Until this time a stall gate may still be up: read little, and wait for word from other shards.
-    pub(crate) gated_until: u64,
+    pub(crate) stops: Stops,
     pub(crate) rate_limit: Option<Box<RateLimit>>,
     /// Bytes to read at once; smaller while each byte read causes many to be written.
     pub(crate) read_bytes: u32,
@@ -270,11 +250,7 @@ impl Conn {
             blocked: false,
             has_left: false,
             fed: SiblingMask::NONE,
-            held: SiblingMask::NONE,
-            suspensions: 0,
-            stall: 0,
-            stalled_until: 0,
-            gated_until: 0,
+            stops: Stops::default(),
             rate_limit: None,
             read_bytes: u32::MAX,
             expects_block: false,

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 use super::commands::may_be_reserved;
 use super::conn::{Input, Stage};
-use super::timers::Timer;
+use super::stops::{GATED_PAUSE, Reading};
 use super::trace::shown;
 use crate::auth::PermissionsId;
 use crate::shard::Shard;
@@ -44,11 +44,6 @@ const READ_BYTES_MIN: u32 = 2 << 10;
 /// How much the log shows of input that makes no sense, and of a command with wrong arguments.
 const SHOWN_BYTES: usize = 32;
 const SHOWN_LINE_BYTES: usize = 128;
-/// For so long after a pause at a stall gate a publisher is read little by little, nanoseconds.
-const GATED_TIME: u64 = 20_000_000;
-/// How much at once, and how long it takes at most for another shard to say that the gate is still up.
-const GATED_READ_BYTES: u32 = 16 << 10;
-const GATED_PAUSE: u64 = 1_000_000;
 
 /// Whether a connection is to be read again after one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +61,8 @@ impl Shard {
     pub fn serve<I: Io>(&mut self, io: &mut I, slot: ConnSlot, reads: usize) {
         let Some(conn) = self.local.conns.get_mut(slot) else { return };
         conn.ready = false;
-        if conn.blocked && !conn.dirty {
-            conn.dirty = true;
-            self.local.dirty.push(slot);
+        if conn.blocked {
+            self.local.due.write(slot, conn);
         }
         if let Some(undecided) = &conn.undecided
             && io.has_ended(slot)
@@ -85,22 +79,15 @@ impl Shard {
         }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
-            if conn.read_ahead.as_ref().is_some_and(|kept| kept.is_paused) {
-                if self.read_ahead(io, slot) { continue } else { return }
+            let reading = conn.reading(self.local.now);
+            match reading {
+                Reading::Ahead if self.read_ahead(io, slot) => continue,
+                Reading::Ahead | Reading::Stopped => return,
+                Reading::Slow | Reading::Free => {}
             }
-            if conn.closing.is_some()
-                || conn.stage == Stage::Undecided
-                || !conn.held.is_empty()
-                || conn.suspensions != 0
-                || conn.stall != 0
-                || self.now < conn.stalled_until
-            {
-                return;
-            }
-            let is_gated = self.now < conn.gated_until;
             let heard = self.local.intake.bytes();
             match self.serve_once(io, slot) {
-                _ if is_gated => return self.pause(slot, GATED_PAUSE),
+                _ if reading == Reading::Slow => return self.local.wait_at_gate(slot, GATED_PAUSE),
                 // What is to be stored is not flushed before the end of the turn.
                 Served::More if self.local.intake.bytes() != heard => break,
                 Served::All => return,
@@ -108,7 +95,7 @@ impl Shard {
                 Served::More => {}
             }
         }
-        self.make_ready(slot);
+        self.local.make_ready(slot);
     }
 
     /// One read.
@@ -171,7 +158,7 @@ impl Shard {
             }
             other => {
                 self.local.conns[slot].input = if kept.is_empty() { Input::Empty } else { Input::Partial(kept) };
-                self.input_ended(io, slot, other);
+                self.input_ended(slot, other);
                 false
             }
         };
@@ -181,14 +168,14 @@ impl Shard {
 
     fn note_input(&mut self, slot: ConnSlot) {
         if let Some(conn) = self.local.conns.get_mut(slot) {
-            conn.last_input = self.now;
+            conn.last_input = self.local.now;
         }
     }
 
-    fn input_ended<I: Io>(&mut self, io: &mut I, slot: ConnSlot, received: Recv) {
+    fn input_ended(&mut self, slot: ConnSlot, received: Recv) {
         match received {
-            Recv::End => self.close(io, slot, CloseReason::ClientClosed),
-            Recv::Failed => self.close(io, slot, CloseReason::ReadError),
+            Recv::End => self.close(slot, CloseReason::ClientClosed),
+            Recv::Failed => self.close(slot, CloseReason::ReadError),
             Recv::Nothing | Recv::Data { .. } => {}
         }
     }
@@ -210,7 +197,7 @@ impl Shard {
         let received = self.local.conns[slot].receive(io, slot, &mut block[filled..end]);
         let Recv::Data { bytes, more } = received else {
             self.local.conns[slot].input = Input::Block { block, filled, want };
-            self.input_ended(io, slot, received);
+            self.input_ended(slot, received);
             return false;
         };
         self.look_before_parsing(io);
@@ -218,7 +205,7 @@ impl Shard {
         filled += bytes;
         if filled < want {
             if let Some(conn) = self.local.conns.get_mut(slot) {
-                conn.reservation.note_progress(filled - bytes, filled, self.now);
+                conn.reservation.note_progress(filled - bytes, filled, self.local.now);
                 conn.input = Input::Block { block, filled, want };
             }
             return more;
@@ -328,7 +315,7 @@ impl Shard {
         let options = &conn.options;
         let is_mapped = self.accounts[conn.account].maps;
         let is_exact =
-            options.verbose || options.pedantic || is_mapped || self.local.traces || conn.rate_limit.is_some();
+            options.verbose || options.pedantic || is_mapped || self.local.tracer.observes || conn.rate_limit.is_some();
         (conn.stage == Stage::Open && !is_exact && !self.may_be_paused(conn.account), conn.rules())
     }
 
@@ -377,7 +364,7 @@ impl Shard {
                 CloseReason::MaximumPayload
             }
         };
-        self.close(io, slot, reason);
+        self.close(slot, reason);
     }
 
     /// The server's limit, or the account's or the user's if that is lower.
@@ -463,29 +450,6 @@ impl Shard {
         } else {
             now
         };
-    }
-
-    /// Publishers that hit a stall gate are not read for a moment.
-    pub(crate) fn pause_stalled(&mut self) {
-        for slot in std::mem::take(&mut self.local.stalled) {
-            let Some(conn) = self.local.conns.get_mut(slot) else { continue };
-            let millis = std::mem::take(&mut conn.stall);
-            if millis == 0 || conn.closing.is_some() {
-                continue;
-            }
-            let pause = u64::from(millis) * 1_000_000;
-            conn.gated_until = self.now + pause + GATED_TIME;
-            self.local.counters.stalled_clients += 1;
-            self.pause(slot, pause);
-        }
-    }
-
-    /// Does not read a connection for `pause` nanoseconds.
-    fn pause(&mut self, slot: ConnSlot, pause: u64) {
-        let Some(conn) = self.local.conns.get_mut(slot) else { return };
-        conn.stalled_until = self.now + pause;
-        conn.read_bytes = GATED_READ_BYTES;
-        self.timers.set(conn.stalled_until, (slot, conn.cid, Timer::StallEnd));
     }
 }
 

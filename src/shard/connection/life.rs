@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::conn::{Conn, Stage};
 use super::secure::{Arrival, Greeting};
+use super::stops::Stop;
 use super::timers::Timer;
 use crate::auth::AccountNo;
 use crate::base::clock::Moment;
@@ -37,13 +38,13 @@ enum Occasion {
 
 pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arrival: Arrival) -> ConnSlot {
     let Arrival { greeting, tls, websocket } = arrival;
-    shard.now = io.now();
+    shard.local.now = io.now();
     let shared = &shard.shared;
     let cid = shared.next_id();
     shared.accepted.fetch_add(1, Ordering::Relaxed);
     let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= shard.config.max_connections;
     let nonce = shard.nonce();
-    let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, shard.now) };
+    let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, shard.local.now) };
     (conn.tls, conn.websocket) = (tls.map(Arc::from), websocket);
     if shard.config.access.is_required(conn.kind()) {
         conn.stage = Stage::Unauthenticated;
@@ -57,9 +58,9 @@ pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arr
         shard.greet(slot, (!is_told_later).then_some(peer.ip()));
     }
     if is_full {
-        shard.close(io, slot, CloseReason::MaximumConnections);
+        shard.close(slot, CloseReason::MaximumConnections);
     } else if greeting == Greeting::Open {
-        shard.begin(io, slot);
+        shard.begin(slot);
     } else if shard.config.info.tls.required {
         tracing::debug!("{} - Starting TLS client connection handshake", shard.local.conns[slot].label());
     }
@@ -74,21 +75,19 @@ impl Shard {
     }
 
     /// Starts the timers of a connection whose commands may come now, and reads it from the next turn on.
-    pub(crate) fn begin<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    pub(crate) fn begin(&mut self, slot: ConnSlot) {
         self.local.conns[slot].has_begun = true;
-        if !self.enforce_pins(io, slot) {
+        if !self.enforce_pins(slot) {
             return;
         }
         let conn = &mut self.local.conns[slot];
-        let (cid, now) = (conn.cid, self.now);
+        let (cid, now) = (conn.cid, self.local.now);
         if conn.stage == Stage::Unauthenticated {
-            self.timers.set(now + self.config.auth_timeout(conn.kind()), (slot, cid, Timer::Auth));
+            self.local.due.timers.set(now + self.config.auth_timeout(conn.kind()), (slot, cid, Timer::Auth));
         } else {
-            let at = now + self.config.ping_interval(conn.kind());
-            conn.pings.due = at;
-            self.timers.set_coarse(now, at, (slot, cid, Timer::Ping));
+            self.start_pings(slot);
         }
-        self.make_ready(slot);
+        self.local.make_ready(slot);
     }
 
     /// INFO for one client; `answers_connect` adds the account.
@@ -143,14 +142,14 @@ impl Shard {
     /// The first ping to a client that need not log in comes in time even if it never sends CONNECT.
     pub(crate) fn start_pings(&mut self, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
-        let at = self.now + self.config.ping_interval(conn.kind());
+        let at = self.local.now + self.config.ping_interval(conn.kind());
         conn.pings.due = at;
-        self.timers.set_coarse(self.now, at, (slot, conn.cid, Timer::Ping));
+        self.local.due.timers.set_coarse(self.local.now, at, (slot, conn.cid, Timer::Ping));
     }
 
     pub(crate) fn first_ping_at(&mut self, kind: ConnectionType) -> u64 {
         let first = FIRST_PING.min(self.config.ping_interval(kind));
-        self.now + first + self.rng.u64(..=first / 5)
+        self.local.now + first + self.rng.u64(..=first / 5)
     }
 
     pub(crate) fn timer_fired<I: Io>(&mut self, io: &mut I, slot: ConnSlot, timer: Timer) {
@@ -162,28 +161,23 @@ impl Shard {
                 }
             }
             _ if conn.closing.is_some() => {}
-            Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(io, slot),
-            Timer::Ping => self.ping(io, slot),
-            Timer::Expiry => self.check_expiry(io, slot),
+            Timer::Ping if conn.neighbour.is_some() => self.ping_neighbour(slot),
+            Timer::Ping => self.ping(slot),
+            Timer::Expiry => self.check_expiry(slot),
             Timer::Auth => {
                 // Whoever has logged in once may take longer the next time, and what has begun is finished.
                 let begun = conn.undecided.as_ref().is_some_and(|undecided| undecided.presence.has_begun());
                 let waits = conn.stage == Stage::Undecided && !conn.has_entered && !begun;
                 if conn.stage == Stage::Unauthenticated || waits {
-                    self.close(io, slot, CloseReason::AuthenticationTimeout);
+                    self.close(slot, CloseReason::AuthenticationTimeout);
                 }
             }
             Timer::WriteDeadline => {
-                if conn.write_goal != 0 && self.now >= conn.write_due && !self.retry_write(slot) {
-                    self.close(io, slot, CloseReason::SlowConsumerDeadline);
+                if conn.write_goal != 0 && self.local.now >= conn.write_due && !self.retry_write(slot) {
+                    self.close(slot, CloseReason::SlowConsumerDeadline);
                 }
             }
-            Timer::StallEnd => {
-                if self.now >= conn.stalled_until {
-                    self.local.conns[slot].stalled_until = 0;
-                }
-                self.make_ready(slot);
-            }
+            Timer::StallEnd => self.local.resume(slot, Stop::Until(self.local.now)),
         }
     }
 
@@ -195,49 +189,50 @@ impl Shard {
         let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
         let goes_on = has_moved && retries;
         if goes_on {
-            conn.write_due = self.now + self.config.write_deadline(conn);
-            self.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+            conn.write_due = self.local.now + self.config.write_deadline(conn);
+            self.local.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
             self.local.counters.slow_consumers += 1;
             self.ledger.retry_write(conn);
         }
         goes_on
     }
 
-    fn ping<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    fn ping(&mut self, slot: ConnSlot) {
         let conn = &mut self.local.conns[slot];
         let interval = self.config.ping_interval(conn.kind());
-        if self.now < conn.pings.due {
+        if self.local.now < conn.pings.due {
             return;
         }
         tracing::debug!("{} - Client Ping Timer", conn.label());
-        conn.pings.due = self.now + interval;
-        let knows_rtt = conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.now - conn.pings.sent_at < RTT_MAX_AGE;
+        conn.pings.due = self.local.now + interval;
+        let knows_rtt =
+            conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.local.now - conn.pings.sent_at < RTT_MAX_AGE;
         // The answers of a suspended or paused client are not read.
-        let has_spoken = self.now - conn.last_input < interval || conn.suspensions != 0 || conn.input.is_paused();
+        let has_spoken =
+            self.local.now - conn.last_input < interval || conn.stops.is_suspended() || conn.input.is_paused();
         // A client that speaks is alive; it is asked once, for the round trip. Before CONNECT nobody needs to know
         // that.
         let wants_rtt = conn.pings.started && !knows_rtt && conn.pings.outstanding == 0;
         if !has_spoken || wants_rtt {
             if !has_spoken && conn.pings.outstanding >= self.config.ping_max {
                 self.local.counters.stale_connections += 1;
-                return self.close(io, slot, CloseReason::StaleConnection);
+                return self.close(slot, CloseReason::StaleConnection);
             }
             self.send_ping(slot);
         }
         let cid = self.local.conns[slot].cid;
-        self.timers.set_coarse(self.now, self.now + interval, (slot, cid, Timer::Ping));
+        self.local.due.timers.set_coarse(self.local.now, self.local.now + interval, (slot, cid, Timer::Ping));
     }
 
     pub(crate) fn send_ping(&mut self, slot: ConnSlot) {
         let pings = &mut self.local.conns[slot].pings;
         pings.outstanding += 1;
-        pings.sent_at = self.now;
+        pings.sent_at = self.local.now;
         self.say(slot, b"PING\r\n");
     }
 
     /// Begins to close a connection: subscriptions go at once, the last words and the socket at the end of the turn.
-    pub(crate) fn close<I: Io>(&mut self, io: &mut I, slot: ConnSlot, reason: CloseReason) {
-        let _ = io;
+    pub(crate) fn close(&mut self, slot: ConnSlot, reason: CloseReason) {
         let Some(conn) = self.local.conns.get_mut(slot) else { return };
         if conn.closing.is_some() {
             return;
@@ -298,10 +293,7 @@ impl Shard {
         if !reason.flushes() {
             conn.out.clear(&mut self.local.buffers);
         }
-        if !conn.dirty {
-            conn.dirty = true;
-            self.local.dirty.push(slot);
-        }
+        self.local.due.write(slot, conn);
         self.release_input(slot);
         self.local.check_lag(slot);
         self.local.charge(slot);
@@ -318,7 +310,7 @@ impl Shard {
         }
         if !std::mem::replace(&mut conn.lingers, true) {
             let time = if reason == CloseReason::ClientClosed { self.config.write_deadline } else { LINGER };
-            self.timers.set(self.now + time, (slot, conn.cid, Timer::Linger));
+            self.local.due.timers.set(self.local.now + time, (slot, conn.cid, Timer::Linger));
         }
     }
 
@@ -393,11 +385,11 @@ impl Shard {
 
     /// Closes up to `count` connections of clients.
     pub(crate) fn close_some<I: Io>(&mut self, io: &mut I, count: usize) {
-        self.now = io.now();
+        self.local.now = io.now();
         let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
         let slots: Vec<ConnSlot> = open.map(|(slot, _)| slot).take(count).collect();
         for slot in slots {
-            self.close(io, slot, CloseReason::ServerShutdown);
+            self.close(slot, CloseReason::ServerShutdown);
         }
     }
 
@@ -407,7 +399,7 @@ impl Shard {
         let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
             self.lift_rates(slot);
-            self.make_ready(slot);
+            self.local.make_ready(slot);
         }
     }
 
@@ -415,16 +407,16 @@ impl Shard {
     /// suspended or paused. A service has answered what has come to it.
     #[must_use]
     pub(crate) fn has_drained_input(&self) -> bool {
-        let is_waiting = |conn: &Conn| {
-            conn.closing.is_none()
-                && (!conn.held.is_empty()
-                    || conn.suspensions != 0
-                    || conn.stalled_until != 0
-                    || conn.has_paused_input())
-        };
+        let is_waiting = |conn: &Conn| conn.closing.is_none() && (conn.stops.any() || conn.has_paused_input());
         let is_answered = self.has_service_answered();
         is_answered
-            && self.ready.iter().filter_map(|slot| self.local.conns.get(*slot)).all(|conn| conn.neighbour.is_some())
+            && self
+                .local
+                .due
+                .ready
+                .iter()
+                .filter_map(|slot| self.local.conns.get(*slot))
+                .all(|conn| conn.neighbour.is_some())
             && !self.siblings.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))
     }
@@ -432,15 +424,15 @@ impl Shard {
     /// Closes every client's connection that has nothing queued; gives the number of those that have. The second half of a
     /// graceful stop, repeated until it gives 0 or time is up.
     pub(crate) fn close_idle<I: Io>(&mut self, io: &mut I) -> usize {
-        self.now = io.now();
+        self.local.now = io.now();
         // What other shards have read may be for a connection that looks idle.
         self.look(io);
         let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
         let (idle, busy): (Vec<_>, Vec<_>) =
-            open.partition(|(_, conn)| conn.out.pending() == 0 && conn.held.is_empty());
+            open.partition(|(_, conn)| conn.out.pending() == 0 && !conn.stops.is_held());
         let (idle, busy): (Vec<ConnSlot>, usize) = (idle.iter().map(|(slot, _)| *slot).collect(), busy.len());
         for slot in idle {
-            self.close(io, slot, CloseReason::ServerShutdown);
+            self.close(slot, CloseReason::ServerShutdown);
         }
         busy
     }

@@ -32,25 +32,25 @@ impl Shard {
             return true;
         }
         match self.config.access.without_connect(conn.kind()).filter(|grant| !grant.proxy_required) {
-            Some(grant) => self.log_in_without_connect(io, slot, grant),
+            Some(grant) => self.log_in_without_connect(slot, grant),
             None if self.config.access.delegates_without_connect(conn.kind()) => {
                 let implied = Connect { is_implied: true, ..conn.connect_so_far() };
                 self.judge(io, slot, implied);
                 false
             }
             None => {
-                self.close(io, slot, CloseReason::AuthorizationViolation);
+                self.close(slot, CloseReason::AuthorizationViolation);
                 false
             }
         }
     }
 
     /// `false` if the account is full.
-    fn log_in_without_connect<I: Io>(&mut self, io: &mut I, slot: ConnSlot, grant: Grant) -> bool {
+    fn log_in_without_connect(&mut self, slot: ConnSlot, grant: Grant) -> bool {
         let conn = &mut self.local.conns[slot];
         conn.stage = Stage::Open;
         let said = Connect { user: grant.user.clone(), ..conn.connect_so_far() };
-        let is_admitted = self.admit(io, slot, grant);
+        let is_admitted = self.admit(slot, grant);
         self.identify(slot, said);
         if is_admitted {
             self.advise_connection(slot, None);
@@ -69,17 +69,17 @@ impl Shard {
             }
             Err(error) => {
                 tracing::error!("{} - {error}", conn.label());
-                return self.close(io, slot, CloseReason::ParseError);
+                return self.close(slot, CloseReason::ParseError);
             }
         };
         // Credentials that a second CONNECT does not mention stay as they were.
         let is_known =
             conn.stage == Stage::Open && conn.pings.started && !connect.has_credentials() && connect.jwt.is_none();
         if connect.asks_for_account {
-            return self.deny(io, slot, connect, Refusal::ByTable);
+            return self.deny(slot, connect, Refusal::ByTable);
         }
         if is_known {
-            return self.log_in(io, slot, connect, None);
+            return self.log_in(slot, connect, None);
         }
         self.judge(io, slot, connect);
     }
@@ -89,8 +89,8 @@ impl Shard {
         let nonce = conn.nonce.as_deref().unwrap_or_default();
         let client = Client { id: conn.cid, kind: conn.kind(), nonce, tls: conn.tls.as_deref(), ip: conn.peer.ip() };
         match self.config.access.check(&connect, &client) {
-            LoginVerdict::Granted(grant) => self.log_in(io, slot, connect, Some(grant)),
-            LoginVerdict::Denied => self.deny(io, slot, connect, Refusal::ByTable),
+            LoginVerdict::Granted(grant) => self.log_in(slot, connect, Some(grant)),
+            LoginVerdict::Denied => self.deny(slot, connect, Refusal::ByTable),
             LoginVerdict::Undecided(check) => {
                 conn.stage = Stage::Undecided;
                 let (connect, version) = (Box::new(connect), self.config.access.version());
@@ -122,8 +122,8 @@ impl Shard {
             let version = if broken(Rule::OldVerdicts) { self.config.access.version() } else { version };
             match self.config.access.confirm(decision, version, conn.kind()) {
                 None => self.judge(io, slot, *connect),
-                Some(Ok(grant)) => self.log_in(io, slot, *connect, Some(grant)),
-                Some(Err(refusal)) => self.deny(io, slot, *connect, refusal),
+                Some(Ok(grant)) => self.log_in(slot, *connect, Some(grant)),
+                Some(Err(refusal)) => self.deny(slot, *connect, refusal),
             }
             let Some(conn) = self.local.conns.get_mut(slot) else { continue };
             if conn.stage == Stage::Undecided {
@@ -138,11 +138,11 @@ impl Shard {
                 let used = self.run(io, slot, &kept);
                 self.keep(slot, &kept, used);
             }
-            self.make_ready(slot);
+            self.local.make_ready(slot);
         }
     }
 
-    fn deny<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, refusal: Refusal) {
+    fn deny(&mut self, slot: ConnSlot, mut connect: Connect, refusal: Refusal) {
         let claim = connect.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", self.local.conns[slot].label());
         if let Refusal::ByCallout { user: Some(user), .. } = &refusal {
@@ -151,7 +151,7 @@ impl Shard {
         self.identify(slot, connect);
         let (account, end, reason) = refusal.outcome();
         self.advise_refusal(slot, account, end, reason);
-        self.close(io, slot, end);
+        self.close(slot, end);
     }
 
     /// Remembers what a client has said of itself.
@@ -169,9 +169,9 @@ impl Shard {
     }
 
     /// Lets a client in. Without `grant` it stays who it was.
-    fn log_in<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut connect: Connect, mut grant: Option<Grant>) {
+    fn log_in(&mut self, slot: ConnSlot, mut connect: Connect, mut grant: Option<Grant>) {
         if let Some(grant) = grant.take_if(|_| connect.is_implied) {
-            self.log_in_without_connect(io, slot, grant);
+            self.log_in_without_connect(slot, grant);
             return;
         }
         if let Some(user) = grant.as_ref().and_then(Grant::proven_user) {
@@ -195,7 +195,7 @@ impl Shard {
             self.feed_all(slot);
         }
         let is_login = grant.is_some();
-        let is_admitted = grant.is_none_or(|grant| self.admit(io, slot, grant));
+        let is_admitted = grant.is_none_or(|grant| self.admit(slot, grant));
         self.identify(slot, connect);
         if !is_admitted {
             return;
@@ -204,29 +204,29 @@ impl Shard {
             self.advise_connection(slot, None);
         }
         if !(0..=1).contains(&protocol) {
-            return self.close(io, slot, CloseReason::InvalidProtocol);
+            return self.close(slot, CloseReason::InvalidProtocol);
         }
         if lacks_headers {
-            return self.close(io, slot, CloseReason::NoRespondersRequiresHeaders);
+            return self.close(slot, CloseReason::NoRespondersRequiresHeaders);
         }
         if self.has_too_many_subs(slot) {
-            return self.close(io, slot, CloseReason::MaximumSubscriptions);
+            return self.close(slot, CloseReason::MaximumSubscriptions);
         }
         let conn = &mut self.local.conns[slot];
         conn.owes_info |= is_first && protocol >= 1;
         if is_first {
             // CONNECT is the answer to INFO. The first ping measures better.
-            conn.pings.rtt = self.now.saturating_sub(conn.start.tick.nanos()).max(1);
+            conn.pings.rtt = self.local.now.saturating_sub(conn.start.tick.nanos()).max(1);
             let (cid, kind) = (conn.cid, conn.kind());
             let at = self.first_ping_at(kind);
             self.local.conns[slot].pings.due = at;
-            self.timers.set_coarse(self.now, at, (slot, cid, Timer::Ping));
+            self.local.due.timers.set_coarse(self.local.now, at, (slot, cid, Timer::Ping));
         }
         self.confirm(slot);
     }
 
     /// Makes a connection without subscriptions one of the account's. `false` if the account is full, and it is closed.
-    fn admit<I: Io>(&mut self, io: &mut I, slot: ConnSlot, grant: Grant) -> bool {
+    fn admit(&mut self, slot: ConnSlot, grant: Grant) -> bool {
         let access = Arc::clone(&self.config.access);
         let grant = access.confined(grant);
         self.assign_rates(slot, grant.account, grant.proven_user());
@@ -244,7 +244,7 @@ impl Shard {
         }
         conn.has_entered = access.account(grant.account).enter();
         if !conn.has_entered {
-            self.close(io, slot, CloseReason::MaximumAccountConnections);
+            self.close(slot, CloseReason::MaximumAccountConnections);
             return false;
         }
         true
@@ -256,14 +256,14 @@ impl Shard {
         let Some(expires) = conn.basis.token_user().and_then(|user| user.expires) else { return };
         let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
         let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX).min(EXPIRY_LOOK);
-        self.timers.set(self.now + left, (slot, conn.cid, Timer::Expiry));
+        self.local.due.timers.set(self.local.now + left, (slot, conn.cid, Timer::Expiry));
     }
 
     /// The time of a user may be over.
-    pub(crate) fn check_expiry<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    pub(crate) fn check_expiry(&mut self, slot: ConnSlot) {
         let conn = &self.local.conns[slot];
         match conn.basis.token_user().and_then(|user| user.expires) {
-            Some(expires) if expires <= SystemTime::now() => self.close(io, slot, CloseReason::Lapsed(Lapse::User)),
+            Some(expires) if expires <= SystemTime::now() => self.close(slot, CloseReason::Lapsed(Lapse::User)),
             // Of an earlier login, or far from over.
             Some(_) => self.watch_expiry(slot),
             None => {}

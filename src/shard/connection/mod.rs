@@ -31,5 +31,6 @@ pub(crate) mod permission;
 pub(crate) mod rates;
 mod read_ahead;
 pub(crate) mod secure;
+pub(crate) mod stops;
 pub(crate) mod timers;
 pub(crate) mod trace;

@@ -79,7 +79,7 @@ impl Shard {
             };
             if stores(&self.config.access) > stores(before)
                 && self.is_missing_on_any(account, &servers)
-                && self.new_accounts.paused_since.insert(account, self.now).is_none()
+                && self.new_accounts.paused_since.insert(account, self.local.now).is_none()
             {
                 let subjects = PausedSubjects::of(Some(account), "$JS.>");
                 self.client_pauses.begin(pause_of(account), subjects);
@@ -94,16 +94,16 @@ impl Shard {
         paused.retain(|&account, &mut since| {
             let is_missing = self.is_missing_on_any(account, &servers);
             if !is_missing {
-                self.new_accounts.progress_at = self.now;
+                self.new_accounts.progress_at = self.local.now;
             }
             let deadline = (since.max(self.new_accounts.progress_at) + STALL_TIMEOUT_NS).min(since + TIMEOUT_NS);
-            let waits = is_missing && self.now < deadline;
+            let waits = is_missing && self.local.now < deadline;
             if !waits {
                 self.resume_clients(pause_of(account));
             }
             waits
         });
-        (self.new_accounts.paused_since, self.new_accounts.checked_at) = (paused, self.now);
+        (self.new_accounts.paused_since, self.new_accounts.checked_at) = (paused, self.local.now);
     }
 
     fn servers_with_jetstream(&mut self) -> Vec<Arc<NeighbourDescriptor>> {

@@ -70,10 +70,10 @@ impl Local {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         if conn.closing.is_some() {
             let told = std::mem::take(&mut conn.lag).ever_told;
-            self.signals.extend(told.iter().map(|shard| (shard, Signal::Closed(conn.cid))));
+            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Closed(conn.cid))));
         } else if conn.lag.told != ShardMask::default() && conn.written >= conn.lag.goal {
             let told = std::mem::take(&mut conn.lag.told);
-            self.signals.extend(told.iter().map(|shard| (shard, Signal::CaughtUp(conn.cid))));
+            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::CaughtUp(conn.cid))));
         }
     }
 }

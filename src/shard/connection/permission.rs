@@ -58,7 +58,7 @@ impl Shard {
     /// Whether a publish is certain to be denied when its payload has come. Mappings may go by chance.
     pub(super) fn will_deny(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
         let (account, permits) = (self.local.conns[conn_slot].account, &self.local.conns[conn_slot].permits);
-        permits.as_ref().is_some_and(|permits| !permits.owes_reply(subject, self.now))
+        permits.as_ref().is_some_and(|permits| !permits.owes_reply(subject, self.local.now))
             && !self.rules_allow(conn_slot, subject)
             && self.config.access.account(account).mappings().is_none_or(|it| it.map(subject, &mut |_| 0).is_none())
     }
@@ -83,7 +83,10 @@ impl Shard {
             Permission::Lasting
         } else if ApiSubject::of(subject) != Some(ApiSubject::Request)
             && self.local.conns[conn_slot].rate_limit.as_ref().is_none_or(|limit| !limit.spares_account)
-            && self.local.conns[conn_slot].permits.as_mut().is_some_and(|permits| permits.may_reply(subject, self.now))
+            && self.local.conns[conn_slot]
+                .permits
+                .as_mut()
+                .is_some_and(|permits| permits.may_reply(subject, self.local.now))
         {
             // Not for an API: a client can send itself a message with any reply subject.
             Permission::Once

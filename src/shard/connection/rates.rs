@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::client_pauses::subject_of;
-use super::timers::Timer;
+use super::stops::Stop;
 use crate::auth::AccountNo;
 use crate::config::rates::Rate;
 use crate::shard::Shard;
@@ -90,7 +90,7 @@ impl Shard {
         let owners = user.map(Some).into_iter().chain([None]).filter(|_| !self.config.rates.is_empty());
         let buckets = Vec::from_iter(owners.filter_map(|user| {
             let rate = self.config.rates.find(&facts.name, facts.is_system, user)?;
-            Some(self.shared.buckets.get(self.now, (account, user.map(str::to_owned), rate)))
+            Some(self.shared.buckets.get(self.local.now, (account, user.map(str::to_owned), rate)))
         }));
         let former = self.local.conns[slot].rate_limit.iter().flat_map(|limit| &limit.buckets);
         if !former.map(Arc::as_ptr).eq(buckets.iter().map(Arc::as_ptr)) {
@@ -104,8 +104,7 @@ impl Shard {
         let conn = &mut self.local.conns[slot];
         if let Some(limit) = conn.rate_limit.take() {
             conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += limit.wait_ns);
-            conn.stalled_until = 0;
-            self.make_ready(slot);
+            self.local.resume(slot, Stop::Until(u64::MAX));
         }
     }
 
@@ -117,7 +116,7 @@ impl Shard {
         conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += std::mem::take(&mut limit.wait_ns));
         // A user without rights must not use up what the others have.
         let spares_account = self.will_deny(slot, subject_of(publish));
-        let (now, conn) = (self.now, &mut self.local.conns[slot]);
+        let (now, conn) = (self.local.now, &mut self.local.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
         limit.spares_account = spares_account;
         while limit.due <= now {
@@ -128,9 +127,9 @@ impl Shard {
         }
         // Short waits keep the metric current, and leave no timer behind for long.
         let wait = (limit.due - now).clamp(WAIT_NS_MIN, SECOND_NS);
-        (conn.stalled_until, limit.wait_ns) = (now + wait, wait);
-        self.timers.set(conn.stalled_until, (slot, conn.cid, Timer::StallEnd));
+        limit.wait_ns = wait;
         self.config.access.account(conn.account).load.rate_wait_ns.fetch_add(wait, Relaxed);
+        self.local.stop_for(slot, wait);
         true
     }
 }

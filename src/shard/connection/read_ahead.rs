@@ -25,8 +25,6 @@ const LEAFNODE_BYTES: usize = 64 << 20;
 /// Of a connection that is behind.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
-    /// Other reasons to suspend a client are meant to slow it down.
-    pub(super) is_paused: bool,
     chunks: VecDeque<Bytes>,
     bytes: usize,
     /// How the input has ended behind them.
@@ -82,7 +80,6 @@ impl Conn {
 
     pub(super) fn begin_read_ahead(&mut self) {
         let kept = self.read_ahead.get_or_insert_default();
-        kept.is_paused = true;
         kept.catch_up_bytes = if self.neighbour.is_some() { LEAFNODE_BYTES } else { CLIENT_BYTES };
     }
 
@@ -160,7 +157,7 @@ mod tests {
         rig.shards[0].1.socket(leaf.1).has_ended = !is_replaced;
         rig.send(leaf, "");
         let (shard, world) = &mut rig.shards[0];
-        (0..5).for_each(|_| shard.ping_neighbour(world, leaf.1));
+        (0..5).for_each(|_| shard.ping_neighbour(leaf.1));
         if is_replaced {
             shard.instruct(world, shard.local.conns[leaf.1].cid, Instruction::Close(CloseReason::DuplicateLeafnode));
         }

@@ -86,7 +86,7 @@ impl Shard {
 
     /// A client that was expected to begin the handshake has not: it gets INFO without TLS.
     pub(crate) fn greet_before_handshake<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        self.now = io.now();
+        self.local.now = io.now();
         if let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) {
             self.greet(slot, Some(conn.peer.ip()));
         }
@@ -94,7 +94,7 @@ impl Shard {
 
     /// The handshake is complete: commands may come. `None` for a client that goes on without TLS.
     pub(crate) fn secured<I: Io>(&mut self, io: &mut I, slot: ConnSlot, facts: Option<Box<TlsFacts>>) {
-        self.now = io.now();
+        self.local.now = io.now();
         let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else { return };
         if let Some(facts) = facts {
             let label = conn.label();
@@ -106,16 +106,16 @@ impl Shard {
                 self.greet(slot, Some(peer.ip()));
             }
         }
-        self.begin(io, slot);
+        self.begin(slot);
     }
 
     /// Closes a client whose key is not pinned any more; `false` if it has.
-    pub(crate) fn enforce_pins<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> bool {
+    pub(crate) fn enforce_pins(&mut self, slot: ConnSlot) -> bool {
         let conn = &self.local.conns[slot];
         let may_stay = !conn.has_begun || self.config.access.pins_allow(conn.kind(), conn.tls.as_deref());
         if !may_stay {
             tracing::error!("{} - Disconnected: certificate not pinned", conn.label());
-            self.close(io, slot, CloseReason::TlsHandshakeFailure);
+            self.close(slot, CloseReason::TlsHandshakeFailure);
         }
         may_stay
     }
@@ -129,21 +129,21 @@ impl Shard {
 
     /// The load balancer's header about the connection cannot be used: it is closed without a word.
     pub(crate) fn proxy_header_failed<I: Io>(&mut self, io: &mut I, slot: ConnSlot, text: &str) {
-        self.now = io.now();
+        self.local.now = io.now();
         let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) else { return };
         tracing::warn!("Error reading PROXY protocol header from {}: {text}", conn.peer);
-        self.close(io, slot, CloseReason::ParseError);
+        self.close(slot, CloseReason::ParseError);
     }
 
     /// Too many handshakes have begun lately: the client is told without TLS, and closed.
     pub(crate) fn throttled<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        self.now = io.now();
-        self.close(io, slot, CloseReason::ConnectionThrottled);
+        self.local.now = io.now();
+        self.close(slot, CloseReason::ConnectionThrottled);
     }
 
     /// The handshake has failed: the connection is closed without a word.
     pub(crate) fn handshake_failed<I: Io>(&mut self, io: &mut I, slot: ConnSlot, failure: &Failure) {
-        self.now = io.now();
+        self.local.now = io.now();
         let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) else { return };
         let label = conn.label();
         if let Some(detail) = &failure.detail {
@@ -153,6 +153,6 @@ impl Shard {
             Severity::Debug => tracing::debug!("{label} - TLS handshake error: {}", failure.text),
             Severity::Error => tracing::error!("{label} - TLS handshake error: {}", failure.text),
         }
-        self.close(io, slot, CloseReason::TlsHandshakeFailure);
+        self.close(slot, CloseReason::TlsHandshakeFailure);
     }
 }

@@ -56,7 +56,7 @@ impl Shard {
     /// The hot path: messages of the same account as the last one, without headers or queue groups. Gives how many
     /// bytes they took.
     fn run_canonical<I: Io>(&mut self, io: &mut I, slot: ConnSlot, bytes: &[u8]) -> usize {
-        let traces = self.local.traces;
+        let traces = self.local.tracer.observes;
         let neighbour = self.local.neighbour(slot);
         let Some((account, beginning)) = neighbour.last_account.clone().filter(|_| !traces) else { return 0 };
         let (descriptor, dialect) = (neighbour.descriptor.clone(), neighbour.dialect);
@@ -84,36 +84,36 @@ impl Shard {
         text: &[u8],
         block: Option<&Bytes>,
     ) {
-        if self.local.traces {
+        if self.local.tracer.observes {
             trace::from_server(&self.local.conns[slot], command, text);
         }
         match command {
             Command::Message(routed) => self.unpack(io, slot, routed, block),
             Command::Purpose(name) => self.local.neighbour(slot).purpose_heard = Purpose::named(name),
-            Command::Interest(interest) => self.hear_interest(io, slot, interest),
+            Command::Interest(interest) => self.hear_interest(slot, interest),
             Command::Account { name, is_wanted } => self.hear_of_account(slot, name, *is_wanted),
             Command::Info(json) => match ModeSwitch::read(json) {
                 Some(switch) => self.hear_switch(slot, &switch),
-                None => self.report(io, slot, Event::Info(json.to_vec())),
+                None => self.report(slot, Event::Info(json.to_vec())),
             },
             Command::Ping => self.answer_ping(io, slot),
             Command::Pong => self.take_pong(io, slot),
-            Command::Error(text) => self.hear_error(io, slot, text),
+            Command::Error(text) => self.hear_error(slot, text),
             Command::Oversized(subject) => super::log_oversized("A subscription or message of another server", subject),
             Command::Ignored => {}
         }
         self.flush_if_large(io);
     }
 
-    fn hear_error<I: Io>(&mut self, io: &mut I, slot: ConnSlot, text: &[u8]) {
+    fn hear_error(&mut self, slot: ConnSlot, text: &[u8]) {
         let neighbour = self.local.neighbour(slot);
         let side = neighbour.descriptor.side;
         let kind = if side == Side::Route { "Route" } else { neighbour.log_names().1 };
         let text = String::from_utf8_lossy(text);
         tracing::error!("{} - {kind} Error {text}", self.local.conns[slot].label());
-        self.report(io, slot, Event::Error(text.trim_matches('\'').to_owned()));
+        self.report(slot, Event::Error(text.trim_matches('\'').to_owned()));
         if !side.is_leaf() {
-            self.close(io, slot, CloseReason::ClientError);
+            self.close(slot, CloseReason::ClientError);
         }
     }
 
@@ -192,7 +192,7 @@ impl Shard {
         message: &Message<'_>,
         provenance: &Provenance<'_>,
     ) {
-        self.shared.arrivals.note(account, message.reply(), self.now);
+        self.shared.arrivals.note(account, message.reply(), self.local.now);
         // What a consumer delivers is not traced, and not marked: a mirror would skip it if it grew over its limit.
         let is_delivery = message.reply().starts_with(ACKS);
         let options = self.trace_options(account, &message.body()[..message.header_bytes]);
@@ -235,7 +235,7 @@ impl Shard {
         message: &Message<'_>,
         provenance: &Provenance<'_>,
     ) {
-        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
+        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.local.now);
         let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
         self.ledger.carry(provenance.from, account, flow);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
@@ -247,8 +247,8 @@ impl Shard {
         if is_leaf && !self.may_come_from(slot, subject, provenance) {
             return;
         }
-        if !provenance.origin.is_empty() && depends_on_cluster(subject) && self.local.hosts_service {
-            self.neighbours.replies.note_origin(account, message.reply(), provenance.origin, self.now);
+        if !provenance.origin.is_empty() && depends_on_cluster(subject) && self.local.intake.has_service {
+            self.neighbours.replies.note_origin(account, message.reply(), provenance.origin, self.local.now);
         }
         let is_answer = subject.len() != message.destination().len();
         let maps = is_leaf && !is_answer && self.accounts[account].maps;

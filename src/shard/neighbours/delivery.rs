@@ -206,7 +206,7 @@ impl Shard {
                 message = &untraced;
             }
         }
-        if local.traces {
+        if local.tracer.observes {
             departure = local.tracer.depart(conn, message);
             match &departure {
                 Departure::Unchanged => {}
@@ -224,10 +224,10 @@ impl Shard {
         if message.reply_bytes != 0
             && is_pull(message.destination())
             && purpose.is_none()
-            && local.hosts_service
+            && local.intake.has_service
             && neighbour.descriptor.side == Side::Route
         {
-            self.neighbours.pulls.add(self.now, &neighbour.descriptor, account, message);
+            self.neighbours.pulls.add(local.now, &neighbour.descriptor, account, message);
         }
         let pending = conn.out.pending();
         if std::mem::replace(&mut neighbour.purpose_told, purpose) != purpose {
@@ -244,12 +244,10 @@ impl Shard {
         let flow = Flow { out_msgs: 1, out_bytes: message.size() as u64, ..Flow::default() };
         self.ledger.carry(neighbour.descriptor.side, account, flow);
         conn.count_deliveries(&mut local.counters, 1, message.size());
-        if !std::mem::replace(&mut conn.dirty, true) {
-            local.dirty.push(slot);
-        }
+        local.due.write(slot, conn);
         let pending_now = conn.out.pending();
-        if pending_now >> local.neighbour_flush_shift != pending >> local.neighbour_flush_shift {
-            local.large.push(slot);
+        if pending_now >> local.thresholds.neighbour_flush_shift != pending >> local.thresholds.neighbour_flush_shift {
+            local.due.large.push(slot);
         }
         local.gate(slot, pending, publisher);
     }

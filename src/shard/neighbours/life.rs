@@ -27,9 +27,9 @@ impl Shard {
     /// Takes over a connection to another server.
     pub(crate) fn adopt_neighbour<I: Io>(&mut self, io: &mut I, established: Established) -> ConnSlot {
         let Established { id, peer, tls, settings, unread, awaits_pong, events } = established;
-        self.now = io.now();
+        self.local.now = io.now();
         self.look(io);
-        let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.now) };
+        let mut conn = Conn { tls, ..Conn::new(id, peer, Stage::Open, self.local.now) };
         conn.options = ClientOptions { verbose: false, pedantic: false, headers: settings.headers, ..conn.options };
         if let Role::Leafnode(leaf) = &settings.role {
             conn.account = leaf.account;
@@ -42,7 +42,7 @@ impl Shard {
         if !is_known {
             // It was let in by a configuration that this shard is yet to get, and will come again.
             self.local.conns[slot].account = AccountNo::DEFAULT;
-            self.close(io, slot, CloseReason::UserGone);
+            self.close(slot, CloseReason::UserGone);
             return slot;
         }
         self.neighbours.slots.insert(id, slot);
@@ -51,20 +51,20 @@ impl Shard {
         self.join_audiences(slot, None);
         self.attach_interest(slot);
         self.advise_connection(slot, None);
-        let at = self.now + first_ping + self.rng.u64(..=first_ping / 5);
-        self.timers.set(at, (slot, id, Timer::Ping));
+        let at = self.local.now + first_ping + self.rng.u64(..=first_ping / 5);
+        self.local.due.timers.set(at, (slot, id, Timer::Ping));
         self.report_open_route(slot);
         self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
         self.keep(slot, &unread, used);
-        self.make_ready(slot);
+        self.local.make_ready(slot);
         slot
     }
 
     /// Does something with the connection of this id, if it is still there.
     pub(crate) fn instruct<I: Io>(&mut self, io: &mut I, id: u64, instruction: Instruction) {
         let Some(&slot) = self.neighbours.slots.get(&id) else { return };
-        self.now = io.now();
+        self.local.now = io.now();
         match instruction {
             Instruction::Say(text) => self.say(slot, &text),
             Instruction::Renew(settings) => self.renew_settings(slot, *settings),
@@ -72,7 +72,7 @@ impl Shard {
             Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].has_paused_input() => {
                 self.local.conns[slot].end_when_caught_up()
             }
-            Instruction::Close(reason) => self.close(io, slot, reason),
+            Instruction::Close(reason) => self.close(slot, reason),
         }
     }
 
@@ -106,26 +106,30 @@ impl Shard {
     }
 
     /// Tells whoever has made the connection.
-    pub(super) fn report<I: Io>(&mut self, io: &mut I, slot: ConnSlot, event: Event) {
+    pub(super) fn report(&mut self, slot: ConnSlot, event: Event) {
         let events = self.local.neighbour(slot).events.as_ref();
         if let Some(Err(tokio::sync::mpsc::error::TrySendError::Full(_))) = events.map(|events| events.try_send(event))
         {
             tracing::error!("{} - Too many INFO and -ERR lines at once", self.local.conns[slot].label());
-            self.close(io, slot, CloseReason::ParseError);
+            self.close(slot, CloseReason::ParseError);
         }
     }
 
     /// Servers are pinged whether or not they speak: a connection may be lost in one direction only.
-    pub(crate) fn ping_neighbour<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+    pub(crate) fn ping_neighbour(&mut self, slot: ConnSlot) {
         let settings = self.local.neighbour(slot).descriptor.settings.clone();
         let conn = &self.local.conns[slot];
         // The answers of a paused leafnode wait behind its messages.
         let is_read = !conn.has_paused_input();
         if is_read && conn.pings.outstanding >= settings.ping_max.max(1) {
             self.local.counters.stale_connections += 1;
-            return self.close(io, slot, CloseReason::StaleConnection);
+            return self.close(slot, CloseReason::StaleConnection);
         }
-        self.timers.set_coarse(self.now, self.now + nanos(settings.ping_interval), (slot, conn.cid, Timer::Ping));
+        self.local.due.timers.set_coarse(
+            self.local.now,
+            self.local.now + nanos(settings.ping_interval),
+            (slot, conn.cid, Timer::Ping),
+        );
         if is_read {
             self.send_own_ping(slot);
         }
@@ -136,7 +140,7 @@ impl Shard {
         let is_of_last = pings.outstanding == 1;
         pings.outstanding = pings.outstanding.saturating_sub(1);
         if is_of_last {
-            let rtt = (self.now - pings.sent_at).max(1);
+            let rtt = (self.local.now - pings.sent_at).max(1);
             pings.rtt = rtt;
             self.local.neighbour(slot).descriptor.rtt.store(rtt, Ordering::Relaxed);
             self.local.neighbour(slot).compression = io.measured(slot, std::time::Duration::from_nanos(rtt));
@@ -146,17 +150,17 @@ impl Shard {
     /// Closes the connections to those servers that have confirmed all messages, by answering a ping behind them. Gives
     /// the number of the others. To be repeated by a server that has no clients any more.
     pub(crate) fn leave_neighbours<I: Io>(&mut self, io: &mut I) -> usize {
-        self.now = io.now();
+        self.local.now = io.now();
         self.look(io);
         for slot in self.neighbours.slots.clone().into_values() {
             let conn = &self.local.conns[slot];
             let (sent, is_answered, is_written) =
                 (conn.traffic.out_msgs, conn.pings.outstanding == 0, conn.out.pending() == 0);
-            let farewell = &mut self.local.neighbour(slot).farewell;
-            let (asked, since) = *farewell.get_or_insert((0, self.now));
-            let is_late = is_written && self.now >= since + FAREWELL_TIME;
+            let (now, farewell) = (self.local.now, &mut self.local.neighbour(slot).farewell);
+            let (asked, since) = *farewell.get_or_insert((0, now));
+            let is_late = is_written && now >= since + FAREWELL_TIME;
             if sent == 0 || is_answered && asked == sent || is_late {
-                self.close(io, slot, CloseReason::ServerShutdown);
+                self.close(slot, CloseReason::ServerShutdown);
             } else if is_answered {
                 *farewell = Some((sent, since));
                 self.send_own_ping(slot);

@@ -104,7 +104,7 @@ impl Shard {
 
     /// Tells the service, if there is one and this is a route.
     pub(super) fn report_route(&mut self, slot: ConnSlot, event: RouteEvent) {
-        if self.local.hosts_service && brings_copies(self.local.neighbour(slot).role()) {
+        if self.local.intake.has_service && brings_copies(self.local.neighbour(slot).role()) {
             self.local.intake.push_route(self.local.conns[slot].cid, event);
         }
     }

@@ -19,7 +19,6 @@ use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::{self, REST};
 use crate::shard::connection::commands::interest_bytes;
 use crate::shard::connection::new_accounts::{MENTION, OF_ACCOUNT};
-use crate::shard::io::Io;
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{InterestMode, InterestSnapshot, SubSnapshot};
@@ -145,7 +144,7 @@ impl Local {
 
 impl Shard {
     /// A neighbour wants something, or no longer does.
-    pub(super) fn hear_interest<I: Io>(&mut self, io: &mut I, slot: ConnSlot, interest: &Interest<'_>) {
+    pub(super) fn hear_interest(&mut self, slot: ConnSlot, interest: &Interest<'_>) {
         let Interest { origin, account, subject, queue, weight } = *interest;
         let descriptor = self.local.neighbour(slot).descriptor.clone();
         let leaf_account;
@@ -154,7 +153,7 @@ impl Shard {
             Role::InboundGateway { .. } => return,
             Role::Leafnode(leaf) => {
                 if weight > 0 && subject.starts_with(LOOP_PREFIX) && subject == self.loop_subject(leaf.account) {
-                    return self.break_loop(io, slot, leaf.account);
+                    return self.break_loop(slot, leaf.account);
                 }
                 leaf_account = self.accounts[leaf.account].name.clone();
                 (leaf_account.as_bytes(), descriptor.leaf_cluster(), leaf.max_subscriptions)
@@ -183,7 +182,7 @@ impl Shard {
                 "{} - maximum subscriptions exceeded: its account has used up its part of memory_limit; raise that limit",
                 self.local.conns[slot].label()
             );
-            return self.close(io, slot, CloseReason::MaximumSubscriptions);
+            return self.close(slot, CloseReason::MaximumSubscriptions);
         }
         if known.mode == InterestMode::Optimistic && queue.is_none() {
             if weight > 0 {
@@ -214,12 +213,12 @@ impl Shard {
         }
     }
 
-    fn break_loop<I: Io>(&mut self, io: &mut I, slot: ConnSlot, account: AccountNo) {
+    fn break_loop(&mut self, slot: ConnSlot, account: AccountNo) {
         let account = Quoted(self.accounts[account].name.as_bytes());
         let text = format!("Loop detected for leafnode account={account}. Delaying attempt to reconnect for 30s");
         tracing::error!("{} - {text}", self.local.conns[slot].label());
         self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
-        self.close(io, slot, CloseReason::LoopDetected);
+        self.close(slot, CloseReason::LoopDetected);
     }
 
     /// Another cluster wants nothing of an account, or something again. That matters in optimistic mode only.

@@ -192,11 +192,11 @@ impl Shard {
     }
 
     pub(crate) fn forget_old_replies(&mut self) {
-        while self.neighbours.replies.origins.take_old(self.now).is_some() {}
-        while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(self.now) {
+        while self.neighbours.replies.origins.take_old(self.local.now).is_some() {}
+        while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(self.local.now) {
             self.neighbours.replies.index.remove(&pattern, None, account);
         }
-        while let Some(((account, reply), holder)) = self.neighbours.replies.ways_back.take_old(self.now) {
+        while let Some(((account, reply), holder)) = self.neighbours.replies.ways_back.take_old(self.local.now) {
             self.set_interest(account, &holder, &reply, 1, 0);
         }
     }
@@ -268,7 +268,7 @@ impl Shard {
         });
         let holder = last.unwrap_or_else(|| Holder::new(&descriptor, Stake::Answer { prefix: prefix.into() }));
         replies.last_holder = Some(holder.clone());
-        if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), self.now) {
+        if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), self.local.now) {
             if old.number == holder.number {
                 return;
             }

@@ -119,10 +119,12 @@ impl Shard {
             return self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next));
         }
         let returning = Returning { group, name, account, message, max_payload: self.config.max_payload_of(account) };
-        self.neighbours.returns.next(self.now, &returning, &onward, &mut self.rng).is_some_and(|(next, counted)| {
-            let counted = counted.as_ref().map(|it| it.message(message.subject, message.to));
-            let message = counted.as_ref().unwrap_or(message);
-            self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next))
-        })
+        self.neighbours.returns.next(self.local.now, &returning, &onward, &mut self.rng).is_some_and(
+            |(next, counted)| {
+                let counted = counted.as_ref().map(|it| it.message(message.subject, message.to));
+                let message = counted.as_ref().unwrap_or(message);
+                self.send_to_neighbours(account, publisher, message, &onward, std::iter::once(next))
+            },
+        )
     }
 }

@@ -219,7 +219,7 @@ impl Shard {
             }
         }
         if by > 0 && self.config.gateway.is_some() && holder.is_none_or(|holder| View::Gateways.shows(holder, key)) {
-            self.neighbours.replies.note_subscription(account, split_key(key).0, self.now);
+            self.neighbours.replies.note_subscription(account, split_key(key).0, self.local.now);
         }
     }
 

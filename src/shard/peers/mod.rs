@@ -151,8 +151,8 @@ impl Shard {
                 }
             }
         }
-        if self.now >= self.peers.tick_at {
-            self.peers.tick_at = self.now + TICK;
+        if self.local.now >= self.peers.tick_at {
+            self.peers.tick_at = self.local.now + TICK;
             self.peers.links.iter_mut().for_each(PeerLink::tick);
         }
         self.close_links(io, |link| link.failure);

@@ -60,7 +60,12 @@ impl Shard {
         if !self.local.deliver_burst(&destinations.plain, burst, &publisher) {
             return false;
         }
-        self.local.conns[slot].count_publishes(&mut self.local.counters, burst.count(), burst.payload_bytes, self.now);
+        self.local.conns[slot].count_publishes(
+            &mut self.local.counters,
+            burst.count(),
+            burst.payload_bytes,
+            self.local.now,
+        );
         let mask = destinations.siblings;
         if !mask.is_empty() {
             self.feed(&publisher, mask);
@@ -93,7 +98,7 @@ impl Local {
     /// Writes a burst for all of `slots`, or else for none of them.
     fn deliver_burst(&mut self, slots: &[SubSlot], burst: &Burst<'_>, publisher: &Publisher) -> bool {
         self.bursts = self.bursts.wrapping_add(1);
-        if self.traces || !slots.iter().all(|slot| self.takes_whole(*slot, burst, publisher)) {
+        if self.tracer.observes || !slots.iter().all(|slot| self.takes_whole(*slot, burst, publisher)) {
             return false;
         }
         let mut rendered = (slots.len() >= COMMON_SUBSCRIBERS_MIN).then(Rendered::new);
@@ -125,7 +130,7 @@ impl Local {
             && !sub.is_filtered
             && sub.delivered + (burst.count() as u64) < sub.max
             && bytes <= FLUSH_BYTES
-            && conn.out.pending() + bytes <= self.gate_bytes
+            && conn.out.pending() + bytes <= self.thresholds.gate_bytes
     }
 }
 

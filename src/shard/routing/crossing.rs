@@ -754,10 +754,10 @@ impl Shard {
         response: ResponseType,
     ) -> Vec<u8> {
         let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
-        let (answering, expires) = (service.to, self.now.saturating_add(timeout_ns));
+        let (answering, expires) = (service.to, self.local.now.saturating_add(timeout_ns));
         let service = Asked { exported: service.exported.clone(), share: service.share, sent: None };
         let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
-        self.awaited.add(id, self.now, request)
+        self.awaited.add(id, self.local.now, request)
     }
 
     /// A number for a request of account `asking`. It is odd if the answer leads on to a service, which is told who has
@@ -862,7 +862,7 @@ impl Shard {
             self.siblings.open(pos).push_message(account, publisher.origin, flags, said.into_iter(), message);
             return 1;
         }
-        let now = self.now;
+        let now = self.local.now;
         let known = self.awaited.by_id.get_mut(&id);
         let Some(request) = known.filter(|request| request.answering == account && request.expires > now) else {
             return 0;

@@ -5,18 +5,18 @@ use smallvec::SmallVec;
 
 use super::account::remote::{RemoteGroup, RemoteInterest};
 use super::account::{Destinations, QueueMembers};
-use crate::auth::{AccountNo, PermissionsId};
+use crate::auth::{AccountNo, Looks, PermissionsId};
 use crate::base::subject::is_same;
 use crate::shard::connection::buffers::{Buffers, RunPart};
-use crate::shard::connection::conn::{Conn, Sid};
+use crate::shard::connection::conn::{Conn, Sid, Sub};
 use crate::shard::connection::permission::Permission;
+use crate::shard::connection::stops::STALL_PER_READ_MS;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags, NoTakersReply, Origin, Trail};
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::neighbours::delivery::Recipient;
 use crate::shard::neighbours::descriptor::{Provenance, Side};
 use crate::shard::rules::{Rule, broken};
-use crate::shard::service::Purpose;
 use crate::shard::service::purpose::may_leave;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Shard};
@@ -24,11 +24,9 @@ use crate::wire::message::{Message, Tail};
 
 /// A connection with this much queued is written to before the turn ends.
 pub(crate) const FLUSH_BYTES: usize = if cfg!(test) { 2 << 10 } else { 128 << 10 };
-/// Stall gate: milliseconds to wait above 75 % of `max_pending`, at 100 %, and at most per read.
+/// Stall gate: milliseconds to wait above 75 % of `max_pending`, and at 100 %.
 const STALL_MIN_MS: u8 = 2;
 const STALL_MAX_MS: u8 = 5;
-/// Most a publisher waits for one read of its socket.
-const STALL_PER_READ_MS: u8 = 10;
 
 /// A message to at least this many subscribers here is rendered once for all that see the same bytes.
 pub(super) const COMMON_SUBSCRIBERS_MIN: usize = if cfg!(test) { 2 } else { 5 };
@@ -140,7 +138,7 @@ impl Shard {
     /// Counts a client's message; gives the client as deliveries need it.
     #[inline(always)]
     pub(crate) fn count_publisher(&mut self, slot: ConnSlot, message: &Message<'_>) -> Publisher {
-        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.now);
+        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.local.now);
         self.publisher(slot)
     }
 
@@ -340,10 +338,10 @@ impl Shard {
     /// Removes subscriptions that have had their last message, and slows publishers down that met a stall gate.
     #[inline]
     pub(crate) fn after_deliveries(&mut self) {
-        if !self.local.finished.is_empty() {
+        if !self.local.due.finished.is_empty() {
             self.remove_finished();
         }
-        if !self.local.stalls.is_empty() {
+        if !self.local.due.stalls.is_empty() {
             self.send_stalls();
         }
     }
@@ -495,7 +493,7 @@ impl Shard {
     }
 
     pub(crate) fn send_stalls(&mut self) {
-        for (origin, millis) in std::mem::take(&mut self.local.stalls) {
+        for (origin, millis) in std::mem::take(&mut self.local.due.stalls) {
             if origin.shard == self.siblings.shard() {
                 self.local.stall(origin.conn, origin.cid, millis);
             } else {
@@ -525,6 +523,34 @@ pub(crate) fn pick<T>(holders: impl IntoIterator<Item = (T, u32)>, mut chosen: u
     None
 }
 
+/// Why a client's subscription does not take a message, however fast the client reads.
+pub(super) enum Obstacle {
+    Closed,
+    NoEcho,
+    Denied,
+}
+
+impl Conn {
+    #[inline(always)]
+    pub(super) fn obstacle(
+        &mut self,
+        sub: &Sub,
+        message: &Message<'_>,
+        publisher: &Publisher,
+        looks: &mut Looks,
+    ) -> Option<Obstacle> {
+        if self.closing.is_some() {
+            return Some(Obstacle::Closed);
+        }
+        if !publisher.echo && publisher.here == Some(sub.conn) {
+            return Some(Obstacle::NoEcho);
+        }
+        let permits = self.permits.as_mut().filter(|_| sub.is_filtered)?;
+        let mut is_denied = |subject| !permits.may_receive(subject, sub.queue.as_deref(), looks);
+        (is_denied(message.subject) || !message.to.is_empty() && is_denied(message.to)).then_some(Obstacle::Denied)
+    }
+}
+
 impl Local {
     /// Delivers to every one of `slots`; gives how many have taken it.
     #[inline]
@@ -551,13 +577,7 @@ impl Local {
                 // The thread of the system account does not hear itself.
                 return sub.conn != ConnSlot::SYSTEM || publisher.origin.purpose().is_none();
             };
-            let permits = conn.permits.as_mut().filter(|_| sub.is_filtered);
-            conn.closing.is_none()
-                && (publisher.echo || publisher.here != Some(sub.conn))
-                && permits.is_none_or(|permits| {
-                    let mut may_receive = |subject| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks);
-                    may_receive(message.subject) && (message.to.is_empty() || may_receive(message.to))
-                })
+            conn.obstacle(sub, message, publisher, &mut self.looks).is_none()
         };
         queue.sibling_weight > 0 && !queue.is_denied || queue.local.iter().any(takes)
     }
@@ -583,7 +603,7 @@ impl Local {
         publisher: &Publisher,
         rendered: Option<&mut Rendered>,
     ) -> bool {
-        if self.traces {
+        if self.tracer.observes {
             return self.deliver_observed(slot, message, publisher);
         }
         self.deliver_unobserved(slot, message, publisher, rendered)
@@ -619,34 +639,30 @@ impl Local {
             debug_assert_eq!(sub.conn, ConnSlot::SERVICE, "a subscription goes with its connection");
             return self.intake.take(slot, publisher.origin, message);
         };
-        if conn.closing.is_some() || (!publisher.echo && publisher.here == Some(sub.conn)) {
+        if conn.obstacle(sub, message, publisher, &mut self.looks).is_some() {
             return false;
         }
-        if let Some(permits) = &mut conn.permits {
-            let mut is_denied = |subject| !permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks);
-            if sub.is_filtered && (is_denied(message.subject) || !message.to.is_empty() && is_denied(message.to)) {
-                return false;
-            }
-            if message.reply_bytes != 0 {
-                permits.delivered(message.reply(), self.now);
-            }
+        if let Some(permits) = &mut conn.permits
+            && message.reply_bytes != 0
+        {
+            permits.delivered(message.reply(), self.now);
         }
         if sub.delivered + 1 >= sub.max {
             if sub.delivered >= sub.max {
                 return false;
             }
-            self.finished.push(slot);
+            self.due.finished.push(slot);
         }
         let pending = conn.out.pending();
-        if pending > self.pace_bytes {
-            conn.fall_behind(publisher.origin, &sub.subject, self.pace_bytes, &mut self.signals);
-            if pending > self.gate_bytes {
-                if self.drops_at_gate {
+        if pending > self.thresholds.pace_bytes {
+            conn.fall_behind(publisher.origin, &sub.subject, self.thresholds.pace_bytes, &mut self.due.signals);
+            if pending > self.thresholds.gate_bytes {
+                if self.thresholds.drops_at_gate {
                     return false;
                 }
                 if publisher.here != Some(sub.conn) {
                     conn.traffic.stalls += 1;
-                    slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
+                    slow_down(&mut self.due.stalls, publisher, pending >= self.thresholds.pending_max);
                 }
             }
         }
@@ -672,43 +688,23 @@ impl Local {
     pub(super) fn note_output(&mut self, slot: ConnSlot, pending: usize) {
         let conn = &mut self.conns[slot];
         let pending_now = conn.out.pending();
-        if !conn.dirty {
-            conn.dirty = true;
-            self.dirty.push(slot);
-        }
+        self.due.write(slot, conn);
         // Only what is still too much after an attempt to write makes a slow consumer, see `flush_large`.
-        if pending_now >> self.flush_shift != pending >> self.flush_shift || pending_now > self.pending_max {
-            self.large.push(slot);
+        if pending_now >> self.thresholds.flush_shift != pending >> self.thresholds.flush_shift
+            || pending_now > self.thresholds.pending_max
+        {
+            self.due.large.push(slot);
         }
     }
 
     /// Pacing and stall gate of a connection to another server, which has so many bytes pending.
     pub(crate) fn gate(&mut self, slot: ConnSlot, pending: usize, publisher: &Publisher) {
-        if pending <= self.pace_bytes {
+        if pending <= self.thresholds.pace_bytes {
             return;
         }
-        self.conns[slot].fall_behind(publisher.origin, b"", self.pace_bytes, &mut self.signals);
-        if pending > self.gate_bytes && !self.drops_at_gate {
-            slow_down(&mut self.stalls, publisher, pending >= self.pending_max);
-        }
-    }
-
-    /// A stall gate asks that a publisher of this shard be read more slowly, or that the service send less.
-    pub(crate) fn stall(&mut self, slot: ConnSlot, cid: u64, millis: u8) {
-        if Purpose::of(slot).is_some() {
-            // The server publishes events also where no service would ever empty the intake.
-            if self.hosts_service {
-                self.intake.push_stall(cid);
-            }
-        } else if let Some(conn) = self.conns.get_mut(slot)
-            && conn.cid == cid
-            // Another server has many clients, and most of them feed others.
-            && conn.neighbour.is_none()
-        {
-            conn.stall = (conn.stall + millis).min(STALL_PER_READ_MS);
-            if !self.stalled.contains(&slot) {
-                self.stalled.push(slot);
-            }
+        self.conns[slot].fall_behind(publisher.origin, b"", self.thresholds.pace_bytes, &mut self.due.signals);
+        if pending > self.thresholds.gate_bytes && !self.thresholds.drops_at_gate {
+            slow_down(&mut self.due.stalls, publisher, pending >= self.thresholds.pending_max);
         }
     }
 }

@@ -222,7 +222,7 @@ impl Shard {
         let is_drawn = settings.sampling.is_some_and(|percent| self.rng.u8(..100) < percent);
         let header = if is_drawn { Some(Fields::new()) } else { sampled_by(&message.body()[..message.header_bytes]) };
         let Some(header) = header else { return false };
-        let timeout = self.now.saturating_add(crate::shard::nanos(service.response_time));
+        let timeout = self.local.now.saturating_add(crate::shard::nanos(service.response_time));
         let measurement = Measurement {
             exporter: service.to,
             settings: settings.clone(),
@@ -230,8 +230,8 @@ impl Shard {
             header,
             inbox: (asking, message.reply().into()),
             start: SystemTime::now(),
-            started: self.now,
-            deadline: timeout.min(self.now + CHECK_TIME),
+            started: self.local.now,
+            deadline: timeout.min(self.local.now + CHECK_TIME),
             timeout,
             relayed: None,
             half: None,
@@ -259,7 +259,7 @@ impl Shard {
     /// The request of this id has been answered by a client, or through a link to another server.
     pub(super) fn measure_answer(&mut self, id: u64, responder: RequestInfo) {
         let Some(mut measurement) = self.local.latencies.take(id) else { return };
-        let elapsed = self.now.saturating_sub(measurement.started);
+        let elapsed = self.local.now.saturating_sub(measurement.started);
         let ending = if self.is_requestor_gone(&measurement) {
             Ending::RequestorGone
         } else if !responder.is_link() {
@@ -267,7 +267,8 @@ impl Shard {
         } else if let Some(half) = measurement.half.take() {
             Ending::Answered(elapsed, half)
         } else {
-            (measurement.relayed, measurement.deadline) = (Some((elapsed, responder.unshared())), self.now + HALF_TIME);
+            (measurement.relayed, measurement.deadline) =
+                (Some((elapsed, responder.unshared())), self.local.now + HALF_TIME);
             return self.local.latencies.keep(id, measurement);
         };
         self.conclude(&measurement, &ending);
@@ -282,7 +283,7 @@ impl Shard {
         let tag = reply.rsplit(|byte| *byte == b'.').nth(1).unwrap_or_default();
         let name = self.config.access.account(account).name.to_string();
         let responder = self.requester(&self.publisher(slot), name.clone(), true);
-        let m2 = Half::new(responder, self.now.saturating_sub(arrived));
+        let m2 = Half::new(responder, self.local.now.saturating_sub(arrived));
         let document = HalfDocument { account: name, req_id: String::from_utf8_lossy(reply).into_owned(), m2 };
         let document = serde_json::to_vec(&document).expect("plain strings and numbers always serialise");
         self.local.latencies.ready.push((system, [HALVES, tag].concat(), document));
@@ -296,14 +297,14 @@ impl Shard {
                 self.join_half(document);
             }
         }
-        while let Some(&(_, id)) = self.local.latencies.deadlines.first().filter(|(at, _)| *at <= self.now) {
+        while let Some(&(_, id)) = self.local.latencies.deadlines.first().filter(|(at, _)| *at <= self.local.now) {
             let mut measurement = self.local.latencies.take(id).expect("each deadline has its measurement");
             let ending = match measurement.relayed.take() {
                 Some((elapsed, link)) => Ending::Answered(elapsed, Half::new(link, elapsed)),
                 None if self.is_requestor_gone(&measurement) => Ending::RequestorGone,
-                None if measurement.timeout <= self.now => Ending::TimedOut,
+                None if measurement.timeout <= self.local.now => Ending::TimedOut,
                 None => {
-                    measurement.deadline = measurement.timeout.min(self.now + CHECK_TIME);
+                    measurement.deadline = measurement.timeout.min(self.local.now + CHECK_TIME);
                     self.local.latencies.keep(id, measurement);
                     continue;
                 }

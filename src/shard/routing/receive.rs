@@ -29,7 +29,7 @@ impl Shard {
                 }
                 BatchItem::Burst { account, origin, burst } => self.receive_burst(io, account, origin, &burst),
                 BatchItem::NoResponders { account, origin, subject, reply } => {
-                    if self.local.conns.get(origin.conn).is_some_and(|conn| conn.cid == origin.cid) {
+                    if self.local.has(origin.conn, origin.cid) {
                         self.no_responders(account, origin.conn, subject, reply);
                         self.remove_finished();
                     }
@@ -49,7 +49,7 @@ impl Shard {
             self.attend_service(io);
             self.awaited.sibling_paths.clear();
         }
-        if !self.local.stalls.is_empty() {
+        if !self.local.due.stalls.is_empty() {
             self.send_stalls();
         }
         self.send_signals();
@@ -87,7 +87,7 @@ impl Shard {
         } else if taken == 0 {
             self.refuse(flags.no_takers, account, origin, message);
         }
-        if !self.local.finished.is_empty() {
+        if !self.local.due.finished.is_empty() {
             self.remove_finished();
         }
     }
@@ -187,7 +187,7 @@ impl Shard {
         match no_takers {
             NoTakersReply::Unwanted => {}
             NoTakersReply::FromOne if is_here => {
-                if self.local.conns.get(origin.conn).is_some_and(|conn| conn.cid == origin.cid) {
+                if self.local.has(origin.conn, origin.cid) {
                     self.no_responders(account, origin.conn, message.subject, message.reply());
                 }
             }
@@ -210,7 +210,7 @@ impl Shard {
             return;
         }
         let Some(inquiry) = self.inquiries.refuse(share) else { return };
-        if self.local.conns.get(inquiry.conn).is_some_and(|conn| conn.cid == inquiry.cid) {
+        if self.local.has(inquiry.conn, inquiry.cid) {
             self.no_responders(inquiry.account, inquiry.conn, inquiry.subject(), inquiry.reply());
         }
     }
@@ -234,9 +234,7 @@ impl Shard {
         let local = &mut self.local;
         let conn = &mut local.conns[conn_slot];
         conn.out.write_message(&mut local.buffers, &local.subs[slot].sid, &status);
-        if !std::mem::replace(&mut conn.dirty, true) {
-            local.dirty.push(conn_slot);
-        }
+        local.due.write(conn_slot, conn);
     }
 }
 

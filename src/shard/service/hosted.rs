@@ -125,7 +125,7 @@ impl Shard {
         if let Some(joined) = service.joined() {
             self.accounts[AccountNo::DEFAULT].join(joined, slots);
         }
-        self.local.hosts_service = true;
+        self.local.intake.has_service = true;
         self.report_open_routes();
         self.service = Some(Box::new(Hosted {
             service,
@@ -311,7 +311,7 @@ impl Shard {
                     awaited: &self.awaited,
                 };
                 let meter = WorkMeter::start();
-                hosted.turn(!self.siblings.is_spilled(), self.local.pace_bytes, interest, &mut self.peers);
+                hosted.turn(!self.siblings.is_spilled(), self.local.thresholds.pace_bytes, interest, &mut self.peers);
                 is_spent = meter.is_step_done();
                 self.carry_out(io, &mut hosted);
             } else {
@@ -383,14 +383,14 @@ impl Shard {
     /// there is some.
     pub(crate) fn service_due_at(&self) -> Option<u64> {
         let hosted = self.service.as_ref()?;
-        hosted.deadline.map(Tick::nanos).filter(|at| *at > self.now || !hosted.wants_room)
+        hosted.deadline.map(Tick::nanos).filter(|at| *at > self.local.now || !hosted.wants_room)
     }
 
     /// Frees the buffers of a shard that rests, or is short of memory.
     pub(crate) fn trim_service(&mut self) {
         if let Some(hosted) = &mut self.service {
             self.local.intake.trim();
-            self.neighbours.pulls.trim(self.now);
+            self.neighbours.pulls.trim(self.local.now);
             hosted.outbox = Outbox::new(BlockPool::new(&self.config));
             hosted.mail = Waiting::default();
             hosted.service.rest();
@@ -455,9 +455,9 @@ impl Shard {
                     self.resume_clients(number);
                 }
                 ServiceAction::ResumePulls(changes) => {
-                    let Self { accounts, config, awaited, neighbours, now, .. } = self;
+                    let Self { accounts, config, awaited, neighbours, .. } = self;
                     let interest = &mut Listeners { accounts, access: &config.access, awaited };
-                    neighbours.resume_pulls(*now, changes, interest, &mut hosted.outbox);
+                    neighbours.resume_pulls(self.local.now, changes, interest, &mut hosted.outbox);
                 }
                 ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {
@@ -512,7 +512,7 @@ impl Shard {
             let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
             self.publish_for(io, account, &publisher, &status, &Provenance::OWN);
         } else if source.shard == self.id() {
-            if self.local.conns.get(source.conn).is_some_and(|conn| conn.cid == source.cid) {
+            if self.local.has(source.conn, source.cid) {
                 self.no_responders(account, source.conn, subject, reply);
             }
         } else if let Some(pos) = self.siblings.find(source.shard) {

@@ -22,6 +22,8 @@ const IN_BLOCK: usize = usize::MAX;
 /// What waits for the service.
 #[derive(Debug, Default)]
 pub(crate) struct Intake {
+    /// There is a service, also while it is away at work.
+    pub(crate) has_service: bool,
     /// The service's subscriptions.
     listeners: HashMap<SubSlot, Listener, RandomState>,
     waiting: Waiting,

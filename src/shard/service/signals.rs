@@ -2,6 +2,7 @@
 
 use super::LagState;
 use crate::shard::Shard;
+use crate::shard::connection::stops::Stop;
 use crate::shard::slots::ConnSlot;
 
 /// What one shard tells another, or itself. Connections are named by their ids.
@@ -62,8 +63,10 @@ impl Shard {
     /// Sends the signals that have gathered.
     #[inline]
     pub(crate) fn send_signals(&mut self) {
-        if !self.local.signals.is_empty() {
-            std::mem::take(&mut self.local.signals).into_iter().for_each(|(to, signal)| self.send_signal(to, signal));
+        if !self.local.due.signals.is_empty() {
+            std::mem::take(&mut self.local.due.signals)
+                .into_iter()
+                .for_each(|(to, signal)| self.send_signal(to, signal));
         }
     }
 
@@ -74,13 +77,6 @@ impl Shard {
         }
     }
 
-    pub(crate) fn end_suspension(&mut self, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
-        conn.suspensions -= 1;
-        conn.reservation.progress_at = self.now;
-        self.make_ready(slot);
-    }
-
     /// Acts on a signal for this shard.
     pub(crate) fn take_signal(&mut self, signal: Signal) {
         match signal {
@@ -88,15 +84,15 @@ impl Shard {
                 let conn = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid && conn.neighbour.is_none());
                 let Some(conn) = conn else { return };
                 if matches!(signal, Signal::Suspend(..)) {
-                    conn.suspensions += 1;
+                    conn.stops.add(Stop::Service);
                     self.local.counters.stalled_clients += 1;
                 } else {
-                    self.end_suspension(slot);
+                    self.local.resume(slot, Stop::Service);
                 }
             }
             Signal::Removed => self.count_removal(),
             // The system account replies too, and is not paced.
-            _ if !self.local.hosts_service => {}
+            _ if !self.local.intake.has_service => {}
             Signal::Behind(cid) => self.local.intake.push_lag(cid, LagState::Behind),
             Signal::Receives { cid, flow } => self.local.intake.push_lag(cid, LagState::Receives(flow)),
             Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, LagState::CaughtUp),

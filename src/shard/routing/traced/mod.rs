@@ -3,7 +3,7 @@
 //!
 //! A traced message is routed by the same code as any other, so that a trace cannot differ from what happens. While
 //! that runs, the shard is in the trace's [`Scope`], and deliveries take the slow way that the protocol log takes too
-//! (`Local::traces`). Other messages pay for nothing but the search in their headers, if they have any.
+//! (`Tracer::observes`). Other messages pay for nothing but the search in their headers, if they have any.
 //!
 //! Nothing leaves a shard within a scope. At its end, what the batches for other shards have gained is put between two
 //! marks, between which those shards are in the scope too. The shard that finishes last publishes the event.
@@ -20,7 +20,7 @@ use std::time::SystemTime;
 use self::event::{Egress, Ingress, Party, Record, Trace, text};
 use self::headers::{DESTINATION, HOP, ONLY, TraceOptions};
 use super::crossing::{ANSWER_PREFIX, Owned};
-use super::deliver::{Publisher, Spread};
+use super::deliver::{Obstacle, Publisher, Spread};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::{ServiceCrossing, StreamImport};
 use crate::base::clock::timestamp;
@@ -63,10 +63,12 @@ pub(crate) struct Scope {
 /// The trace that a shard is working on.
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
+    /// Deliveries are observed: the log shows the protocol, or the message at hand is traced.
+    pub(crate) observes: bool,
     scope: Option<Scope>,
     /// The ends of the open batches when the scope began.
     marks: Vec<usize>,
-    /// What `Local::traces` and `Shard::withholds` were before the trace.
+    /// What `Tracer::observes` and `Shard::withholds` were before the trace.
     before: (bool, bool),
     visits: Vec<Visit>,
 }
@@ -102,6 +104,10 @@ pub(crate) enum Departure {
 }
 
 impl Tracer {
+    pub(crate) fn new() -> Self {
+        Self { observes: crate::host::logging::trace_enabled(), ..Self::default() }
+    }
+
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.scope.is_some()
@@ -192,9 +198,14 @@ impl Local {
         if conn == ConnSlot::SERVICE {
             return self.put_off_visit(scope, slot, message, publisher.origin);
         }
-        let error = self
-            .obstacle(slot, message, publisher)
-            .or_else(|| (!is_only && !self.deliver_logged(slot, message, publisher)).then_some(SLOW));
+        let sub = &self.subs[slot];
+        let error = match self.conns[conn].obstacle(sub, message, publisher, &mut self.looks) {
+            Some(Obstacle::Closed) => Some(CLOSED),
+            Some(Obstacle::NoEcho) => Some(NO_ECHO),
+            Some(Obstacle::Denied) => Some(DENIED),
+            None if sub.delivered >= sub.max => Some(EXHAUSTED),
+            None => (!is_only && !self.deliver_logged(slot, message, publisher)).then_some(SLOW),
+        };
         let sub = &self.subs[slot];
         let upstream = scope.import.as_ref().and_then(|import| import.upstream(&sub.subject));
         scope.note_export(message.destination());
@@ -207,23 +218,6 @@ impl Local {
             error,
         }));
         error.is_none()
-    }
-
-    /// Why a client's subscription does not take a message, however fast the client reads.
-    fn obstacle(&mut self, slot: SubSlot, message: &Message<'_>, publisher: &Publisher) -> Option<&'static str> {
-        let sub = &self.subs[slot];
-        let conn = &mut self.conns[sub.conn];
-        let is_denied = conn.permits.as_mut().filter(|_| sub.is_filtered).is_some_and(|permits| {
-            let subjects = [message.subject, message.destination()];
-            !subjects.iter().all(|subject| permits.may_receive(subject, sub.queue.as_deref(), &mut self.looks))
-        });
-        let obstacles = [
-            (conn.closing.is_some(), CLOSED),
-            (!publisher.echo && publisher.here == Some(sub.conn), NO_ECHO),
-            (is_denied, DENIED),
-            (sub.delivered >= sub.max, EXHAUSTED),
-        ];
-        obstacles.into_iter().find_map(|(is_there, why)| is_there.then_some(why))
     }
 
     fn put_off_visit(&mut self, scope: Scope, slot: SubSlot, message: &Message<'_>, source: Source) -> bool {
@@ -347,7 +341,8 @@ impl Shard {
     /// What is routed from now on is the message of a trace, until [`Shard::end_trace`].
     #[cold]
     pub(super) fn enter_trace(&mut self, scope: Scope) {
-        let before = (std::mem::replace(&mut self.local.traces, true), std::mem::replace(&mut self.withholds, true));
+        let before =
+            (std::mem::replace(&mut self.local.tracer.observes, true), std::mem::replace(&mut self.withholds, true));
         self.local.tracer.before = before;
         self.change_scope(Some(scope));
     }
@@ -356,7 +351,7 @@ impl Shard {
     #[cold]
     pub(crate) fn end_trace<I: Io>(&mut self, io: &mut I) {
         let Scope { trace, .. } = self.change_scope(None).expect("a trace ends where it has begun");
-        (self.local.traces, self.withholds) = self.local.tracer.before;
+        (self.local.tracer.observes, self.withholds) = self.local.tracer.before;
         for visit in std::mem::take(&mut self.local.tracer.visits) {
             self.visit_service(io, &visit);
         }

@@ -43,7 +43,7 @@ impl Shard {
     /// Drops the service, which has been withdrawn. All shards have to do so.
     pub(crate) fn remove_service(&mut self) {
         let Some(mut hosted) = self.service.take() else { return };
-        (self.local.hosts_service, self.local.meter.service) = (false, Figures::default());
+        (self.local.intake.has_service, self.local.meter.service) = (false, Figures::default());
         hosted.watches.clear(&mut self.accounts);
         hosted.holds.pauses.iter().for_each(|number| self.resume_clients(*number));
         for (source, count) in &hosted.holds.suspensions {
