@@ -306,7 +306,7 @@ impl Driver {
 
     /// The shard's deadline, or when a failed accept is tried again or the service is given up, if that is earlier.
     fn deadline(&self, deadline: Option<u64>) -> Option<u64> {
-        let removal = self.removal.as_ref().filter(|_| self.shard.has_service()).map(|(until, _)| *until);
+        let removal = self.removal.as_ref().filter(|_| self.shard.service.is_installed()).map(|(until, _)| *until);
         let own = self.acceptors().filter_map(Acceptor::retry_at).chain(self.leaving).chain(removal).min();
         let own = own.map(|at| at.saturating_duration_since(self.epoch).as_nanos() as u64);
         [deadline, own].into_iter().flatten().min()
@@ -315,15 +315,15 @@ impl Driver {
     /// Removes a service that has stopped, and then lets go of its store. Returns whether the shard needs a turn.
     fn advance_removal(&mut self) -> bool {
         let Some((until, _)) = self.removal else { return false };
-        if !self.shard.has_service() {
-            if self.sockets.close_files() && self.shard.is_service_removed() {
+        if !self.shard.service.is_installed() {
+            if self.sockets.close_files() && self.shard.service.is_removed() {
                 self._directory = None;
                 self.removal = None;
             }
             return false;
         }
         // The answers to the last flush may take another turn.
-        if !self.shard.is_service_stopped() || !self.shard.has_service_answered() {
+        if !self.shard.service.is_stopped() || !self.shard.has_service_answered() {
             if Instant::now() < until {
                 return false;
             }
@@ -340,17 +340,17 @@ impl Driver {
             return Ok(());
         }
         self.leaving = Some(Instant::now() + SERVICE_STOP_TIME);
-        if self.shard.has_service() {
+        if self.shard.service.is_installed() {
             self.stop_listening()?;
             self.shard.close_some(&mut self.sockets, usize::MAX);
-            self.shard.stop_service(&mut self.sockets);
+            self.shard.service.stop(&mut self.sockets);
         }
         Ok(())
     }
 
     fn has_to_leave(&self) -> bool {
         let Some(until) = self.leaving else { return false };
-        if self.shard.is_service_stopped() {
+        if self.shard.service.is_stopped() {
             return true;
         }
         let is_over = Instant::now() >= until;
@@ -386,7 +386,7 @@ impl Driver {
                 let _ = answer.send(usize::from(shard.is_service_handing_over() || !shard.has_service_answered()));
             }
             Order::RemoveService(done) => {
-                shard.stop_service(sockets);
+                shard.service.stop(sockets);
                 self.removal = Some((Instant::now() + SERVICE_STOP_TIME, done));
             }
             Order::SetRoster(roster) => shard.set_roster(sockets, &roster),

@@ -1,21 +1,26 @@
 //! The connections and subscribers of one shard.
 
+use std::rc::Rc;
+use std::sync::Arc;
+
 use foldhash::fast::RandomState;
 
 use super::connection::blocks::BlockPool;
 use super::connection::buffers::Buffers;
+use super::connection::client_pauses::ClientPauses;
 use super::connection::conn::{Conn, Sub};
 use super::connection::pacing::pace_bytes;
 use super::connection::timers::Timers;
 use super::links::batch::Origin;
 use super::memory::Meter;
+use super::neighbours::handover::ClusterNotice;
 use super::routing::latency::Latencies;
 use super::routing::traced::Tracer;
 use super::service::intake::Intake;
 use super::service::signals::Signals;
 use super::slots::{ConnSlot, Slots, SubSlot};
 use super::snapshot::Counters;
-use super::{Config, neighbours, routing, system};
+use super::{Config, ServerState, neighbours, routing, system};
 use crate::auth::Looks;
 use crate::wire::errors::CloseReason;
 
@@ -25,9 +30,14 @@ const TIGHT_GATE_BYTES: usize = 1 << 20;
 
 /// Everybody on this shard to whom a message can be delivered: connections, the service, the system account.
 ///
-/// It knows no index and no ring, and closes no connection. What needs those is left in [`Agenda`].
+/// It has no index and no ring, and closes no connection. What needs those is left in [`Agenda`].
 #[derive(Debug)]
 pub(crate) struct Local {
+    pub(super) config: Rc<Config>,
+    pub(super) shared: Arc<ServerState>,
+    /// What clients are told of other servers.
+    pub(super) cluster: Arc<ClusterNotice>,
+    pub(super) client_pauses: ClientPauses,
     pub(super) conns: Slots<ConnSlot, Conn>,
     pub(super) subs: Slots<SubSlot, Sub>,
     pub(super) buffers: Buffers,
@@ -89,13 +99,13 @@ pub(super) struct Thresholds {
 }
 
 impl Local {
-    pub(super) fn new(config: &Config) -> Self {
+    pub(super) fn new(config: Rc<Config>, shared: Arc<ServerState>) -> Self {
         Self {
             conns: Slots::default(),
             subs: Slots::default(),
-            buffers: Buffers::new(BlockPool::new(config)),
+            buffers: Buffers::new(BlockPool::new(&config)),
             due: Agenda::default(),
-            thresholds: Thresholds::new(config),
+            thresholds: Thresholds::new(&config),
             counters: Counters::default(),
             meter: Meter::default(),
             looks: 0,
@@ -107,6 +117,10 @@ impl Local {
             tracer: Tracer::new(),
             latencies: Latencies::default(),
             now: 0,
+            cluster: Arc::default(),
+            client_pauses: ClientPauses::default(),
+            config,
+            shared,
         }
     }
 

@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use super::connection::conn::Input;
 use super::io::Io;
-use super::local::TIGHT_PACE_BYTES;
+use super::local::{Agenda, TIGHT_PACE_BYTES};
 use super::service::signals::Signal;
 use super::slots::ConnSlot;
 use super::{Local, Shard};
@@ -367,11 +367,13 @@ impl Meter {
     }
 }
 
-impl Local {
+impl Agenda {
     fn signal_pressure(&mut self, shards: u16) {
-        self.due.signals.extend((0..shards).map(|shard| (shard, Signal::Pressure)));
+        self.signals.extend((0..shards).map(|shard| (shard, Signal::Pressure)));
     }
+}
 
+impl Local {
     /// Charges a connection for its buffers, after a read or a write. One that is being closed is let off.
     #[inline]
     pub(super) fn charge(&mut self, slot: ConnSlot) {
@@ -383,6 +385,52 @@ impl Local {
         };
         let bytes = if conn.closing.is_some() { 0 } else { input + conn.read_ahead_bytes() + conn.out.pending() };
         self.meter.connections = self.meter.connections + bytes - std::mem::replace(&mut conn.charged, bytes);
+    }
+
+    /// The budget's part of the end of a turn.
+    pub(super) fn keep_to_budget<I: Io>(&mut self, io: &mut I) {
+        let budget = &*self.config.budget;
+        let has_grown = self.meter.tell(budget);
+        let has_news = budget.sample(io, self.now);
+        if has_grown {
+            budget.hurry_sample(self.now);
+        }
+        // Only growth wakes the others: shards that woke each other for what they cannot give back would never rest.
+        if has_news || has_grown && budget.has_excess_caches() {
+            self.due.signal_pressure(self.config.shards);
+        }
+        let (used, room) = (budget.used(Use::Connections), budget.room_for_connections());
+        let resident = budget.resident.load(Relaxed);
+        self.thresholds.set_tight(used.min(resident) > room / 2, self.config.max_pending);
+        if used > room && resident > budget.target() {
+            self.cut_off_largest(used - room, room / usize::from(self.config.shards), budget.is_exhausted());
+        }
+    }
+
+    /// Cuts off the clients with the longest queues, until `excess` bytes are freed or the output of this shard is down
+    /// to `share`. Input does not count: a client that is sending a large message is no slow consumer. Paced clients
+    /// come last, and only if the budget `is_exhausted`, because their queues do not grow.
+    fn cut_off_largest(&mut self, excess: usize, share: usize, is_exhausted: bool) {
+        if self.meter.connections <= share {
+            return;
+        }
+        let (mut output, mut large) = (0usize, Vec::new());
+        for (slot, conn) in self.conns.iter().filter(|(_, conn)| conn.closing.is_none()) {
+            let pending = conn.out.pending();
+            output += pending;
+            if conn.neighbour.is_none() && pending > TIGHT_PACE_BYTES && (is_exhausted || !conn.is_paced()) {
+                large.push((conn.is_paced(), pending, slot));
+            }
+        }
+        let mut bytes = excess.min(output.saturating_sub(share));
+        large.sort_by_key(|(is_paced, pending, _)| (*is_paced, Reverse(*pending)));
+        for (_, pending, slot) in large {
+            if bytes == 0 {
+                return;
+            }
+            self.due.cut_off.push((slot, CloseReason::SlowConsumerPending));
+            bytes = bytes.saturating_sub(pending);
+        }
     }
 }
 
@@ -397,53 +445,7 @@ impl Shard {
         }
         // No request is to be refused by a sample from before the shard slept.
         if !self.config.budget.has_room_to_grow() && self.config.budget.sample(io, self.local.now) {
-            self.local.signal_pressure(self.config.shards);
-        }
-    }
-
-    /// The budget's part of the end of a turn.
-    pub(super) fn keep_to_budget<I: Io>(&mut self, io: &mut I) {
-        let budget = &*self.config.budget;
-        let has_grown = self.local.meter.tell(budget);
-        let has_news = budget.sample(io, self.local.now);
-        if has_grown {
-            budget.hurry_sample(self.local.now);
-        }
-        // Only growth wakes the others: shards that woke each other for what they cannot give back would never rest.
-        if has_news || has_grown && budget.has_excess_caches() {
-            self.local.signal_pressure(self.config.shards);
-        }
-        let (used, room) = (budget.used(Use::Connections), budget.room_for_connections());
-        let resident = budget.resident.load(Relaxed);
-        self.local.thresholds.set_tight(used.min(resident) > room / 2, self.config.max_pending);
-        if used > room && resident > budget.target() {
-            self.cut_off_largest(used - room, room / usize::from(self.config.shards), budget.is_exhausted());
-        }
-    }
-
-    /// Cuts off the clients with the longest queues, until `excess` bytes are freed or the output of this shard is down
-    /// to `share`. Input does not count: a client that is sending a large message is no slow consumer. Paced clients
-    /// come last, and only if the budget `is_exhausted`, because their queues do not grow.
-    fn cut_off_largest(&mut self, excess: usize, share: usize, is_exhausted: bool) {
-        if self.local.meter.connections <= share {
-            return;
-        }
-        let (mut output, mut large) = (0usize, Vec::new());
-        for (slot, conn) in self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none()) {
-            let pending = conn.out.pending();
-            output += pending;
-            if conn.neighbour.is_none() && pending > TIGHT_PACE_BYTES && (is_exhausted || !conn.is_paced()) {
-                large.push((conn.is_paced(), pending, slot));
-            }
-        }
-        let mut bytes = excess.min(output.saturating_sub(share));
-        large.sort_by_key(|(is_paced, pending, _)| (*is_paced, Reverse(*pending)));
-        for (_, pending, slot) in large {
-            if bytes == 0 {
-                return;
-            }
-            self.local.due.cut_off.push((slot, CloseReason::SlowConsumerPending));
-            bytes = bytes.saturating_sub(pending);
+            self.local.due.signal_pressure(self.config.shards);
         }
     }
 }

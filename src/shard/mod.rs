@@ -13,6 +13,21 @@
 //! A shard does no I/O by itself. It meets sockets, clock and doorbells through the trait [`io::Io`], whose calls never
 //! block; [`crate::io`] implements it, and whatever else implements it can drive the same code.
 //!
+//! # Parts
+//!
+//! Each part calls only those below it in this table, and gets them as arguments.
+//!
+//! | Type | Owns | Does |
+//! |---|---|---|
+//! | [`Shard`] | the parts | turns, reading, logins, closing, and all that may run the service or flush in mid-turn |
+//! | [`ServiceHost`] | the service | its life, and flow control between it and connections |
+//! | [`Reader`] | read buffers, room for large messages | keeps commands that have arrived in part |
+//! | [`Router`] | indexes, rings, requests that await answers | subscribes, chooses receivers, fills batches |
+//! | [`neighbours::Neighbours`] | audiences, ways back | tells other servers the interest here |
+//! | [`Local`] | connections, subscriptions, buffers, timers | checks permissions and rates, queues and writes output |
+//!
+//! So no connection is closed and no service runs during a call of the last three.
+//!
 //! # A turn
 //!
 //! Work happens in turns ([`Shard::turn`]), each in the same order:
@@ -83,24 +98,18 @@ use std::time::Duration;
 
 pub use turn::Next;
 
-use self::connection::admission::Admission;
-use self::connection::client_pauses::ClientPauses;
 use self::connection::conn::Conn;
+use self::connection::input::Reader;
 use self::connection::rates::Buckets;
-use self::links::siblings::{Links, Siblings};
+use self::links::siblings::Links;
 use self::local::Local;
 use self::memory::Budget;
-use self::neighbours::Neighbours;
 use self::neighbours::delivery::PENDING_FACTOR;
-use self::neighbours::handover::ClusterNotice;
 use self::neighbours::replies::Directory;
 use self::peers::Peers;
-use self::routing::accounts::Accounts;
-use self::routing::changed::ChangedAccounts;
-use self::routing::crossing::Awaited;
-use self::routing::inquiries::Inquiries;
+use self::routing::Router;
 use self::routing::latency::Arrivals;
-use self::service::hosted::Hosted;
+use self::service::hosted::ServiceHost;
 use self::slots::ConnSlot;
 use self::snapshot::ClosedRecords;
 use crate::auth::{AccessTable, AccountNo, Decision};
@@ -340,45 +349,23 @@ impl ServerState {
 
 /// One shard.
 pub struct Shard {
-    config: Config,
-    shared: Arc<ServerState>,
+    /// The same one as in `local` and `router`.
+    config: Rc<Config>,
     cpu: usize,
-    siblings: Siblings,
-    accounts: Accounts,
-    changed: Rc<ChangedAccounts>,
-    /// Connections to other servers.
-    neighbours: Neighbours,
-    /// What clients are told of those.
-    cluster: Arc<ClusterNotice>,
+    router: Router,
     /// Replication links.
     peers: Peers,
     local: Local,
-    admission: Admission,
-    client_pauses: ClientPauses,
+    reader: Reader,
     /// Empty between turns: the list that is worked off while the next one fills.
     serving: Vec<ConnSlot>,
-    /// Read buffer of all connections: left-over bytes, then fresh ones.
-    read_buffer: Vec<u8>,
-    /// A buffer for the next partial command.
-    spare_partial: Vec<u8>,
     /// Arguments of a publish that cannot be forwarded as they are.
     rebuilt: Vec<u8>,
     closed: ClosedRecords,
-    ledger: ledger::Ledger,
-    /// Answers that requests to other accounts wait for.
-    awaited: Awaited,
-    /// Requests that may still turn out to have no responders.
-    inquiries: Inquiries,
     /// Verdicts about logins, to be carried out: connection, its id, what it may be.
     decided: Vec<(ConnSlot, u64, Decision)>,
     new_accounts: connection::new_accounts::NewAccounts,
-    /// The service inside the shard; away while it is at work.
-    service: Option<Box<Hosted>>,
-    /// How many shards have removed theirs, until all have.
-    removals: u16,
-    /// Nothing may leave, because the service has not been told everything that led to it.
-    withholds: bool,
-    rng: fastrand::Rng,
+    pub(crate) service: ServiceHost,
     /// Last turn that had something to do.
     busy_at: u64,
     /// Buffers for reuse have been freed since then.
@@ -389,54 +376,36 @@ impl Shard {
     /// A shard with its ends of the rings. `cpu` is shown by monitoring; `seed` feeds the choice of queue members.
     #[must_use]
     pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
-        let siblings = Siblings::new(links);
-        let accounts = Accounts::new(&config.access, !siblings.is_empty());
-        let awaited = Awaited::new(shared.answer_tag, siblings.shard());
-        let local = Local::new(&config);
-        let mut shard = Self {
+        let config = Rc::new(config);
+        let mut local = Local::new(config.clone(), shared);
+        Self {
             config,
-            shared,
             cpu,
-            siblings,
-            changed: Rc::clone(accounts[AccountNo::DEFAULT].changed()),
-            accounts,
-            neighbours: Neighbours::default(),
+            router: Router::new(&mut local, links, seed),
             peers: Peers::default(),
-            admission: Admission::default(),
-            client_pauses: ClientPauses::default(),
-            cluster: Arc::default(),
             local,
+            reader: Reader::default(),
             serving: Vec::new(),
-            read_buffer: Vec::new(),
-            spare_partial: Vec::new(),
             rebuilt: Vec::new(),
             closed: ClosedRecords::default(),
-            ledger: ledger::Ledger::default(),
-            awaited,
-            inquiries: Inquiries::default(),
             decided: Vec::new(),
             new_accounts: Default::default(),
-            service: None,
-            removals: 0,
-            withholds: false,
-            rng: fastrand::Rng::with_seed(seed),
+            service: ServiceHost::default(),
             busy_at: 0,
             is_trimmed: true,
-        };
-        shard.listen_for_latencies();
-        shard
+        }
     }
 
     /// Index of this shard.
     #[must_use]
     pub(crate) fn id(&self) -> u16 {
-        self.siblings.shard()
+        self.router.siblings.shard()
     }
 
     /// This shard's sleep flag, for the driver that parks it.
     #[must_use]
     pub(crate) fn sleeper(&self) -> &crate::base::ring::Sleeper {
-        self.siblings.sleeper()
+        self.router.siblings.sleeper()
     }
 
     /// Most bytes queued towards one client.
@@ -453,11 +422,11 @@ impl Shard {
 
     /// A connection that was placed here has gone before it could be accepted.
     pub(crate) fn disown(&self) {
-        self.shared.connections_by_shard[usize::from(self.id())].fetch_sub(1, Ordering::Relaxed);
+        self.local.shared.connections_by_shard[usize::from(self.id())].fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Takes over a connection: sends INFO and starts its timers. The peer's bytes are read from the next turn on.
     pub fn accept<I: io::Io>(&mut self, io: &mut I, peer: SocketAddr) -> ConnSlot {
-        connection::life::accept(self, io, peer, connection::secure::Arrival::of(connection::secure::Greeting::Open))
+        self.open(io, peer, connection::secure::Arrival::of(connection::secure::Greeting::Open))
     }
 }

@@ -4,14 +4,13 @@
 //! notices nothing, or only what has changed for him: a subscription that he may not have any more is taken from him,
 //! and he is told. Limits are those of the new configuration from the next command on.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
-use super::Config;
-use super::Shard;
 use super::connection::conn::Stage;
-use super::connection::timers::Timer;
 use super::io::Io;
 use super::rules::{Rule, broken};
+use super::{Config, Local, Router, Shard};
 use crate::auth::rights::permissions::Permissions;
 use crate::auth::{AccessTable, Grant, Permits, Receives, Review};
 use crate::host::logging;
@@ -22,33 +21,35 @@ impl Shard {
     /// Works by `config` from now on; gives the number of connections that may stay.
     pub(crate) fn reload<I: Io>(&mut self, io: &mut I, config: &Config) -> usize {
         self.local.now = io.now();
-        self.tell_neighbours();
-        let before = std::mem::replace(&mut self.config, config.clone()).access;
+        self.router.neighbours.tell(&mut self.local, &mut self.router.accounts);
+        let before = Arc::clone(&self.config.access);
+        self.config = Rc::new(config.clone());
+        (self.local.config, self.router.config) = (self.config.clone(), self.config.clone());
         let changed = config.access.changed_since(Some(&before));
-        self.awaited.forget_revoked(&before, &config.access);
+        self.router.awaited.forget_revoked(&before, &config.access);
         self.local.tracer.observes = logging::trace_enabled();
         self.local.thresholds.drops_at_gate = config.no_fast_producer_stall;
         let retired = config.access.retired_since(&before);
-        self.dissolve_audiences(&retired);
-        self.accounts.configure(&config.access, &[&retired[..], &changed].concat());
-        self.reload_neighbours(&changed);
-        self.pause_new_accounts(&before, &changed);
-        self.end_retired_listeners();
-        self.accounts.free_retired(&config.access);
-        self.ledger.free_retired(&config.access);
-        self.configure_service();
-        for slot in self.open_slots() {
+        self.router.neighbours.dissolve_audiences(&mut self.local, &mut self.router.accounts, &retired);
+        self.router.accounts.configure(&config.access, &[&retired[..], &changed].concat());
+        self.router.reload_neighbours(&mut self.local, &changed);
+        self.new_accounts.pause(&mut self.local, &mut self.router, &before, &changed);
+        self.router.end_retired_listeners(&mut self.local);
+        self.router.accounts.free_retired(&config.access);
+        self.router.ledger.free_retired(&config.access);
+        self.service.configure();
+        for slot in Vec::from_iter(self.local.open_clients()) {
             let conn = &self.local.conns[slot];
             if config.access.is_unchanged_for(&conn.basis, conn.account, &before) || !self.enforce_pins(slot) {
                 continue;
             }
-            self.ping_earlier(slot);
+            self.local.ping_earlier(slot);
             let conn = &self.local.conns[slot];
             let kind = conn.kind();
             match conn.stage {
                 Stage::Unauthenticated if !config.access.is_required(kind) => {
                     self.local.conns[slot].stage = Stage::Open;
-                    self.start_pings(slot);
+                    self.local.start_pings(slot);
                 }
                 // It goes on receiving as who it was while its second CONNECT is judged.
                 Stage::Undecided if conn.has_entered => self.review(slot, &before),
@@ -57,7 +58,7 @@ impl Shard {
                 Stage::Open => self.review(slot, &before),
             }
         }
-        self.open_slots().len()
+        self.local.open_clients().count()
     }
 
     /// The same while the other shards do so too. [`Shard::finish_reload`] follows when all have.
@@ -65,10 +66,10 @@ impl Shard {
         let before = self.config.access.clone();
         let count = self.reload(io, config);
         if config.shards > 1 {
-            self.pause_for_siblings(&before);
-            self.gather_interest();
-            self.siblings.commit_interest();
-            self.siblings.ring(io);
+            self.new_accounts.pause_for_siblings(&mut self.local, &before);
+            self.router.gather_interest();
+            self.router.siblings.commit_interest();
+            self.router.siblings.ring(io);
         }
         count
     }
@@ -76,15 +77,15 @@ impl Shard {
     pub(crate) fn finish_reload<I: Io>(&mut self, io: &mut I, excess: usize) {
         self.close_excess(io, excess);
         self.look(io);
-        self.resume_new_accounts();
+        self.new_accounts.resume_after_siblings(&mut self.local, &mut self.router);
     }
 
     /// Closes `count` connections, whichever, because the server has more than it may; and of each account as many as
     /// it has too many. To be called when all shards know the limits.
     fn close_excess<I: Io>(&mut self, io: &mut I, count: usize) {
         self.local.now = io.now();
-        let mut slots = self.open_slots();
-        self.rng.shuffle(&mut slots);
+        let mut slots = Vec::from_iter(self.local.open_clients());
+        self.router.rng.shuffle(&mut slots);
         let (excess, others) = slots.split_at(count.min(slots.len()));
         for &slot in excess {
             self.close(slot, CloseReason::MaximumConnections);
@@ -99,21 +100,6 @@ impl Shard {
         }
     }
 
-    fn open_slots(&self) -> Vec<ConnSlot> {
-        let clients = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
-        clients.map(|(slot, _)| slot).collect()
-    }
-
-    /// The next ping comes no later than the interval allows.
-    fn ping_earlier(&mut self, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
-        let latest = self.local.now + self.config.ping_interval(conn.kind());
-        if conn.pings.due > latest {
-            conn.pings.due = latest;
-            self.local.due.timers.set_coarse(self.local.now, latest, (slot, conn.cid, Timer::Ping));
-        }
-    }
-
     /// Looks whether a client may stay what it is. `before` is the access table that was in force.
     fn review(&mut self, slot: ConnSlot, before: &AccessTable) {
         let conn = &self.local.conns[slot];
@@ -121,8 +107,8 @@ impl Shard {
         let had_time = |account| before.account_expires(account) == self.config.access.account_expires(account);
         match self.config.access.review(&conn.basis, conn.account, conn.kind()) {
             Review::Stays(grant) => {
-                self.renew(slot, self.config.access.confined(grant));
-                if self.has_too_many_subs(slot) {
+                self.router.renew(&mut self.local, slot, self.config.access.confined(grant));
+                if self.local.has_too_many_subs(slot) {
                     self.close(slot, CloseReason::MaximumSubscriptions);
                 }
             }
@@ -141,13 +127,15 @@ impl Shard {
         let conn = &self.local.conns[slot];
         let claim = conn.basis.claim().map(|claim| format!(" - {claim}")).unwrap_or_default();
         tracing::error!("{} - authentication error{claim}", conn.label());
-        self.advise_refusal(slot, self.local.conns[slot].account, end, None);
+        self.router.advise_refusal(&self.local, slot, self.local.conns[slot].account, end, None);
         self.close(slot, end);
     }
+}
 
-    fn renew(&mut self, slot: ConnSlot, grant: Grant) {
-        self.assign_rates(slot, grant.account, grant.proven_user());
-        let conn = &mut self.local.conns[slot];
+impl Router {
+    fn renew(&mut self, local: &mut Local, slot: ConnSlot, grant: Grant) {
+        local.assign_rates(slot, grant.account, grant.proven_user());
+        let conn = &mut local.conns[slot];
         if let (Some(identity), Some(user)) = (&mut conn.identity, grant.proven_user()) {
             identity.user = Some(user.to_owned());
         }
@@ -165,22 +153,22 @@ impl Shard {
             }
         };
         if differ && !broken(Rule::SubsNotReviewed) {
-            self.review_subs(slot, former.as_ref());
+            self.review_subs(local, slot, former.as_ref());
         }
     }
 
     /// Takes away the subscriptions that a client may not have any more, and filters the others by its new rules.
-    fn review_subs(&mut self, slot: ConnSlot, former: Option<&Arc<Permissions>>) {
-        let conn = &self.local.conns[slot];
+    fn review_subs(&mut self, local: &mut Local, slot: ConnSlot, former: Option<&Arc<Permissions>>) {
+        let conn = &local.conns[slot];
         let rules = conn.permits.as_ref().map(|permits| permits.rules());
         let (mut subs, mut revoked) = (Vec::from_iter(conn.subs.iter().copied()), Vec::new());
         // The order of a hash table differs from run to run.
         subs.sort_unstable();
         for sub_slot in subs {
-            let sub = &mut self.local.subs[sub_slot];
+            let sub = &mut local.subs[sub_slot];
             let verdict = match rules {
                 None => Some(Receives::All),
-                Some(rules) => rules.may_subscribe(&sub.subject, sub.queue.as_deref(), &mut self.local.looks),
+                Some(rules) => rules.may_subscribe(&sub.subject, sub.queue.as_deref(), &mut local.looks),
             };
             self.siblings.push_filter(conn.account, sub, former, false);
             sub.is_filtered = verdict == Some(Receives::Some);
@@ -190,17 +178,32 @@ impl Shard {
             }
         }
         for sub_slot in revoked {
-            self.feed_all(slot);
-            let sub = &self.local.subs[sub_slot];
-            let user = self.local.conns[slot].basis.claim();
+            self.feed_all(local, slot);
+            let sub = &local.subs[sub_slot];
+            let user = local.conns[slot].basis.claim();
             let user = user.map(|claim| format!(" for {claim}")).unwrap_or_default();
             let queue = sub.queue.as_deref().map(|queue| format!(" using queue {}", Quoted(queue)));
             let (subject, queue, sid) = (Quoted(&sub.subject), queue.unwrap_or_default(), Quoted(&sub.sid));
             tracing::info!("Removed sub {subject}{queue} (sid {sid}){user} - not authorized");
             let violation = Violation::SubscriptionRevoked(&sub.subject, sub.queue.as_deref(), &sub.sid);
             let text = format!("-ERR '{violation}'\r\n");
-            self.remove_sub(sub_slot);
-            self.say(slot, text.as_bytes());
+            self.remove_sub(local, sub_slot);
+            local.say(slot, text.as_bytes());
+        }
+    }
+}
+
+impl Local {
+    pub(super) fn open_clients(&self) -> impl Iterator<Item = ConnSlot> {
+        let clients = self.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
+        clients.map(|(slot, _)| slot)
+    }
+
+    /// The next ping comes no later than the interval allows.
+    fn ping_earlier(&mut self, slot: ConnSlot) {
+        let conn = &self.conns[slot];
+        if conn.pings.due > self.now + self.config.ping_interval(conn.kind()) {
+            self.start_pings(slot);
         }
     }
 }

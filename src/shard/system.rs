@@ -14,7 +14,6 @@ use serde::Deserialize;
 use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
-use super::Shard;
 use super::connection::conn::Sub;
 use super::fair_queue::FairQueue;
 use super::io::Io;
@@ -22,6 +21,7 @@ use super::service::interest::{carried, imports_service};
 use super::service::{Outbox, ServiceAction, Source};
 use super::slots::{ConnSlot, SubSlot};
 use super::snapshot::{ConnKind, ConnSnapshot, Want};
+use super::{Config, Local, Router, Shard};
 use crate::auth::{AccountNo, Refusal, UserInfo};
 use crate::base::clock::Moment;
 use crate::wire::errors::CloseReason;
@@ -236,24 +236,24 @@ impl Shard {
     pub(crate) fn do_for_system<I: Io>(&mut self, io: &mut I, task: Task) {
         self.local.now = io.now();
         match task {
-            Task::Attach(mailbox) => self.attach(mailbox),
+            Task::Attach(mailbox) => self.router.attach(&mut self.local, mailbox),
             Task::Listen(account, pattern, queue) => {
                 if let Some(system) = &mut self.local.system {
                     let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
-                    self.accounts[account].subscribe_here(pattern.as_bytes(), None, slot);
+                    self.router.accounts[account].subscribe_here(pattern.as_bytes(), None, slot);
                     system.listeners.insert(slot, (account, queue));
                 }
             }
             Task::Tunnel(subject, sender) => {
                 if let Some((system, account)) = self.local.system.as_mut().zip(self.config.access.system_account()) {
                     let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, subject.as_bytes()));
-                    self.accounts[account].subscribe_here(subject.as_bytes(), None, slot);
+                    self.router.accounts[account].subscribe_here(subject.as_bytes(), None, slot);
                     system.tunnels.insert(slot, sender);
                 }
             }
             Task::IsHeard(account, subject, answer) => {
                 self.look(io);
-                let _ = answer.send(self.is_heard(account, subject.as_bytes()));
+                let _ = answer.send(self.router.is_heard(&self.local, account, subject.as_bytes()));
             }
             Task::Publish(outbox, done) => {
                 // Whoever has asked may have subscribed to the answer before, on a connection of another shard.
@@ -270,30 +270,20 @@ impl Shard {
                 }
             }
             Task::Close(cids, reason, found) => {
-                for slot in self.slots_of(&cids) {
+                for slot in self.local.slots_of(&cids) {
                     self.close(slot, reason);
                     let _ = found.try_send(());
                 }
             }
             Task::AdviseRefusal(conn, refusal) => {
                 self.look(io);
-                self.advise_refused_leafnode(&conn, &refusal);
+                self.router.advise_refused_leafnode(&self.local, &conn, &refusal);
             }
             Task::LameDuck(cid, found) => {
-                for slot in self.slots_of(&[cid]) {
-                    let _ = found.send(self.send_away(slot));
+                for slot in self.local.slots_of(&[cid]) {
+                    let _ = found.send(self.local.send_away(slot));
                 }
             }
-        }
-    }
-
-    /// Takes back each [`Task::Listen`] in an account that is retired.
-    pub(super) fn end_retired_listeners(&mut self) {
-        let Some(system) = &mut self.local.system else { return };
-        let retired = system.listeners.extract_if(|_, (account, _)| self.config.access.is_retired(*account));
-        for (slot, (account, _)) in retired {
-            self.accounts[account].unsubscribe_here(&self.local.subs[slot].subject, None, slot);
-            self.local.subs.remove(slot);
         }
     }
 
@@ -302,20 +292,32 @@ impl Shard {
     pub(crate) fn confirm_to_system(&mut self) {
         if let Some(system) = &mut self.local.system
             && !system.unconfirmed.is_empty()
-            && !self.siblings.is_spilled()
+            && !self.router.siblings.is_spilled()
         {
             for done in system.unconfirmed.drain(..) {
                 let _ = done.send(());
             }
         }
     }
+}
 
-    fn attach(&mut self, mailbox: Arc<Mailbox>) {
+impl Router {
+    /// Takes back each [`Task::Listen`] in an account that is retired.
+    pub(super) fn end_retired_listeners(&mut self, local: &mut Local) {
+        let Some(system) = &mut local.system else { return };
+        let retired = system.listeners.extract_if(|_, (account, _)| self.config.access.is_retired(*account));
+        for (slot, (account, _)) in retired {
+            self.accounts[account].unsubscribe_here(&local.subs[slot].subject, None, slot);
+            local.subs.remove(slot);
+        }
+    }
+
+    fn attach(&mut self, local: &mut Local, mailbox: Arc<Mailbox>) {
         let mut slots = Vec::new();
         if let Some(account) = mailbox.account {
             let account = &mut self.accounts[account];
             for (pattern, senders) in &mailbox.patterns {
-                let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
+                let slot = local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, pattern.as_bytes()));
                 match senders {
                     Senders::Clients => account.subscribe_untold(pattern.as_bytes(), slot),
                     Senders::AnybodyInGroup(group) => {
@@ -327,40 +329,34 @@ impl Shard {
             }
         }
         let (listeners, tunnels, unconfirmed) = Default::default();
-        self.local.system = Some(Attached { mailbox, shard: self.id(), slots, listeners, tunnels, unconfirmed });
-    }
-
-    /// The open clients and leafnodes among these sorted ids.
-    fn slots_of(&self, cids: &[u64]) -> Vec<ConnSlot> {
-        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.role().has_account());
-        open.filter(|(_, conn)| cids.binary_search(&conn.cid).is_ok()).map(|(slot, _)| slot).collect()
+        local.system = Some(Attached { mailbox, shard: self.siblings.shard(), slots, listeners, tunnels, unconfirmed });
     }
 
     /// A client has logged in or a link to another server is established; or, with a reason, either is being closed.
-    pub(crate) fn advise_connection(&mut self, slot: ConnSlot, end: Option<CloseReason>) {
-        let Some(system) = self.mailbox().and_then(|mailbox| mailbox.account) else { return };
-        let conn = &self.local.conns[slot];
+    pub(crate) fn advise_connection(&mut self, local: &Local, slot: ConnSlot, end: Option<CloseReason>) {
+        let Some(system) = local.mailbox().and_then(|mailbox| mailbox.account) else { return };
+        let conn = &local.conns[slot];
         let (account, kind) = (conn.account, conn.role());
         if !kind.has_account() || account == system {
-            self.signal(|mailbox| &mailbox.audience_changed);
+            local.signal(|mailbox| &mailbox.audience_changed);
         }
         if !kind.has_account() {
             return;
         }
         let name = self.accounts[account].name.clone();
         let verb = if end.is_some() { ".DISCONNECT" } else { ".CONNECT" };
-        self.advise(system, &["$SYS.ACCOUNT.", &name, verb], described(slot), account, end, None);
+        self.advise(local, (system, &["$SYS.ACCOUNT.", &name, verb]), described(slot), account, end, None);
         if matches!(end, Some(CloseReason::AuthorizationViolation | CloseReason::Proxy(_))) {
-            self.advise(system, &[&self.refusals_subject()], described(slot), account, end, None);
+            self.advise(local, (system, &[&self.config.refusals_subject()]), described(slot), account, end, None);
         }
         let subjects = counts_subjects(&name);
         let is_heard =
-            account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(system, &joined(parts)));
+            account != AccountNo::DEFAULT && subjects.iter().any(|parts| self.is_heard(local, system, &joined(parts)));
         if let Some(facts) = self.config.access.accounts().get(account) {
             facts.is_count_heard.store(is_heard, Ordering::Relaxed);
         }
         if is_heard || kind == ConnKind::Leafnode {
-            self.signal(|mailbox| &mailbox.counts_changed);
+            local.signal(|mailbox| &mailbox.counts_changed);
         }
     }
 
@@ -368,46 +364,49 @@ impl Shard {
     /// CONNECT that is refused belongs to the default account.
     pub(crate) fn advise_refusal(
         &mut self,
+        local: &Local,
         slot: ConnSlot,
         account: AccountNo,
         end: CloseReason,
         reason: Option<String>,
     ) {
-        self.advise(account, &[REFUSED], described(slot), account, Some(end), reason);
+        self.advise(local, (account, &[REFUSED]), described(slot), account, Some(end), reason);
     }
 
-    fn advise_refused_leafnode(&mut self, conn: &ConnSnapshot, refusal: &Refusal) {
-        let describe = |_: &Self| (conn.clone(), UserInfo::new(conn.authorized_user.as_deref(), None));
+    fn advise_refused_leafnode(&mut self, local: &Local, conn: &ConnSnapshot, refusal: &Refusal) {
+        let describe = |_: &Self, _: &Local| (conn.clone(), UserInfo::new(conn.authorized_user.as_deref(), None));
         let (account, end, reason) = refusal.outcome();
         if self.config.access.accounts().get(account).is_some() {
-            self.advise(account, &[REFUSED], describe, account, Some(end), reason);
+            self.advise(local, (account, &[REFUSED]), describe, account, Some(end), reason);
         }
-        if let Some(system) = self.mailbox().and_then(|mailbox| mailbox.account) {
-            self.advise(system, &[&self.refusals_subject()], describe, AccountNo::DEFAULT, Some(end), None);
+        if let Some(system) = local.mailbox().and_then(|mailbox| mailbox.account) {
+            self.advise(
+                local,
+                (system, &[&self.config.refusals_subject()]),
+                describe,
+                AccountNo::DEFAULT,
+                Some(end),
+                None,
+            );
         }
-    }
-
-    /// Where the system account hears of all who are refused for their credentials.
-    fn refusals_subject(&self) -> String {
-        format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", self.config.info.server_id)
     }
 
     /// Has an event about a connection of account `of` published in account `to`, if anybody listens.
     fn advise(
         &mut self,
-        to: AccountNo,
-        subject: &[&str],
-        describe: impl FnOnce(&Self) -> (ConnSnapshot, UserInfo),
+        local: &Local,
+        (to, subject): (AccountNo, &[&str]),
+        describe: impl FnOnce(&Self, &Local) -> (ConnSnapshot, UserInfo),
         of: AccountNo,
         end: Option<CloseReason>,
         reason: Option<String>,
     ) {
         let subject = joined(subject);
-        if !self.is_heard(to, &subject) {
+        if !self.is_heard(local, to, &subject) {
             return;
         }
-        let Some(mailbox) = self.mailbox() else { return };
-        let (mut conn, mut user) = describe(self);
+        let Some(mailbox) = local.mailbox() else { return };
+        let (mut conn, mut user) = describe(self, local);
         let of = self.config.access.account(of);
         (conn.account, conn.name_tag) = (of.name.to_string(), of.name_tag.clone());
         (conn.stop, conn.reason) = end.map(|reason| (Moment::now(), reason.monitor_text())).unzip();
@@ -419,17 +418,25 @@ impl Shard {
     }
 
     /// Whether anybody but the thread itself would get a message, in the account or in one that imports it.
-    fn is_heard(&mut self, account: AccountNo, subject: &[u8]) -> bool {
-        let Some(Attached { slots, .. }) = &self.local.system else { return false };
+    fn is_heard(&mut self, local: &Local, account: AccountNo, subject: &[u8]) -> bool {
+        let Some(Attached { slots, .. }) = &local.system else { return false };
         let mut is_wanted =
             |account: AccountNo, subject: &[u8]| self.accounts[account].destinations(subject).is_wanted_beside(slots);
         is_wanted(account, subject)
             || imports_service(&self.config.access, account, subject)
             || carried(&self.config.access, account, subject).any(|(to, subject)| is_wanted(to, &subject))
     }
+}
+
+impl Local {
+    /// The open clients and leafnodes among these sorted ids.
+    fn slots_of(&self, cids: &[u64]) -> Vec<ConnSlot> {
+        let open = self.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.role().has_account());
+        open.filter(|(_, conn)| cids.binary_search(&conn.cid).is_ok()).map(|(slot, _)| slot).collect()
+    }
 
     fn mailbox(&self) -> Option<&Mailbox> {
-        self.local.system.as_ref().map(|system| &*system.mailbox)
+        self.system.as_ref().map(|system| &*system.mailbox)
     }
 
     fn signal(&self, which: fn(&Mailbox) -> &Sender<()>) {
@@ -440,8 +447,15 @@ impl Shard {
     }
 }
 
-fn described(slot: ConnSlot) -> impl FnOnce(&Shard) -> (ConnSnapshot, UserInfo) {
-    move |shard| (shard.conn_snapshot(slot, &Want::default()), shard.local.conns[slot].user_info())
+impl Config {
+    /// Where the system account hears of all who are refused for their credentials.
+    fn refusals_subject(&self) -> String {
+        format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", self.info.server_id)
+    }
+}
+
+fn described(slot: ConnSlot) -> impl FnOnce(&Router, &Local) -> (ConnSnapshot, UserInfo) {
+    move |router, local| (router.conn_snapshot(local, slot, &Want::default()), local.conns[slot].user_info())
 }
 
 /// The parts of the two subjects on which an account's connections are counted. Servers listen to the first.

@@ -12,7 +12,6 @@
 
 use std::io::IoSlice;
 
-use super::Shard;
 use super::connection::outbound::SEGMENTS_PER_WRITE;
 use super::connection::stops::Stop;
 use super::connection::timers::Timer;
@@ -20,6 +19,7 @@ use super::io::{Io, Sent};
 use super::links::batch::SiblingInterest;
 use super::links::siblings::Fate;
 use super::rules::{Rule, broken};
+use super::{Local, Router, Shard};
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::slots::ConnSlot;
 use crate::wire::errors::CloseReason;
@@ -78,19 +78,22 @@ impl Shard {
             self.busy_at = self.local.now;
             self.is_trimmed = false;
         }
-        if !self.local.due.ready.is_empty() || self.siblings.has_input() || self.service_goes_on() || self.links_go_on()
+        if !self.local.due.ready.is_empty()
+            || self.router.siblings.has_input()
+            || self.service.goes_on(&self.local, &self.router.accounts, &self.router.siblings)
+            || self.links_go_on()
         {
             return Next::Again;
         }
-        if !self.siblings.is_empty() {
-            self.siblings.sleeper().set_topics(self.urgent_topics());
+        if !self.router.siblings.is_empty() {
+            self.router.siblings.sleeper().set_topics(self.urgent_topics());
         }
         Next::Sleep { deadline: self.next_deadline(), worked }
     }
 
     /// The interest of other shards from which something may follow here before a message is routed.
     pub(super) fn urgent_topics(&self) -> u64 {
-        if self.neighbours.is_empty() { self.watched_topics() } else { u64::MAX }
+        if self.router.neighbours.is_empty() { self.service.watched_topics() } else { u64::MAX }
     }
 
     /// To be called between announcing sleep and sleeping: `true` if there is something to do after all.
@@ -98,37 +101,28 @@ impl Shard {
         if broken(Rule::NoRecheck) {
             return false;
         }
-        if self.siblings.is_spilled() {
-            self.settle(io);
+        if self.router.siblings.is_spilled() {
+            self.router.settle(io, &mut self.local);
             // A sibling that sleeps must hear of whatever found room just now: it was not there when this turn rang.
-            let moved = !broken(Rule::SilentRecheck) && self.siblings.ring(io);
-            let may_speak = !self.must_keep_silent() && !self.local.due.dirty.is_empty();
+            let moved = !broken(Rule::SilentRecheck) && self.router.siblings.ring(io);
+            let may_speak = !self.router.must_keep_silent() && !self.local.due.dirty.is_empty();
             if moved || may_speak || !self.local.due.ready.is_empty() || self.links_go_on() {
                 return true;
             }
         }
-        self.siblings.has_input()
+        self.router.siblings.has_input()
     }
 
     fn links_go_on(&self) -> bool {
-        self.peers.has_work() && !self.siblings.is_spilled()
+        self.peers.has_work() && !self.router.siblings.is_spilled()
     }
 
     fn next_deadline(&self) -> Option<u64> {
         let trim = self.keeps_buffers().then_some(self.busy_at + TRIM_AFTER);
-        let (admission, latencies) = (self.admission.deadline(), self.local.latencies.due_at(self.local.now));
-        [
-            self.local.due.timers.next(),
-            trim,
-            admission,
-            self.service_due_at(),
-            self.replies_due_at(),
-            self.peers.deadline(),
-        ]
-        .into_iter()
-        .chain([latencies, self.new_accounts.deadline()])
-        .flatten()
-        .min()
+        let (now, replies) = (self.local.now, self.router.neighbours.replies.due_at());
+        let of_clients = [self.local.due.timers.next(), self.reader.admission.deadline(), self.new_accounts.deadline()];
+        let others = [trim, replies, self.service.due_at(now), self.peers.deadline(), self.local.latencies.due_at(now)];
+        of_clients.into_iter().chain(others).flatten().min()
     }
 
     /// Whether there may be buffers for reuse. Timers write too, without making the shard busy.
@@ -138,13 +132,13 @@ impl Shard {
 
     /// Handles what other shards have sent so far. `true` if there was something.
     pub(super) fn look<I: Io>(&mut self, io: &mut I) -> bool {
-        if self.siblings.is_empty() || broken(Rule::NoInputWhileSpilled) && self.siblings.is_spilled() {
+        if self.router.siblings.is_empty() || broken(Rule::NoInputWhileSpilled) && self.router.siblings.is_spilled() {
             return false;
         }
         if broken(Rule::InterestBeforeNote) {
             self.take_interest();
         }
-        if !self.siblings.note(io) {
+        if !self.router.siblings.note(io) {
             return false;
         }
         if !broken(Rule::InterestBeforeNote) {
@@ -157,7 +151,7 @@ impl Shard {
     /// The look between receiving and parsing.
     pub(super) fn look_before_parsing<I: Io>(&mut self, io: &mut I) {
         if broken(Rule::NoInterestInLook) {
-            if self.siblings.note(io) {
+            if self.router.siblings.note(io) {
                 self.take_messages(io);
             }
         } else if !broken(Rule::ParseBeforeLook) {
@@ -167,8 +161,8 @@ impl Shard {
 
     /// Applies the interest of other shards. It may have waited for long, so this comes before any work between turns.
     pub(crate) fn take_interest(&mut self) {
-        let accounts = &mut self.accounts;
-        self.siblings.take_interest(|pos, SiblingInterest { account, holder, filter, old, new, key }| {
+        let accounts = &mut self.router.accounts;
+        self.router.siblings.take_interest(|pos, SiblingInterest { account, holder, filter, old, new, key }| {
             match (holder, filter) {
                 (None, None) => accounts[account].sibling_interest(pos, key, old, new),
                 (None, Some(rules)) => accounts[account].sibling_filter(pos, key, rules, new > old),
@@ -178,9 +172,9 @@ impl Shard {
     }
 
     fn take_messages<I: Io>(&mut self, io: &mut I) {
-        while let Some((pos, batch)) = self.siblings.next_batch() {
+        while let Some((pos, batch)) = self.router.siblings.next_batch() {
             self.receive(io, pos, &batch);
-            self.siblings.finish_batch(pos, batch);
+            self.router.siblings.finish_batch(pos, batch);
         }
     }
 
@@ -190,21 +184,21 @@ impl Shard {
         if broken(Rule::SocketsBeforeRings) {
             self.flush_dirty(io);
         }
-        self.settle(io);
-        self.siblings.ring(io);
-        if !self.peers.is_empty() && !self.siblings.is_spilled() {
-            self.write_links(io);
+        self.router.settle(io, &mut self.local);
+        self.router.siblings.ring(io);
+        if !self.peers.is_empty() && !self.router.siblings.is_spilled() {
+            self.peers.write(io, &mut self.service);
         }
         self.flush_dirty(io);
-        self.keep_to_budget(io);
+        self.local.keep_to_budget(io);
         // Writing found connections that are broken or slow, or have caught up: other shards hear of it at once.
         while !self.local.due.cut_off.is_empty() || !self.local.due.signals.is_empty() {
             for (slot, reason) in std::mem::take(&mut self.local.due.cut_off) {
                 self.close(slot, reason);
             }
-            self.send_signals();
-            self.settle(io);
-            self.siblings.ring(io);
+            self.service.send_signals(&mut self.local, &mut self.router.siblings);
+            self.router.settle(io, &mut self.local);
+            self.router.siblings.ring(io);
             self.flush_dirty(io);
         }
         self.local.meter.tell(&self.config.budget);
@@ -212,7 +206,7 @@ impl Shard {
     }
 
     fn flush_dirty<I: Io>(&mut self, io: &mut I) {
-        if self.must_keep_silent() {
+        if self.router.must_keep_silent() {
             for slot in &self.local.due.dirty {
                 if let Some(conn) = self.local.conns.get_mut(*slot) {
                     conn.out.end_part(&mut self.local.buffers);
@@ -223,7 +217,7 @@ impl Shard {
         while !self.local.due.dirty.is_empty() {
             let mut dirty = std::mem::take(&mut self.local.due.dirty);
             for slot in dirty.drain(..) {
-                self.flush(io, slot);
+                self.local.flush(io, slot);
                 self.finish_close(io, slot);
             }
             if self.local.due.dirty.is_empty() {
@@ -232,58 +226,15 @@ impl Shard {
         }
     }
 
-    /// Whether something waits for room in a ring. What clients are told now could reach other shards before it.
-    fn must_keep_silent(&self) -> bool {
-        self.siblings.is_spilled() && !broken(Rule::OutputNotHeld) && !broken(Rule::OutputOfOthers)
-    }
-
-    /// Publishes interest and messages, then holds and releases the connections that feed spill lists.
-    ///
-    /// Interest goes first, so that no message overtakes the subscription that it answers. What finds no room in the
-    /// ring of a sibling waits in a spill list. A connection with messages there is *held*: it is not read, which
-    /// bounds the list, and not written to, since its client must not see a `PONG` or `+OK` before the messages have
-    /// left. It goes on when all lists that it fed are empty.
-    fn settle<I: Io>(&mut self, io: &mut I) {
-        if !self.neighbours.is_empty() {
-            self.tell_neighbours();
-        }
-        if self.siblings.is_empty() {
-            return;
-        }
-        self.gather_interest();
-        self.siblings.commit_interest();
-        self.siblings.commit_messages(io.now());
-        self.siblings.settle(|(slot, cid), sibling, fate| {
-            // The connection may have been closed since it fed the list, and its slot may have another one.
-            let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { return };
-            match fate {
-                Fate::Passed => conn.fed -= sibling,
-                Fate::Held => {
-                    conn.fed -= sibling;
-                    conn.stops.add(Stop::Spill(sibling));
-                }
-                Fate::Released => self.local.resume(slot, Stop::Spill(sibling)),
-            }
-        });
-    }
-
-    pub(super) fn gather_interest(&mut self) {
-        while let Some(account) = self.changed.for_siblings.pop() {
-            let siblings = &mut self.siblings;
-            self.accounts[account]
-                .take_changes(|change| siblings.push_interest(account, None, change.old, change.new, &change.key));
-        }
-    }
-
     /// Commits the open batches in mid-turn if one of those for the siblings of `mask` has grown large. All of them: a
     /// message to several siblings must not reach one of them ahead of the others.
     pub(super) fn commit_large<I: Io>(&mut self, io: &mut I, mask: SiblingMask) {
-        if self.siblings.has_large(mask) && !self.withholds {
+        if self.router.siblings.has_large(mask) && !self.router.withholds {
             self.attend_service(io);
-            self.gather_interest();
-            self.siblings.commit_interest();
-            self.siblings.commit_messages(io.now());
-            self.siblings.ring(io);
+            self.router.gather_interest();
+            self.router.siblings.commit_interest();
+            self.router.siblings.commit_messages(io.now());
+            self.router.siblings.ring(io);
         }
     }
 
@@ -296,16 +247,16 @@ impl Shard {
     }
 
     fn flush_large<I: Io>(&mut self, io: &mut I) {
-        if self.withholds {
+        if self.router.withholds {
             return;
         }
         self.attend_service(io);
         if self.local.due.large.is_empty() {
             return;
         }
-        self.settle(io);
-        self.siblings.ring(io);
-        if self.must_keep_silent() {
+        self.router.settle(io, &mut self.local);
+        self.router.siblings.ring(io);
+        if self.router.must_keep_silent() {
             // They stay dirty, and are written to when there is room.
             return self.local.due.large.clear();
         }
@@ -315,7 +266,7 @@ impl Shard {
             if conn.closing.is_some() || conn.stops.is_held() {
                 continue;
             }
-            self.flush(io, slot);
+            self.local.flush(io, slot);
             if let Some(conn) = self.local.conns.get(slot)
                 && conn.out.pending() > self.config.max_pending(conn)
                 && conn.closing.is_none()
@@ -329,24 +280,101 @@ impl Shard {
         }
     }
 
+    fn run_timers<I: Io>(&mut self, io: &mut I) {
+        while let Some(due) = self.local.due.timers.take_due(self.local.now) {
+            for (slot, cid, timer) in due {
+                if self.local.has(slot, cid) {
+                    self.timer_fired(io, slot, timer);
+                }
+            }
+        }
+        if self.reader.admission.deadline().is_some_and(|at| at <= self.local.now) {
+            self.tend_admission();
+        }
+        if self.new_accounts.deadline().is_some_and(|at| at <= self.local.now) {
+            self.new_accounts.check(&mut self.local, &mut self.router);
+        }
+        self.router.forget_old_replies(self.local.now);
+        if self.local.latencies.due_at(self.local.now).is_some_and(|at| at <= self.local.now) {
+            // Who wants the documents may have subscribed on another shard.
+            self.take_interest();
+            self.report_latencies(io);
+        }
+        if self.keeps_buffers() && self.local.now >= self.busy_at + TRIM_AFTER {
+            self.is_trimmed = true;
+            self.local.buffers.trim();
+            self.router.trim();
+            self.reader.trim();
+            self.trim_service();
+            io.rest();
+        }
+    }
+}
+
+impl Router {
+    /// Whether something waits for room in a ring. What clients are told now could reach other shards before it.
+    fn must_keep_silent(&self) -> bool {
+        self.siblings.is_spilled() && !broken(Rule::OutputNotHeld) && !broken(Rule::OutputOfOthers)
+    }
+
+    /// Publishes interest and messages, then holds and releases the connections that feed spill lists.
+    ///
+    /// Interest goes first, so that no message overtakes the subscription that it answers. What finds no room in the
+    /// ring of a sibling waits in a spill list. A connection with messages there is *held*: it is not read, which
+    /// bounds the list, and not written to, since its client must not see a `PONG` or `+OK` before the messages have
+    /// left. It goes on when all lists that it fed are empty.
+    fn settle<I: Io>(&mut self, io: &mut I, local: &mut Local) {
+        if !self.neighbours.is_empty() {
+            self.neighbours.tell(local, &mut self.accounts);
+        }
+        if self.siblings.is_empty() {
+            return;
+        }
+        self.gather_interest();
+        self.siblings.commit_interest();
+        self.siblings.commit_messages(io.now());
+        self.siblings.settle(|(slot, cid), sibling, fate| {
+            // The connection may have been closed since it fed the list, and its slot may have another one.
+            let Some(conn) = local.conns.get_mut(slot).filter(|conn| conn.cid == cid) else { return };
+            match fate {
+                Fate::Passed => conn.fed -= sibling,
+                Fate::Held => {
+                    conn.fed -= sibling;
+                    conn.stops.add(Stop::Spill(sibling));
+                }
+                Fate::Released => local.resume(slot, Stop::Spill(sibling)),
+            }
+        });
+    }
+
+    pub(super) fn gather_interest(&mut self) {
+        while let Some(account) = self.accounts.changed().for_siblings.pop() {
+            let siblings = &mut self.siblings;
+            self.accounts[account]
+                .take_changes(|change| siblings.push_interest(account, None, change.old, change.new, &change.key));
+        }
+    }
+}
+
+impl Local {
     /// Writes what is pending, as far as the socket takes it.
     fn flush<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         self.write_out(io, slot);
-        self.local.check_lag(slot);
-        self.local.charge(slot);
+        self.check_lag(slot);
+        self.charge(slot);
     }
 
     fn write_out<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let Some(conn) = self.local.conns.get_mut(slot) else { return };
+        let Some(conn) = self.conns.get_mut(slot) else { return };
         conn.dirty = false;
-        conn.out.end_part(&mut self.local.buffers);
+        conn.out.end_part(&mut self.buffers);
         let waits = conn.stops.is_held() && !broken(Rule::OutputNotHeld);
         if waits || conn.out.pending() == 0 {
             return;
         }
         conn.blocked = false;
         if std::mem::take(&mut conn.has_messages) {
-            conn.last_activity = self.local.now;
+            conn.last_activity = self.now;
         }
         while conn.out.pending() > 0 {
             let mut slices = [IoSlice::new(&[]); SEGMENTS_PER_WRITE];
@@ -354,7 +382,7 @@ impl Shard {
             let offered: usize = slices[..count].iter().map(|slice| slice.len()).sum();
             match io.send(slot, &slices[..count]) {
                 Sent::Bytes(taken) => {
-                    conn.out.advance(&mut self.local.buffers, taken);
+                    conn.out.advance(&mut self.buffers, taken);
                     conn.written += taken as u64;
                     if taken < offered {
                         conn.blocked = true;
@@ -362,10 +390,10 @@ impl Shard {
                     }
                 }
                 Sent::Failed => {
-                    conn.out.clear(&mut self.local.buffers);
+                    conn.out.clear(&mut self.buffers);
                     conn.has_left |= conn.has_paused_input() || conn.rate_limit.is_some();
                     if conn.closing.is_none() && !conn.has_left {
-                        self.local.due.cut_off.push((slot, CloseReason::WriteError));
+                        self.due.cut_off.push((slot, CloseReason::WriteError));
                     }
                     return;
                 }
@@ -376,40 +404,8 @@ impl Shard {
         }
         if conn.blocked && conn.write_goal == 0 {
             conn.write_goal = conn.written + conn.out.pending() as u64;
-            conn.write_due = self.local.now + self.config.write_deadline(conn);
-            self.local.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
-        }
-    }
-
-    fn run_timers<I: Io>(&mut self, io: &mut I) {
-        while let Some(due) = self.local.due.timers.take_due(self.local.now) {
-            for (slot, cid, timer) in due {
-                if self.local.has(slot, cid) {
-                    self.timer_fired(io, slot, timer);
-                }
-            }
-        }
-        if self.admission.deadline().is_some_and(|at| at <= self.local.now) {
-            self.tend_admission();
-        }
-        if self.new_accounts.deadline().is_some_and(|at| at <= self.local.now) {
-            self.check_new_accounts();
-        }
-        self.forget_old_replies();
-        if self.local.latencies.due_at(self.local.now).is_some_and(|at| at <= self.local.now) {
-            // Who wants the documents may have subscribed on another shard.
-            self.take_interest();
-            self.report_latencies(io);
-        }
-        if self.keeps_buffers() && self.local.now >= self.busy_at + TRIM_AFTER {
-            self.is_trimmed = true;
-            self.local.buffers.trim();
-            self.siblings.trim();
-            self.inquiries.clear();
-            self.read_buffer = Vec::new();
-            self.spare_partial = Vec::new();
-            self.trim_service();
-            io.rest();
+            conn.write_due = self.now + self.config.write_deadline(conn);
+            self.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
         }
     }
 }

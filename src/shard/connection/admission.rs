@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 
 use super::conn::{Conn, Input};
 use super::stops::Stop;
-use crate::shard::Shard;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Config, Local, Shard};
 use crate::wire::errors::CloseReason;
 
 /// More clients than this that wait are a crowd.
@@ -80,70 +80,66 @@ impl Admission {
         }
         fits
     }
-}
 
-impl Shard {
     /// A connection has begun a message of so many bytes. Returns `false` if it is suspended for want of room.
-    pub(super) fn reserve_input(&mut self, slot: ConnSlot, bytes: usize) -> bool {
-        let (room, awaits_disk) = (self.room_for_input(), self.config.budget.is_disk_behind());
-        let (admission, conn) = (&mut self.admission, &mut self.local.conns[slot]);
-        (conn.reservation.since, conn.reservation.progress_at) = (self.local.now, self.local.now);
-        let is_next = admission.waiting.is_empty() && !awaits_disk;
-        if conn.neighbour.is_some() || is_next && admission.admit(conn, bytes, room) {
+    pub(super) fn reserve(&mut self, local: &mut Local, slot: ConnSlot, bytes: usize) -> bool {
+        let (room, awaits_disk) = (local.config.room_for_input(), local.config.budget.is_disk_behind());
+        let conn = &mut local.conns[slot];
+        (conn.reservation.since, conn.reservation.progress_at) = (local.now, local.now);
+        let is_next = self.waiting.is_empty() && !awaits_disk;
+        if conn.neighbour.is_some() || is_next && self.admit(conn, bytes, room) {
             return true;
         }
         conn.stops.add(Stop::Admission);
-        self.local.counters.stalled_clients += 1;
-        admission.waiting.push_back((slot, conn.cid));
-        admission.check_at.get_or_insert(self.local.now + self.config.write_deadline / CHECKS_PER_DEADLINE);
+        local.counters.stalled_clients += 1;
+        self.waiting.push_back((slot, conn.cid));
+        self.check_at.get_or_insert(local.now + local.config.write_deadline / CHECKS_PER_DEADLINE);
         if awaits_disk {
-            admission.retry_at.get_or_insert(self.local.now + RETRY_NS);
+            self.retry_at.get_or_insert(local.now + RETRY_NS);
         }
         false
     }
 
     /// A connection has finished its message, or is being closed.
-    pub(super) fn release_input(&mut self, slot: ConnSlot) {
-        let Some(conn) = self.local.conns.get_mut(slot) else { return };
-        self.admission.reserved -= std::mem::take(&mut conn.reservation.bytes);
-        self.admit_waiting();
+    pub(super) fn release(&mut self, local: &mut Local, slot: ConnSlot) {
+        let Some(conn) = local.conns.get_mut(slot) else { return };
+        self.reserved -= std::mem::take(&mut conn.reservation.bytes);
+        self.admit_waiting(local);
     }
 
     /// Lets those that wait go on, as far as there is room.
-    fn admit_waiting(&mut self) {
-        self.admission.retry_at = None;
-        while let Some(&(slot, cid)) = self.admission.waiting.front() {
-            let room = self.room_for_input();
-            if let Some(conn) = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid)
+    fn admit_waiting(&mut self, local: &mut Local) {
+        self.retry_at = None;
+        while let Some(&(slot, cid)) = self.waiting.front() {
+            let room = local.config.room_for_input();
+            if let Some(conn) = local.conns.get_mut(slot).filter(|conn| conn.cid == cid)
                 && let Input::Block { want, .. } = conn.input
             {
-                if self.config.budget.is_disk_behind()
-                    && self.local.now - conn.reservation.since < self.config.write_deadline
+                if local.config.budget.is_disk_behind()
+                    && local.now - conn.reservation.since < local.config.write_deadline
                 {
-                    self.admission.retry_at = Some(self.local.now + RETRY_NS);
+                    self.retry_at = Some(local.now + RETRY_NS);
                     return;
                 }
-                if !self.admission.admit(conn, want, room) {
+                if !self.admit(conn, want, room) {
                     return;
                 }
-                conn.last_input = self.local.now;
-                self.local.resume(slot, Stop::Admission);
+                conn.last_input = local.now;
+                local.resume(slot, Stop::Admission);
             }
-            self.admission.waiting.pop_front();
+            self.waiting.pop_front();
         }
-        self.admission.check_at = None;
+        self.check_at = None;
     }
+}
 
-    fn room_for_input(&self) -> usize {
-        self.config.budget.room_for_input() / usize::from(self.config.shards)
-    }
-
+impl Shard {
     /// Does what is due while clients wait.
     pub(crate) fn tend_admission(&mut self) {
-        if self.admission.check_at.is_some_and(|at| at <= self.local.now) {
+        if self.reader.admission.check_at.is_some_and(|at| at <= self.local.now) {
             self.close_stuck_senders();
         }
-        self.admit_waiting();
+        self.reader.admission.admit_waiting(&mut self.local);
     }
 
     /// Closes the clients that others wait for in vain: their message is older than the write deadline, and they send
@@ -151,7 +147,7 @@ impl Shard {
     fn close_stuck_senders(&mut self) {
         let (now, deadline) = (self.local.now, self.config.write_deadline);
         let interval = deadline / CHECKS_PER_DEADLINE;
-        self.admission.check_at = Some(now + interval);
+        self.reader.admission.check_at = Some(now + interval);
         let is_stuck = |conn: &Conn| {
             let is_unread = conn.ready || conn.stops.any();
             let Reservation { bytes, since, progress_at } = conn.reservation;
@@ -164,5 +160,11 @@ impl Shard {
             self.local.counters.stale_connections += 1;
             self.close(slot, CloseReason::StaleConnection);
         }
+    }
+}
+
+impl Config {
+    fn room_for_input(&self) -> usize {
+        self.budget.room_for_input() / usize::from(self.shards)
     }
 }

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::stops::Stop;
 use crate::auth::{AccessTable, AccountNo};
 use crate::base::subject::Index;
-use crate::shard::Shard;
 use crate::shard::neighbours::descriptor::Side;
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Router};
 
 /// A request is followed through so many service imports.
 const IMPORTS_MAX: usize = 2;
@@ -91,6 +92,13 @@ impl ClientPauses {
             imports.find_map(|import| self.find(access, import.to, &import.carry(subject), left))
         })
     }
+
+    /// Whether a pause may concern the clients of an account.
+    #[inline]
+    pub(crate) fn may_concern(&self, accounts: &Accounts, account: AccountNo) -> bool {
+        let has = |account| self.indexes.contains_key(&account);
+        !self.is_empty() && (has(None) || has(Some(account)) || accounts[account].crosses)
+    }
 }
 
 /// Of a command that the parser has taken for a publish.
@@ -98,14 +106,21 @@ pub(super) fn subject_of(publish: &[u8]) -> &[u8] {
     publish.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty()).nth(1).unwrap_or_default()
 }
 
-impl Shard {
-    /// Whether a pause may concern the clients of an account.
-    #[inline]
-    pub(crate) fn may_be_paused(&self, account: AccountNo) -> bool {
-        let has = |account| self.client_pauses.indexes.contains_key(&account);
-        !self.client_pauses.is_empty() && (has(None) || has(Some(account)) || self.accounts[account].crosses)
+impl Router {
+    pub(crate) fn resume_clients(&mut self, local: &mut Local, number: u64) {
+        let Pause { subjects, clients } = local.client_pauses.end(number);
+        if let Some(account) = subjects.account {
+            self.neighbours.tell_deferred(local, &mut self.accounts, account);
+        }
+        for (slot, cid) in clients {
+            if local.has(slot, cid) {
+                local.resume(slot, Stop::Pause);
+            }
+        }
     }
+}
 
+impl Local {
     /// Suspends a client or a leafnode if its next publish, whose line is valid, has to wait. Returns whether it does.
     #[inline]
     pub(crate) fn pause_before(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
@@ -115,7 +130,7 @@ impl Shard {
     #[cold]
     fn pause_publisher(&mut self, slot: ConnSlot, publish: &[u8]) -> bool {
         let subject = subject_of(publish);
-        let (access, conn) = (&self.config.access, &mut self.local.conns[slot]);
+        let (access, conn) = (&self.config.access, &mut self.conns[slot]);
         if conn.neighbour.as_ref().is_some_and(|neighbour| neighbour.descriptor.side != Side::Spoke) {
             return false;
         }
@@ -129,15 +144,5 @@ impl Shard {
         conn.stops.add(Stop::Pause);
         conn.begin_read_ahead();
         true
-    }
-
-    pub(crate) fn resume_clients(&mut self, number: u64) {
-        let Pause { subjects, clients } = self.client_pauses.end(number);
-        subjects.account.into_iter().for_each(|account| self.tell_deferred(account));
-        for (slot, cid) in clients {
-            if self.local.has(slot, cid) {
-                self.local.resume(slot, Stop::Pause);
-            }
-        }
     }
 }

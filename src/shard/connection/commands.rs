@@ -7,13 +7,13 @@ use super::permission::Permission;
 use super::trace;
 use crate::auth::{AccountNo, Receives};
 use crate::base::subject;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::neighbours::delivery::GROUPS_ONLY;
 use crate::shard::routing::latency::is_measured;
 use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::TraceOptions;
 use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::{Config, Local, Router, Shard};
 use crate::wire::connect;
 use crate::wire::errors::{CloseReason, Violation};
 use crate::wire::message::{Message, Tail};
@@ -59,7 +59,7 @@ impl Shard {
                 false
             }
             Command::Ping => {
-                self.pong(slot);
+                self.local.pong(slot);
                 false
             }
             other => {
@@ -74,8 +74,10 @@ impl Shard {
             self.local.conns[slot].last_activity = self.local.now;
         }
         match command {
-            Command::Subscribe { subject, queue, sid } => self.subscribe(slot, subject, queue, sid),
-            Command::Unsubscribe { sid, max } => self.unsubscribe(slot, sid, max),
+            Command::Subscribe { subject, queue, sid } => {
+                self.router.subscribe(&mut self.local, slot, subject, queue, sid)
+            }
+            Command::Unsubscribe { sid, max } => self.router.unsubscribe(&mut self.local, slot, sid, max),
             Command::Pong => {
                 let conn = &mut self.local.conns[slot];
                 if conn.pings.outstanding > 0 {
@@ -103,10 +105,10 @@ impl Shard {
         let conn = &self.local.conns[slot];
         let account = conn.account;
         if conn.options.pedantic && !subject::is_valid_literal(publish.subject) {
-            self.violation(slot, &Violation::InvalidPublishSubject);
+            self.local.violation(slot, &Violation::InvalidPublishSubject);
         }
         if publish.header_bytes != 0
-            && let Some(options) = self.trace_options(account, &publish.body[..publish.header_bytes])
+            && let Some(options) = self.router.trace_options(account, &publish.body[..publish.header_bytes])
         {
             return self.publish_traced(io, slot, publish, block, options);
         }
@@ -123,7 +125,13 @@ impl Shard {
         options: TraceOptions<'_>,
     ) {
         let sender = (slot, self.local.conns[slot].account);
-        match self.begin_trace(sender, options, publish.subject, (publish.body, publish.header_bytes)) {
+        match self.router.begin_trace(
+            &mut self.local,
+            sender,
+            options,
+            publish.subject,
+            (publish.body, publish.header_bytes),
+        ) {
             Verdict::Traced => {
                 self.publish_permitted(io, slot, publish, block);
                 self.end_trace(io);
@@ -143,32 +151,36 @@ impl Shard {
     fn publish_permitted<I: Io>(&mut self, io: &mut I, slot: ConnSlot, publish: &Publish<'_>, block: Option<&Bytes>) {
         let conn = &self.local.conns[slot];
         let (account, options, mut rules) = (conn.account, conn.options, conn.rules());
-        let mapped = if self.accounts[account].maps { self.map(account, publish.subject) } else { None };
+        let mapped = if self.router.accounts[account].maps {
+            self.router.map(&self.local, account, publish.subject)
+        } else {
+            None
+        };
         // What a mapping makes of the subject is what has to be allowed.
         let subject = mapped.as_deref().unwrap_or(publish.subject);
         let mut has_reserved_reply = false;
         if may_be_reserved(subject) || may_be_reserved(publish.reply) {
-            if self.is_reserved_subject(account, subject) {
-                return self.violation(slot, &Violation::Publish(subject));
+            if self.config.is_reserved_subject(account, subject) {
+                return self.local.violation(slot, &Violation::Publish(subject));
             }
             has_reserved_reply = is_reserved_reply(publish.reply);
             if is_measured(subject) {
-                self.measure_for_other(slot, subject);
+                self.router.measure_for_other(&mut self.local, slot, subject);
             }
         }
         if rules.is_some() && (options.pedantic || options.verbose || has_reserved_reply) {
             // What these are told depends on whether they may.
-            if self.permission(slot, subject) == Permission::Denied {
+            if self.local.permission(slot, subject) == Permission::Denied {
                 let conn = &mut self.local.conns[slot];
                 return conn.count_publishes(&mut self.local.counters, 1, publish.size(), self.local.now);
             }
             rules = None;
         }
         if has_reserved_reply {
-            return self.violation(slot, &Violation::PublishReply(publish.reply));
+            return self.local.violation(slot, &Violation::PublishReply(publish.reply));
         }
         if options.verbose {
-            self.say(slot, b"+OK\r\n");
+            self.local.say(slot, b"+OK\r\n");
         }
         let shared = block.map(|block| block.slice_ref(publish.body));
         let mut rebuilt = Vec::new();
@@ -187,8 +199,8 @@ impl Shard {
             argument_bytes,
             tail,
         };
-        if self.may_be_built_in(subject) {
-            let publisher = self.count_publisher(slot, &message);
+        if self.config.may_be_built_in(subject) {
+            let publisher = self.router.count_publisher(&mut self.local, slot, &message);
             self.publish_rarely(io, slot, &publisher, &message, rules);
         } else {
             self.publish(io, slot, &message, rules);
@@ -197,36 +209,38 @@ impl Shard {
             self.rebuilt = rebuilt;
         }
     }
+}
 
-    fn subscribe(&mut self, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
-        let conn = &self.local.conns[slot];
+impl Router {
+    fn subscribe(&mut self, local: &mut Local, slot: ConnSlot, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
+        let conn = &local.conns[slot];
         if let Some(queue) = queue
             && (queue == RESERVED_QUEUE || queue.starts_with(GROUPS_ONLY) || queue.len() > QUEUE_NAME_MAX)
         {
-            return self.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
+            return local.violation(slot, &Violation::SubscribeQueue(subject, queue, sid));
         }
         let receives = match &conn.permits {
             None => Receives::All,
-            Some(permits) => match (permits.rules().may_subscribe(subject, queue, &mut self.local.looks), queue) {
+            Some(permits) => match (permits.rules().may_subscribe(subject, queue, &mut local.looks), queue) {
                 (Some(receives), _) => receives,
-                (None, None) => return self.violation(slot, &Violation::Subscribe(subject, sid)),
-                (None, Some(queue)) => return self.violation(slot, &Violation::SubscribeQueue(subject, queue, sid)),
+                (None, None) => return local.violation(slot, &Violation::Subscribe(subject, sid)),
+                (None, Some(queue)) => return local.violation(slot, &Violation::SubscribeQueue(subject, queue, sid)),
             },
         };
         if self.config.max_sub_tokens.is_some_and(|max| subject::tokens(subject).count() > max) {
-            return self.violation(slot, &Violation::SubscribeTokens(subject, sid));
+            return local.violation(slot, &Violation::SubscribeTokens(subject, sid));
         }
         let facts = self.config.access.account(conn.account);
         let has_room = conn.subs.len() < ASSURED_SUBSCRIPTIONS && subject.len() <= SHORT_SUBJECT_BYTES
             || self.config.budget.takes_subscriptions_of(&facts.load);
-        if !has_room || self.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
-            return self.violation(slot, &Violation::MaximumSubscriptions);
+        if !has_room || local.max_subs(slot).is_some_and(|max| conn.subs.len() >= max) {
+            return local.violation(slot, &Violation::MaximumSubscriptions);
         }
         let account = conn.account;
         // A sid in use keeps its subscription, and nobody looks at the new subject.
-        if self.local.find_sub(slot, sid).is_none() {
+        if local.find_sub(slot, sid).is_none() {
             if !subject::is_valid_subscription(subject) {
-                return self.violation(slot, &Violation::InvalidSubject);
+                return local.violation(slot, &Violation::InvalidSubject);
             }
             let sub = Sub {
                 conn: slot,
@@ -238,87 +252,64 @@ impl Shard {
                 max: u64::MAX,
             };
             self.accounts[account].charge_subscription(facts, memory_bytes(&sub, self.config.shards));
-            let sub_slot = self.local.insert_sub(sub);
+            let sub_slot = local.insert_sub(sub);
             self.accounts[account].subscribe(subject, queue, sub_slot);
-            self.tell_filter(sub_slot, true);
+            self.tell_filter(local, sub_slot, true);
             self.accounts[account].usage.inserts += 1;
-            self.feed_all(slot);
+            self.feed_all(local, slot);
         }
-        self.confirm(slot);
+        local.confirm(slot);
     }
 
-    /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
-    pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
-        let is_system = || self.config.access.account(account).is_system;
-        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes()]
-            .iter()
-            .any(|prefix| subject.starts_with(prefix))
-            || subject.starts_with(b"$NRG.") && !is_system()
-    }
-
-    /// The server's limit, or the account's or the user's if that is lower.
-    fn max_subs(&self, slot: ConnSlot) -> Option<usize> {
-        let conn = &self.local.conns[slot];
-        let account = self.config.access.account(conn.account).limits.max_subscriptions;
-        [self.config.max_subscriptions, account, conn.basis.limits().max_subscriptions].into_iter().flatten().min()
-    }
-
-    /// Whether the client has more subscriptions than it may, or may have none at all: the reference has no room for it
-    /// then. (It also closes those who have as many as they may, whenever accounts are read anew.)
-    pub(crate) fn has_too_many_subs(&self, slot: ConnSlot) -> bool {
-        let count = self.local.conns[slot].subs.len();
-        self.max_subs(slot).is_some_and(|max| count > max || max == 0)
-    }
-
-    fn unsubscribe(&mut self, slot: ConnSlot, sid: &[u8], max: u64) {
-        if let Some(sub_slot) = self.local.find_sub(slot, sid) {
-            let sub = &mut self.local.subs[sub_slot];
+    fn unsubscribe(&mut self, local: &mut Local, slot: ConnSlot, sid: &[u8], max: u64) {
+        if let Some(sub_slot) = local.find_sub(slot, sid) {
+            let sub = &mut local.subs[sub_slot];
             if max > sub.delivered {
                 sub.max = max;
             } else {
-                self.remove_sub(sub_slot);
+                self.remove_sub(local, sub_slot);
             }
-            self.feed_all(slot);
+            self.feed_all(local, slot);
         }
-        self.confirm(slot);
+        local.confirm(slot);
     }
 
     /// Interest of this connection changes on every shard: its output follows that news.
-    pub(crate) fn feed_all(&mut self, slot: ConnSlot) {
+    pub(crate) fn feed_all(&mut self, local: &mut Local, slot: ConnSlot) {
         if self.siblings.is_empty() {
             return;
         }
-        let conn = &mut self.local.conns[slot];
+        let conn = &mut local.conns[slot];
         let fresh = self.siblings.all() - conn.fed;
         conn.fed |= fresh;
         self.siblings.feed(fresh, (slot, conn.cid));
     }
 
     /// Removes subscriptions that have had their last message.
-    pub(crate) fn remove_finished(&mut self) {
-        for sub_slot in std::mem::take(&mut self.local.due.finished) {
-            let sub = &self.local.subs[sub_slot];
+    pub(crate) fn remove_finished(&mut self, local: &mut Local) {
+        for sub_slot in std::mem::take(&mut local.due.finished) {
+            let sub = &local.subs[sub_slot];
             tracing::debug!(
                 "{} - Auto-unsubscribe limit of {} reached for sid '{}'",
-                self.local.conns[sub.conn].label(),
+                local.conns[sub.conn].label(),
                 sub.max,
                 String::from_utf8_lossy(&sub.sid)
             );
-            self.remove_sub(sub_slot);
+            self.remove_sub(local, sub_slot);
         }
     }
 
-    fn tell_filter(&mut self, sub_slot: SubSlot, begins: bool) {
-        let sub = &self.local.subs[sub_slot];
-        let conn = &self.local.conns[sub.conn];
+    fn tell_filter(&mut self, local: &mut Local, sub_slot: SubSlot, begins: bool) {
+        let sub = &local.subs[sub_slot];
+        let conn = &local.conns[sub.conn];
         self.siblings.push_filter(conn.account, sub, conn.permits.as_ref().map(|permits| permits.rules()), begins);
     }
 
-    pub(crate) fn remove_sub(&mut self, sub_slot: SubSlot) {
-        self.tell_filter(sub_slot, false);
-        let sub = self.local.remove_sub(sub_slot);
-        let conn = &self.local.conns[sub.conn];
-        if self.local.tracer.observes {
+    pub(crate) fn remove_sub(&mut self, local: &mut Local, sub_slot: SubSlot) {
+        self.tell_filter(local, sub_slot, false);
+        let sub = local.remove_sub(sub_slot);
+        let conn = &local.conns[sub.conn];
+        if local.tracer.observes {
             trace::removal(conn, &sub);
         }
         let account = &mut self.accounts[conn.account];
@@ -327,59 +318,28 @@ impl Shard {
         account.charge_subscription(self.config.access.account(conn.account), -memory_bytes(&sub, self.config.shards));
     }
 
-    pub(crate) fn remove_all_subs(&mut self, slot: ConnSlot) {
-        let mut subs: Vec<SubSlot> = self.local.conns[slot].subs.iter().copied().collect();
+    pub(crate) fn remove_all_subs(&mut self, local: &mut Local, slot: ConnSlot) {
+        let mut subs: Vec<SubSlot> = local.conns[slot].subs.iter().copied().collect();
         // The order of a hash table differs from run to run, and a simulated run must not.
         subs.sort_unstable();
         for sub_slot in subs {
-            self.remove_sub(sub_slot);
-        }
-    }
-
-    fn pong(&mut self, slot: ConnSlot) {
-        self.say(slot, b"PONG\r\n");
-        let conn = &mut self.local.conns[slot];
-        conn.ponged |= conn.pings.started;
-        if std::mem::take(&mut conn.owes_info) {
-            let line = self.info_line(slot, true);
-            self.say(slot, &line);
-        }
-    }
-
-    /// `+OK` to a verbose client.
-    pub(crate) fn confirm(&mut self, slot: ConnSlot) {
-        if self.local.conns[slot].options.verbose {
-            self.say(slot, b"+OK\r\n");
-        }
-    }
-
-    pub(crate) fn violation(&mut self, slot: ConnSlot, violation: &Violation<'_>) {
-        self.local.tracer.note_violation(violation);
-        if let Some(text) = violation.logged() {
-            tracing::error!("{} - {text}", self.local.conns[slot].label());
-        }
-        self.say(slot, format!("-ERR '{violation}'\r\n").as_bytes());
-    }
-
-    /// Queues protocol text for a client, unless it has had its last words.
-    pub(crate) fn say(&mut self, slot: ConnSlot, text: &[u8]) {
-        let conn = &mut self.local.conns[slot];
-        if conn.closing.is_some() {
-            return;
-        }
-        conn.out.write(&mut self.local.buffers, text);
-        self.local.due.write(slot, conn);
-        if self.local.tracer.observes {
-            trace::text(conn, text);
-        }
-        // A client that only asks and never reads is bounded like any other.
-        if conn.out.pending() > self.local.thresholds.pending_max {
-            self.local.due.large.push(slot);
+            self.remove_sub(local, sub_slot);
         }
     }
 }
 
-impl crate::shard::Local {
+impl Config {
+    /// Subjects that clients may not publish to: servers talk to each other there, some of it in the system account.
+    pub(crate) fn is_reserved_subject(&self, account: AccountNo, subject: &[u8]) -> bool {
+        let is_system = || self.access.account(account).is_system;
+        [&b"_GR_."[..], b"$GR.", crate::shard::system::TUNNEL_PREFIX.as_bytes()]
+            .iter()
+            .any(|prefix| subject.starts_with(prefix))
+            || subject.starts_with(b"$NRG.") && !is_system()
+    }
+}
+
+impl Local {
     fn find_sub(&self, slot: ConnSlot, sid: &[u8]) -> Option<SubSlot> {
         let hash = std::hash::BuildHasher::hash_one(&self.hasher, sid);
         let subs = &self.conns[slot].subs;
@@ -404,6 +364,62 @@ impl crate::shard::Local {
         }
         self.counters.subscriptions -= 1;
         sub
+    }
+
+    /// The server's limit, or the account's or the user's if that is lower.
+    fn max_subs(&self, slot: ConnSlot) -> Option<usize> {
+        let conn = &self.conns[slot];
+        let account = self.config.access.account(conn.account).limits.max_subscriptions;
+        [self.config.max_subscriptions, account, conn.basis.limits().max_subscriptions].into_iter().flatten().min()
+    }
+
+    /// Whether the client has more subscriptions than it may, or may have none at all: the reference has no room for it
+    /// then. (It also closes those who have as many as they may, whenever accounts are read anew.)
+    pub(crate) fn has_too_many_subs(&self, slot: ConnSlot) -> bool {
+        let count = self.conns[slot].subs.len();
+        self.max_subs(slot).is_some_and(|max| count > max || max == 0)
+    }
+
+    fn pong(&mut self, slot: ConnSlot) {
+        self.say(slot, b"PONG\r\n");
+        let conn = &mut self.conns[slot];
+        conn.ponged |= conn.pings.started;
+        if std::mem::take(&mut conn.owes_info) {
+            let line = self.info_line(slot, true);
+            self.say(slot, &line);
+        }
+    }
+
+    /// `+OK` to a verbose client.
+    pub(crate) fn confirm(&mut self, slot: ConnSlot) {
+        if self.conns[slot].options.verbose {
+            self.say(slot, b"+OK\r\n");
+        }
+    }
+
+    pub(crate) fn violation(&mut self, slot: ConnSlot, violation: &Violation<'_>) {
+        self.tracer.note_violation(violation);
+        if let Some(text) = violation.logged() {
+            tracing::error!("{} - {text}", self.conns[slot].label());
+        }
+        self.say(slot, format!("-ERR '{violation}'\r\n").as_bytes());
+    }
+
+    /// Queues protocol text for a client, unless it has had its last words.
+    pub(crate) fn say(&mut self, slot: ConnSlot, text: &[u8]) {
+        let conn = &mut self.conns[slot];
+        if conn.closing.is_some() {
+            return;
+        }
+        conn.out.write(&mut self.buffers, text);
+        self.due.write(slot, conn);
+        if self.tracer.observes {
+            trace::text(conn, text);
+        }
+        // A client that only asks and never reads is bounded like any other.
+        if conn.out.pending() > self.thresholds.pending_max {
+            self.due.large.push(slot);
+        }
     }
 }
 

@@ -4,14 +4,16 @@
 
 use bytes::BytesMut;
 
+use super::admission::Admission;
 use super::commands::may_be_reserved;
 use super::conn::{Input, Stage};
 use super::stops::{GATED_PAUSE, Reading};
 use super::trace::shown;
 use crate::auth::PermissionsId;
-use crate::shard::Shard;
 use crate::shard::io::{Io, Recv};
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Shard};
 use crate::wire::cluster;
 use crate::wire::errors::CloseReason;
 use crate::wire::message::Message;
@@ -45,6 +47,19 @@ const READ_BYTES_MIN: u32 = 2 << 10;
 const SHOWN_BYTES: usize = 32;
 const SHOWN_LINE_BYTES: usize = 128;
 
+/// Unread input discarded before a socket is closed, so that the peer reads the last words instead of a reset.
+const DISCARD_BYTES_MAX: usize = 1 << 20;
+
+/// The memory for input that the connections of a shard share.
+#[derive(Debug, Default)]
+pub(crate) struct Reader {
+    /// Left-over bytes, then fresh ones.
+    buffer: Vec<u8>,
+    /// A buffer for the next partial command.
+    spare_partial: Vec<u8>,
+    pub(crate) admission: Admission,
+}
+
 /// Whether a connection is to be read again after one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Served {
@@ -75,13 +90,13 @@ impl Shard {
             && !conn.subs.is_empty()
             && (conn.has_left || io.has_ended(slot))
         {
-            self.remove_all_subs(slot);
+            self.router.remove_all_subs(&mut self.local, slot);
         }
         for _ in 0..reads {
             let Some(conn) = self.local.conns.get_mut(slot) else { return };
             let reading = conn.reading(self.local.now);
             match reading {
-                Reading::Ahead if self.read_ahead(io, slot) => continue,
+                Reading::Ahead if self.reader.read_ahead(io, &mut self.local, slot) => continue,
                 Reading::Ahead | Reading::Stopped => return,
                 Reading::Slow | Reading::Free => {}
             }
@@ -105,7 +120,7 @@ impl Shard {
         let more = match std::mem::take(&mut conn.input) {
             Input::Paused(kept) => {
                 let used = self.run(io, slot, &kept);
-                self.keep(slot, &kept, used);
+                self.reader.keep(&mut self.local, slot, &kept, used);
                 true
             }
             Input::Block { block, filled, want } if filled == want => {
@@ -122,7 +137,7 @@ impl Shard {
         let caused = output.saturating_sub(uncopied)
             + uncopied / UNCOPIED_BYTES_PER_BYTE
             + LOOK_BYTES * (self.local.looks - looks);
-        self.adapt_read(slot, caused);
+        self.local.adapt_read(slot, caused);
         self.local.charge(slot);
         match more {
             false => Served::All,
@@ -134,9 +149,9 @@ impl Shard {
     /// Reads into the shard's buffer behind the bytes kept from last time. `true` if there may be more to read.
     fn read<I: Io>(&mut self, io: &mut I, slot: ConnSlot, mut kept: Vec<u8>) -> bool {
         let conn = &mut self.local.conns[slot];
-        let is_short = conn.expects_block || self.admission.is_crowded() && conn.neighbour.is_none();
+        let is_short = conn.expects_block || self.reader.admission.is_crowded() && conn.neighbour.is_none();
         let options = if is_short { LINE_READ_BYTES } else { READ_BYTES.min(conn.read_bytes as usize) };
-        let mut buffer = std::mem::take(&mut self.read_buffer);
+        let mut buffer = std::mem::take(&mut self.reader.buffer);
         let room = kept.len() + options;
         if buffer.len() < room {
             buffer.resize(room.max(READ_BYTES + BLOCK_BYTES_MIN), 0);
@@ -146,14 +161,14 @@ impl Shard {
         let more = match received {
             Recv::Data { bytes, more } => {
                 self.look_before_parsing(io);
-                self.note_input(slot);
+                self.local.note_input(slot);
                 let all = &buffer[..kept.len() + bytes];
                 if kept.capacity() > 0 {
                     kept.clear();
-                    self.spare_partial = kept;
+                    self.reader.spare_partial = kept;
                 }
                 let used = self.run(io, slot, all);
-                self.keep(slot, all, used);
+                self.reader.keep(&mut self.local, slot, all, used);
                 more
             }
             other => {
@@ -162,14 +177,8 @@ impl Shard {
                 false
             }
         };
-        self.read_buffer = buffer;
+        self.reader.buffer = buffer;
         more
-    }
-
-    fn note_input(&mut self, slot: ConnSlot) {
-        if let Some(conn) = self.local.conns.get_mut(slot) {
-            conn.last_input = self.local.now;
-        }
     }
 
     fn input_ended(&mut self, slot: ConnSlot, received: Recv) {
@@ -201,7 +210,7 @@ impl Shard {
             return false;
         };
         self.look_before_parsing(io);
-        self.note_input(slot);
+        self.local.note_input(slot);
         filled += bytes;
         if filled < want {
             if let Some(conn) = self.local.conns.get_mut(slot) {
@@ -218,11 +227,11 @@ impl Shard {
 
     /// A client's large message that was begun before a pause keeps its reservation.
     fn finish_block<I: Io>(&mut self, io: &mut I, slot: ConnSlot, block: BytesMut) {
-        if self.pause_before(slot, &block) {
+        if self.local.pause_before(slot, &block) {
             self.local.conns[slot].input = Input::Block { filled: block.len(), want: block.len(), block };
             return;
         }
-        self.release_input(slot);
+        self.reader.admission.release(&mut self.local, slot);
         let whole = self.local.buffers.blocks.share(block);
         self.run_shared(io, slot, &whole);
     }
@@ -233,8 +242,8 @@ impl Shard {
             return self.run_neighbour(io, slot, bytes);
         }
         let mut at = 0;
-        let mut limits = self.limits(slot);
-        let (mut is_plain, mut rules) = self.publishes_plainly(slot);
+        let mut limits = self.local.limits(slot);
+        let (mut is_plain, mut rules) = self.local.publishes_plainly(&self.router.accounts, slot);
         while at < bytes.len() {
             if is_plain
                 && let Some(canonical) = parse_canonical_pub(&bytes[at..], &limits)
@@ -257,7 +266,9 @@ impl Shard {
                 // Also before its payload, so that a large message reserves no room that others wait for.
                 Ok(
                     Step::Done(Command::Publish(_), command_bytes) | Step::More(More::Payload { command_bytes, .. }),
-                ) if self.awaits_tokens(slot, &bytes[at..], command_bytes) || self.pause_before(slot, &bytes[at..]) => {
+                ) if self.local.awaits_tokens(slot, &bytes[at..], command_bytes)
+                    || self.local.pause_before(slot, &bytes[at..]) =>
+                {
                     self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
                     return bytes.len();
                 }
@@ -274,8 +285,8 @@ impl Shard {
                             Some(conn) if conn.closing.is_some() => return bytes.len(),
                             Some(conn) if conn.stage == Stage::Undecided => break,
                             Some(_) => {
-                                limits = self.limits(slot);
-                                (is_plain, rules) = self.publishes_plainly(slot);
+                                limits = self.local.limits(slot);
+                                (is_plain, rules) = self.local.publishes_plainly(&self.router.accounts, slot);
                             }
                             None => return bytes.len(),
                         }
@@ -298,7 +309,7 @@ impl Shard {
             let line = bytes;
             bytes = &bytes[used..];
             match command {
-                Command::Publish(_) if self.awaits_tokens(slot, line, used) => return,
+                Command::Publish(_) if self.local.awaits_tokens(slot, line, used) => return,
                 Command::Publish(_) => {
                     self.execute(io, slot, command, None);
                 }
@@ -306,17 +317,6 @@ impl Shard {
                 _ => {}
             }
         }
-    }
-
-    /// Whether publishes of this connection need nothing but delivery (no `+OK`, no strict look at subjects, no
-    /// mapping, no trace, no pause, no rate), and the permissions that are to be asked first, if there are any.
-    fn publishes_plainly(&self, slot: ConnSlot) -> (bool, Option<PermissionsId>) {
-        let conn = &self.local.conns[slot];
-        let options = &conn.options;
-        let is_mapped = self.accounts[conn.account].maps;
-        let is_exact =
-            options.verbose || options.pedantic || is_mapped || self.local.tracer.observes || conn.rate_limit.is_some();
-        (conn.stage == Stage::Open && !is_exact && !self.may_be_paused(conn.account), conn.rules())
     }
 
     /// Executes the one command of a completed block.
@@ -328,7 +328,7 @@ impl Shard {
                 Err(error) => self.parse_failed(io, slot, error, block),
             };
         }
-        let limits = self.limits(slot);
+        let limits = self.local.limits(slot);
         match parse(block, &limits) {
             Ok(Step::Done(command, _)) => {
                 self.execute(io, slot, command, Some(block));
@@ -359,39 +359,24 @@ impl Shard {
             }
             ParseError::ControlLine => CloseReason::MaximumControlLine,
             ParseError::Payload(size) => {
-                tracing::error!("{label} - maximum payload exceeded: {size} vs {}", self.max_payload(slot));
+                tracing::error!("{label} - maximum payload exceeded: {size} vs {}", self.local.max_payload(slot));
                 self.trace_oversized(io, slot, bytes, size);
                 CloseReason::MaximumPayload
             }
         };
         self.close(slot, reason);
     }
+}
 
-    /// The server's limit, or the account's or the user's if that is lower.
-    pub(crate) fn max_payload(&self, slot: ConnSlot) -> usize {
-        let conn = &self.local.conns[slot];
-        if let Some(neighbour) = &conn.neighbour {
-            return neighbour.dialect.payload_max;
-        }
-        self.config.max_payload_of(conn.account).min(conn.basis.limits().max_payload.unwrap_or(usize::MAX))
-    }
-
-    fn limits(&self, slot: ConnSlot) -> Limits {
-        Limits {
-            control_line_max: self.config.max_control_line,
-            payload_max: self.max_payload(slot),
-            headers: self.local.conns[slot].options.headers,
-        }
-    }
-
+impl Reader {
     /// Keeps the bytes of an incomplete command for the next read.
-    pub(crate) fn keep(&mut self, slot: ConnSlot, bytes: &[u8], used: usize) {
+    pub(crate) fn keep(&mut self, local: &mut Local, slot: ConnSlot, bytes: &[u8], used: usize) {
         let rest = &bytes[used..];
-        let limits = match self.local.conns.get(slot) {
-            Some(conn) if conn.closing.is_none() => self.limits(slot),
+        let limits = match local.conns.get(slot) {
+            Some(conn) if conn.closing.is_none() => local.limits(slot),
             _ => return,
         };
-        let conn = &mut self.local.conns[slot];
+        let conn = &mut local.conns[slot];
         conn.expects_block = false;
         if rest.is_empty() {
             return;
@@ -407,14 +392,14 @@ impl Shard {
                 _ => None,
             }
         };
-        self.local.conns[slot].input = match missing {
+        local.conns[slot].input = match missing {
             // A client whose login is undecided reserves nothing: its input is looked at again after the verdict.
             Some(More::Payload { command_bytes, .. })
                 if command_bytes > BLOCK_BYTES_MIN && conn.stage != Stage::Undecided =>
             {
                 conn.expects_block = true;
-                let is_admitted = self.reserve_input(slot, command_bytes);
-                let spare = if is_admitted { self.local.buffers.blocks.take(command_bytes) } else { None };
+                let is_admitted = self.admission.reserve(local, slot, command_bytes);
+                let spare = if is_admitted { local.buffers.blocks.take(command_bytes) } else { None };
                 let mut block = spare.unwrap_or_default();
                 if block.len() < rest.len() {
                     block.resize(rest.len(), 0);
@@ -437,10 +422,69 @@ impl Shard {
         };
     }
 
+    /// The read buffer, with at least so many bytes.
+    pub(super) fn buffer(&mut self, bytes: usize) -> &mut [u8] {
+        self.buffer.resize(self.buffer.len().max(bytes), 0);
+        &mut self.buffer
+    }
+
+    /// Empties a socket that is about to be closed.
+    pub(super) fn discard<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let (buffer, mut discarded) = (self.buffer(16 << 10), 0);
+        while discarded < DISCARD_BYTES_MAX
+            && let Recv::Data { bytes, more: true } = io.recv(slot, buffer)
+        {
+            discarded += bytes;
+        }
+    }
+
+    pub(crate) fn trim(&mut self) {
+        (self.buffer, self.spare_partial) = Default::default();
+    }
+}
+
+impl Local {
+    fn note_input(&mut self, slot: ConnSlot) {
+        if let Some(conn) = self.conns.get_mut(slot) {
+            conn.last_input = self.now;
+        }
+    }
+
+    /// Whether publishes of this connection need nothing but delivery (no `+OK`, no strict look at subjects, no
+    /// mapping, no trace, no pause, no rate), and the permissions that are to be asked first, if there are any.
+    fn publishes_plainly(&self, accounts: &Accounts, slot: ConnSlot) -> (bool, Option<PermissionsId>) {
+        let conn = &self.conns[slot];
+        let options = &conn.options;
+        let is_mapped = accounts[conn.account].maps;
+        let is_exact =
+            options.verbose || options.pedantic || is_mapped || self.tracer.observes || conn.rate_limit.is_some();
+        (
+            conn.stage == Stage::Open && !is_exact && !self.client_pauses.may_concern(accounts, conn.account),
+            conn.rules(),
+        )
+    }
+
+    /// The server's limit, or the account's or the user's if that is lower.
+    pub(crate) fn max_payload(&self, slot: ConnSlot) -> usize {
+        let conn = &self.conns[slot];
+        if let Some(neighbour) = &conn.neighbour {
+            return neighbour.dialect.payload_max;
+        }
+        self.config.max_payload_of(conn.account).min(conn.basis.limits().max_payload.unwrap_or(usize::MAX))
+    }
+
+    fn limits(&self, slot: ConnSlot) -> Limits {
+        Limits {
+            control_line_max: self.config.max_control_line,
+            payload_max: self.max_payload(slot),
+            headers: self.conns[slot].options.headers,
+        }
+    }
+
     /// Reads less at once where each byte read causes many to be written, so that a turn stays short and its output
     /// in the caches.
     fn adapt_read(&mut self, slot: ConnSlot, caused: u64) {
-        let Some(conn) = self.local.conns.get_mut(slot) else { return };
+        let Some(conn) = self.conns.get_mut(slot) else { return };
         let now = conn.read_bytes.min(READ_BYTES as u32);
         conn.read_bytes = if caused > OUTPUT_PER_READ {
             let fits = u64::from(now) * OUTPUT_PER_READ / caused;

@@ -9,13 +9,11 @@ use super::secure::{Arrival, Greeting};
 use super::stops::Stop;
 use super::timers::Timer;
 use crate::auth::AccountNo;
-use crate::base::clock::Moment;
-use crate::config::access::authorization::ConnectionType;
-use crate::shard::Shard;
-use crate::shard::io::{Io, Recv};
+use crate::shard::io::Io;
+use crate::shard::ledger::Ledger;
 use crate::shard::neighbours::handover::ClusterNotice;
 use crate::shard::slots::ConnSlot;
-use crate::shard::snapshot::{PLACES_AT_ONCE, Want};
+use crate::shard::{Local, Shard};
 use crate::wire::errors::CloseReason;
 use crate::wire::info::{self, ClientFacts};
 
@@ -25,8 +23,6 @@ const FIRST_PING: u64 = 2_000_000_000;
 const RTT_MAX_AGE: u64 = 3_600_000_000_000;
 /// Time for the last words to a connection that is closed with an error, nanoseconds.
 const LINGER: u64 = 100_000_000;
-/// Unread input discarded before a socket is closed, so that the peer reads the last words instead of a reset.
-const DISCARD_BYTES_MAX: usize = 1 << 20;
 
 /// Why a client gets an INFO.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,42 +32,36 @@ enum Occasion {
     Other,
 }
 
-pub(crate) fn accept<I: Io>(shard: &mut Shard, io: &mut I, peer: SocketAddr, arrival: Arrival) -> ConnSlot {
-    let Arrival { greeting, tls, websocket } = arrival;
-    shard.local.now = io.now();
-    let shared = &shard.shared;
-    let cid = shared.next_id();
-    shared.accepted.fetch_add(1, Ordering::Relaxed);
-    let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= shard.config.max_connections;
-    let nonce = shard.nonce();
-    let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, shard.local.now) };
-    (conn.tls, conn.websocket) = (tls.map(Arc::from), websocket);
-    if shard.config.access.is_required(conn.kind()) {
-        conn.stage = Stage::Unauthenticated;
-    }
-    let slot = shard.local.conns.insert(conn);
-    shard.assign_rates(slot, AccountNo::DEFAULT, None);
-    shard.local.counters.connections += 1;
-    tracing::debug!("{} - Client connection created", shard.local.conns[slot].label());
-    if greeting != Greeting::AfterHandshake {
-        let is_told_later = greeting == Greeting::BeforeHandshake && shard.config.proxy_protocol;
-        shard.greet(slot, (!is_told_later).then_some(peer.ip()));
-    }
-    if is_full {
-        shard.close(slot, CloseReason::MaximumConnections);
-    } else if greeting == Greeting::Open {
-        shard.begin(slot);
-    } else if shard.config.info.tls.required {
-        tracing::debug!("{} - Starting TLS client connection handshake", shard.local.conns[slot].label());
-    }
-    slot
-}
-
 impl Shard {
-    /// Sends the INFO that every client gets first, with the client's own address if that is known already.
-    pub(crate) fn greet(&mut self, slot: ConnSlot, client_ip: Option<IpAddr>) {
-        let line = self.info(slot, client_ip, Occasion::Other);
-        self.say(slot, &line);
+    pub(crate) fn open<I: Io>(&mut self, io: &mut I, peer: SocketAddr, arrival: Arrival) -> ConnSlot {
+        let Arrival { greeting, tls, websocket } = arrival;
+        self.local.now = io.now();
+        let shared = &self.local.shared;
+        let cid = shared.next_id();
+        shared.accepted.fetch_add(1, Ordering::Relaxed);
+        let is_full = shared.connections.fetch_add(1, Ordering::Relaxed) >= self.config.max_connections;
+        let nonce = self.config.nonce();
+        let mut conn = Conn { nonce, ..Conn::new(cid, peer, Stage::Open, self.local.now) };
+        (conn.tls, conn.websocket) = (tls.map(Arc::from), websocket);
+        if self.config.access.is_required(conn.kind()) {
+            conn.stage = Stage::Unauthenticated;
+        }
+        let slot = self.local.conns.insert(conn);
+        self.local.assign_rates(slot, AccountNo::DEFAULT, None);
+        self.local.counters.connections += 1;
+        tracing::debug!("{} - Client connection created", self.local.conns[slot].label());
+        if greeting != Greeting::AfterHandshake {
+            let is_told_later = greeting == Greeting::BeforeHandshake && self.config.proxy_protocol;
+            self.local.greet(slot, (!is_told_later).then_some(peer.ip()));
+        }
+        if is_full {
+            self.close(slot, CloseReason::MaximumConnections);
+        } else if greeting == Greeting::Open {
+            self.begin(slot);
+        } else if self.config.info.tls.required {
+            tracing::debug!("{} - Starting TLS client connection handshake", self.local.conns[slot].label());
+        }
+        slot
     }
 
     /// Starts the timers of a connection whose commands may come now, and reads it from the next turn on.
@@ -85,71 +75,9 @@ impl Shard {
         if conn.stage == Stage::Unauthenticated {
             self.local.due.timers.set(now + self.config.auth_timeout(conn.kind()), (slot, cid, Timer::Auth));
         } else {
-            self.start_pings(slot);
+            self.local.start_pings(slot);
         }
         self.local.make_ready(slot);
-    }
-
-    /// INFO for one client; `answers_connect` adds the account.
-    pub(crate) fn info_line(&self, slot: ConnSlot, answers_connect: bool) -> Vec<u8> {
-        self.info(
-            slot,
-            Some(self.local.conns[slot].peer.ip()),
-            if answers_connect { Occasion::Connect } else { Occasion::Other },
-        )
-    }
-
-    /// Tells one client what all are told in lame duck mode; `false` if it would not understand.
-    pub(crate) fn send_away(&mut self, slot: ConnSlot) -> bool {
-        let conn = &self.local.conns[slot];
-        let understands = conn.options.async_info && conn.ponged;
-        if understands {
-            let line = self.info(slot, Some(conn.peer.ip()), Occasion::SendAway);
-            self.say(slot, &line);
-        }
-        understands
-    }
-
-    fn info(&self, slot: ConnSlot, client_ip: Option<IpAddr>, occasion: Occasion) -> Vec<u8> {
-        let answers_connect = occasion == Occasion::Connect;
-        let conn = &self.local.conns[slot];
-        let access = &self.config.access;
-        let account = access.account(conn.account);
-        // Who may come without credentials is not asked for any at first, except over WebSocket.
-        let asks = access.is_required(conn.kind())
-            && (conn.pings.started || conn.websocket.is_some() || !access.has_no_auth_user(conn.kind()));
-        let cluster = &self.cluster;
-        let facts = ClientFacts {
-            client_id: conn.cid,
-            client_ip,
-            lame_duck: occasion == Occasion::SendAway || self.shared.lame_duck.load(Ordering::Relaxed),
-            auth_required: asks,
-            tls_first: conn.tls.as_ref().is_some_and(|tls| tls.first),
-            nonce: conn.nonce.as_deref().filter(|_| !answers_connect),
-            max_payload: self.max_payload(slot),
-            account: answers_connect.then_some(&*account.name),
-            account_is_system: answers_connect && account.is_system,
-            cluster: cluster.name.as_deref(),
-            connect_urls: if conn.websocket.is_some() { &cluster.ws_connect_urls } else { &cluster.connect_urls },
-        };
-        let server = match &self.config.websocket_info {
-            Some(info) if conn.websocket.is_some() => info,
-            _ => &self.config.info,
-        };
-        info::line(server, &facts)
-    }
-
-    /// The first ping to a client that need not log in comes in time even if it never sends CONNECT.
-    pub(crate) fn start_pings(&mut self, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
-        let at = self.local.now + self.config.ping_interval(conn.kind());
-        conn.pings.due = at;
-        self.local.due.timers.set_coarse(self.local.now, at, (slot, conn.cid, Timer::Ping));
-    }
-
-    pub(crate) fn first_ping_at(&mut self, kind: ConnectionType) -> u64 {
-        let first = FIRST_PING.min(self.config.ping_interval(kind));
-        self.local.now + first + self.rng.u64(..=first / 5)
     }
 
     pub(crate) fn timer_fired<I: Io>(&mut self, io: &mut I, slot: ConnSlot, timer: Timer) {
@@ -173,28 +101,15 @@ impl Shard {
                 }
             }
             Timer::WriteDeadline => {
-                if conn.write_goal != 0 && self.local.now >= conn.write_due && !self.retry_write(slot) {
+                if conn.write_goal != 0
+                    && self.local.now >= conn.write_due
+                    && !self.local.retry_write(&mut self.router.ledger, slot)
+                {
                     self.close(slot, CloseReason::SlowConsumerDeadline);
                 }
             }
             Timer::StallEnd => self.local.resume(slot, Stop::Until(self.local.now)),
         }
-    }
-
-    /// A write has passed its deadline. `true` if it gets another one, because the other end takes something.
-    fn retry_write(&mut self, slot: ConnSlot) -> bool {
-        let conn = &mut self.local.conns[slot];
-        let retries =
-            conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.descriptor.settings.retries_writes);
-        let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
-        let goes_on = has_moved && retries;
-        if goes_on {
-            conn.write_due = self.local.now + self.config.write_deadline(conn);
-            self.local.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
-            self.local.counters.slow_consumers += 1;
-            self.ledger.retry_write(conn);
-        }
-        goes_on
     }
 
     fn ping(&mut self, slot: ConnSlot) {
@@ -204,7 +119,6 @@ impl Shard {
             return;
         }
         tracing::debug!("{} - Client Ping Timer", conn.label());
-        conn.pings.due = self.local.now + interval;
         let knows_rtt =
             conn.pings.sent_at != 0 && conn.pings.rtt != 0 && self.local.now - conn.pings.sent_at < RTT_MAX_AGE;
         // The answers of a suspended or paused client are not read.
@@ -218,17 +132,9 @@ impl Shard {
                 self.local.counters.stale_connections += 1;
                 return self.close(slot, CloseReason::StaleConnection);
             }
-            self.send_ping(slot);
+            self.local.send_ping(slot);
         }
-        let cid = self.local.conns[slot].cid;
-        self.local.due.timers.set_coarse(self.local.now, self.local.now + interval, (slot, cid, Timer::Ping));
-    }
-
-    pub(crate) fn send_ping(&mut self, slot: ConnSlot) {
-        let pings = &mut self.local.conns[slot].pings;
-        pings.outstanding += 1;
-        pings.sent_at = self.local.now;
-        self.say(slot, b"PING\r\n");
+        self.local.ping_in(slot, interval);
     }
 
     /// Begins to close a connection: subscriptions go at once, the last words and the socket at the end of the turn.
@@ -276,13 +182,13 @@ impl Shard {
             tracing::debug!("{label} - Client connection closed: {}", reason.monitor_text());
         }
         if let Some(text) = reason.error_text() {
-            self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
+            self.local.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
         }
-        self.ledger.close(&self.local.conns[slot], reason);
-        self.advise_connection(slot, Some(reason));
-        self.record(slot, reason);
+        self.router.ledger.close(&self.local.conns[slot], reason);
+        self.router.advise_connection(&self.local, slot, Some(reason));
+        self.closed.record(&self.local, &self.router, slot, reason);
         if is_neighbour {
-            self.lose_neighbour(slot, reason);
+            self.router.lose_neighbour(&mut self.local, slot, reason);
         }
         let conn = &mut self.local.conns[slot];
         conn.closing = Some(reason);
@@ -294,10 +200,10 @@ impl Shard {
             conn.out.clear(&mut self.local.buffers);
         }
         self.local.due.write(slot, conn);
-        self.release_input(slot);
+        self.reader.admission.release(&mut self.local, slot);
         self.local.check_lag(slot);
         self.local.charge(slot);
-        self.remove_all_subs(slot);
+        self.router.remove_all_subs(&mut self.local, slot);
     }
 
     /// After the last write of a closing connection: done, or time for what could not be written yet. A client that has
@@ -314,25 +220,11 @@ impl Shard {
         }
     }
 
-    /// Keeps what `/connz` shows of a connection that is about to be closed.
-    fn record(&mut self, slot: ConnSlot, reason: CloseReason) {
-        let conn = &self.local.conns[slot];
-        if self.config.closed_records == 0 || !conn.role().has_account() {
-            return;
-        }
-        // Copying more would hold up the shard.
-        let subscriptions = conn.subscription_count() <= PLACES_AT_ONCE as u64;
-        let mut record = self.conn_snapshot(slot, &Want { subscriptions, ..Want::default() });
-        record.stop = Some(Moment::now());
-        record.reason = Some(reason.monitor_text());
-        self.closed.push(record, self.config.closed_records);
-    }
-
     /// Closes the socket and forgets the connection.
     fn remove<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         let conn = &self.local.conns[slot];
         if conn.closing.is_some_and(CloseReason::flushes) && conn.closing != Some(CloseReason::ClientClosed) {
-            self.discard_input(io, slot);
+            self.reader.discard(io, slot);
         }
         let mut conn = self.local.conns.remove(slot);
         if conn.has_entered {
@@ -341,8 +233,9 @@ impl Shard {
         conn.out.clear(&mut self.local.buffers);
         if conn.neighbour.is_none() {
             self.local.counters.connections -= 1;
-            self.shared.connections.fetch_sub(1, Ordering::Relaxed);
-            self.shared.connections_by_shard[usize::from(self.siblings.shard())].fetch_sub(1, Ordering::Relaxed);
+            self.local.shared.connections.fetch_sub(1, Ordering::Relaxed);
+            self.local.shared.connections_by_shard[usize::from(self.router.siblings.shard())]
+                .fetch_sub(1, Ordering::Relaxed);
         }
         if let Some(reason) = conn.closing {
             io.farewell(slot, reason);
@@ -350,24 +243,9 @@ impl Shard {
         io.close(slot);
     }
 
-    fn discard_input<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let mut buffer = std::mem::take(&mut self.read_buffer);
-        buffer.resize(buffer.len().max(16 << 10), 0);
-        let mut discarded = 0;
-        while discarded < DISCARD_BYTES_MAX
-            && let Recv::Data { bytes, more } = io.recv(slot, &mut buffer)
-        {
-            discarded += bytes;
-            if !more {
-                break;
-            }
-        }
-        self.read_buffer = buffer;
-    }
-
     /// Tells clients where else they could be connected.
     pub(crate) fn set_cluster(&mut self, cluster: Arc<ClusterNotice>) {
-        self.cluster = cluster;
+        self.local.cluster = cluster;
         self.inform_clients();
     }
 
@@ -377,8 +255,8 @@ impl Shard {
         for slot in slots {
             let conn = &self.local.conns[slot];
             if conn.options.async_info && conn.ponged && conn.closing.is_none() {
-                let line = self.info_line(slot, false);
-                self.say(slot, &line);
+                let line = self.local.info_line(slot, false);
+                self.local.say(slot, &line);
             }
         }
     }
@@ -386,19 +264,17 @@ impl Shard {
     /// Closes up to `count` connections of clients.
     pub(crate) fn close_some<I: Io>(&mut self, io: &mut I, count: usize) {
         self.local.now = io.now();
-        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
-        let slots: Vec<ConnSlot> = open.map(|(slot, _)| slot).take(count).collect();
-        for slot in slots {
+        for slot in Vec::from_iter(self.local.open_clients().take(count)) {
             self.close(slot, CloseReason::ServerShutdown);
         }
     }
 
     /// Begins to read what clients have sent until now: the first half of a graceful stop.
     pub(crate) fn drain_input(&mut self) {
-        self.announce_shutdown_to_service();
+        self.service.announce_shutdown();
         let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
         for slot in slots {
-            self.lift_rates(slot);
+            self.local.lift_rates(slot);
             self.local.make_ready(slot);
         }
     }
@@ -417,7 +293,7 @@ impl Shard {
                 .iter()
                 .filter_map(|slot| self.local.conns.get(*slot))
                 .all(|conn| conn.neighbour.is_some())
-            && !self.siblings.is_spilled()
+            && !self.router.siblings.is_spilled()
             && !self.local.conns.iter().any(|(_, conn)| is_waiting(conn))
     }
 
@@ -427,13 +303,109 @@ impl Shard {
         self.local.now = io.now();
         // What other shards have read may be for a connection that looks idle.
         self.look(io);
-        let open = self.local.conns.iter().filter(|(_, conn)| conn.closing.is_none() && conn.neighbour.is_none());
+        let is_idle = |conn: &Conn| conn.out.pending() == 0 && !conn.stops.is_held();
         let (idle, busy): (Vec<_>, Vec<_>) =
-            open.partition(|(_, conn)| conn.out.pending() == 0 && !conn.stops.is_held());
-        let (idle, busy): (Vec<ConnSlot>, usize) = (idle.iter().map(|(slot, _)| *slot).collect(), busy.len());
+            self.local.open_clients().partition(|slot| is_idle(&self.local.conns[*slot]));
         for slot in idle {
             self.close(slot, CloseReason::ServerShutdown);
         }
-        busy
+        busy.len()
+    }
+}
+
+impl Local {
+    /// Sends the INFO that every client gets first, with the client's own address if that is known already.
+    pub(crate) fn greet(&mut self, slot: ConnSlot, client_ip: Option<IpAddr>) {
+        let line = self.info(slot, client_ip, Occasion::Other);
+        self.say(slot, &line);
+    }
+
+    /// INFO for one client; `answers_connect` adds the account.
+    pub(crate) fn info_line(&self, slot: ConnSlot, answers_connect: bool) -> Vec<u8> {
+        self.info(
+            slot,
+            Some(self.conns[slot].peer.ip()),
+            if answers_connect { Occasion::Connect } else { Occasion::Other },
+        )
+    }
+
+    /// Tells one client what all are told in lame duck mode; `false` if it would not understand.
+    pub(crate) fn send_away(&mut self, slot: ConnSlot) -> bool {
+        let conn = &self.conns[slot];
+        let understands = conn.options.async_info && conn.ponged;
+        if understands {
+            let line = self.info(slot, Some(conn.peer.ip()), Occasion::SendAway);
+            self.say(slot, &line);
+        }
+        understands
+    }
+
+    fn info(&self, slot: ConnSlot, client_ip: Option<IpAddr>, occasion: Occasion) -> Vec<u8> {
+        let answers_connect = occasion == Occasion::Connect;
+        let conn = &self.conns[slot];
+        let access = &self.config.access;
+        let account = access.account(conn.account);
+        // Who may come without credentials is not asked for any at first, except over WebSocket.
+        let asks = access.is_required(conn.kind())
+            && (conn.pings.started || conn.websocket.is_some() || !access.has_no_auth_user(conn.kind()));
+        let cluster = &self.cluster;
+        let facts = ClientFacts {
+            client_id: conn.cid,
+            client_ip,
+            lame_duck: occasion == Occasion::SendAway || self.shared.lame_duck.load(Ordering::Relaxed),
+            auth_required: asks,
+            tls_first: conn.tls.as_ref().is_some_and(|tls| tls.first),
+            nonce: conn.nonce.as_deref().filter(|_| !answers_connect),
+            max_payload: self.max_payload(slot),
+            account: answers_connect.then_some(&*account.name),
+            account_is_system: answers_connect && account.is_system,
+            cluster: cluster.name.as_deref(),
+            connect_urls: if conn.websocket.is_some() { &cluster.ws_connect_urls } else { &cluster.connect_urls },
+        };
+        let server = match &self.config.websocket_info {
+            Some(info) if conn.websocket.is_some() => info,
+            _ => &self.config.info,
+        };
+        info::line(server, &facts)
+    }
+
+    /// The first ping to a client that need not log in comes in time even if it never sends CONNECT.
+    pub(crate) fn start_pings(&mut self, slot: ConnSlot) {
+        self.ping_in(slot, self.config.ping_interval(self.conns[slot].kind()));
+    }
+
+    /// After CONNECT it comes sooner.
+    pub(super) fn ping_soon(&mut self, slot: ConnSlot, rng: &mut fastrand::Rng) {
+        let first = FIRST_PING.min(self.config.ping_interval(self.conns[slot].kind()));
+        self.ping_in(slot, first + rng.u64(..=first / 5));
+    }
+
+    fn ping_in(&mut self, slot: ConnSlot, wait: u64) {
+        let conn = &mut self.conns[slot];
+        conn.pings.due = self.now + wait;
+        self.due.timers.set_coarse(self.now, conn.pings.due, (slot, conn.cid, Timer::Ping));
+    }
+
+    /// A write has passed its deadline. `true` if it gets another one, because the other end takes something.
+    fn retry_write(&mut self, ledger: &mut Ledger, slot: ConnSlot) -> bool {
+        let conn = &mut self.conns[slot];
+        let retries =
+            conn.neighbour.as_ref().map_or(self.config.retries_writes, |it| it.descriptor.settings.retries_writes);
+        let has_moved = std::mem::replace(&mut conn.written_at_deadline, conn.written) < conn.written;
+        let goes_on = has_moved && retries;
+        if goes_on {
+            conn.write_due = self.now + self.config.write_deadline(conn);
+            self.due.timers.set(conn.write_due, (slot, conn.cid, Timer::WriteDeadline));
+            self.counters.slow_consumers += 1;
+            ledger.retry_write(conn);
+        }
+        goes_on
+    }
+
+    pub(crate) fn send_ping(&mut self, slot: ConnSlot) {
+        let pings = &mut self.conns[slot].pings;
+        pings.outstanding += 1;
+        pings.sent_at = self.now;
+        self.say(slot, b"PING\r\n");
     }
 }

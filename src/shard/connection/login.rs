@@ -11,10 +11,10 @@ use super::conn::{ClientIdentity, ClientOptions, Input, Stage, Undecided};
 use super::input::RULED_READ_BYTES;
 use super::timers::Timer;
 use crate::auth::{Client, Decision, Grant, LoginVerdict, Permits, Refusal};
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Config, Local, Shard};
 use crate::wire::connect::{self, Connect};
 use crate::wire::errors::{CloseReason, Lapse};
 
@@ -51,9 +51,9 @@ impl Shard {
         conn.stage = Stage::Open;
         let said = Connect { user: grant.user.clone(), ..conn.connect_so_far() };
         let is_admitted = self.admit(slot, grant);
-        self.identify(slot, said);
+        self.local.identify(slot, said);
         if is_admitted {
-            self.advise_connection(slot, None);
+            self.router.advise_connection(&self.local, slot, None);
         }
         is_admitted
     }
@@ -136,7 +136,7 @@ impl Shard {
             };
             if conn.closing.is_none() && !kept.is_empty() && !broken(Rule::InputForgotten) {
                 let used = self.run(io, slot, &kept);
-                self.keep(slot, &kept, used);
+                self.reader.keep(&mut self.local, slot, &kept, used);
             }
             self.local.make_ready(slot);
         }
@@ -148,24 +148,10 @@ impl Shard {
         if let Refusal::ByCallout { user: Some(user), .. } = &refusal {
             (connect.nkey, connect.user) = (None, Some(user.clone()));
         }
-        self.identify(slot, connect);
+        self.local.identify(slot, connect);
         let (account, end, reason) = refusal.outcome();
-        self.advise_refusal(slot, account, end, reason);
+        self.router.advise_refusal(&self.local, slot, account, end, reason);
         self.close(slot, end);
-    }
-
-    /// Remembers what a client has said of itself.
-    fn identify(&mut self, slot: ConnSlot, connect: Connect) {
-        let user = connect.claim().map(|claim| claim.shown().to_owned());
-        let conn = &mut self.local.conns[slot];
-        let account = self.config.access.account(conn.account).name.clone();
-        conn.identity = Some(Box::new(ClientIdentity {
-            user: user.or_else(|| conn.identity.take().and_then(|identity| identity.user)),
-            name: connect.name,
-            lang: connect.lang,
-            version: connect.version,
-            account,
-        }));
     }
 
     /// Lets a client in. Without `grant` it stays who it was.
@@ -191,17 +177,17 @@ impl Shard {
         let protocol = connect.protocol;
         let lacks_headers = connect.no_responders && !conn.options.headers;
         if !is_first {
-            self.remove_all_subs(slot);
-            self.feed_all(slot);
+            self.router.remove_all_subs(&mut self.local, slot);
+            self.router.feed_all(&mut self.local, slot);
         }
         let is_login = grant.is_some();
         let is_admitted = grant.is_none_or(|grant| self.admit(slot, grant));
-        self.identify(slot, connect);
+        self.local.identify(slot, connect);
         if !is_admitted {
             return;
         }
         if is_login {
-            self.advise_connection(slot, None);
+            self.router.advise_connection(&self.local, slot, None);
         }
         if !(0..=1).contains(&protocol) {
             return self.close(slot, CloseReason::InvalidProtocol);
@@ -209,7 +195,7 @@ impl Shard {
         if lacks_headers {
             return self.close(slot, CloseReason::NoRespondersRequiresHeaders);
         }
-        if self.has_too_many_subs(slot) {
+        if self.local.has_too_many_subs(slot) {
             return self.close(slot, CloseReason::MaximumSubscriptions);
         }
         let conn = &mut self.local.conns[slot];
@@ -217,26 +203,23 @@ impl Shard {
         if is_first {
             // CONNECT is the answer to INFO. The first ping measures better.
             conn.pings.rtt = self.local.now.saturating_sub(conn.start.tick.nanos()).max(1);
-            let (cid, kind) = (conn.cid, conn.kind());
-            let at = self.first_ping_at(kind);
-            self.local.conns[slot].pings.due = at;
-            self.local.due.timers.set_coarse(self.local.now, at, (slot, cid, Timer::Ping));
+            self.local.ping_soon(slot, &mut self.router.rng);
         }
-        self.confirm(slot);
+        self.local.confirm(slot);
     }
 
     /// Makes a connection without subscriptions one of the account's. `false` if the account is full, and it is closed.
     fn admit(&mut self, slot: ConnSlot, grant: Grant) -> bool {
         let access = Arc::clone(&self.config.access);
         let grant = access.confined(grant);
-        self.assign_rates(slot, grant.account, grant.proven_user());
+        self.local.assign_rates(slot, grant.account, grant.proven_user());
         let conn = &mut self.local.conns[slot];
         if std::mem::take(&mut conn.has_entered) {
             access.account(conn.account).leave();
         }
         conn.account = grant.account;
         conn.basis = grant.basis;
-        self.watch_expiry(slot);
+        self.local.watch_expiry(slot);
         let conn = &mut self.local.conns[slot];
         conn.permits = grant.permissions.map(|rules| Box::new(Permits::new(rules)));
         if conn.permits.is_some() {
@@ -250,28 +233,46 @@ impl Shard {
         true
     }
 
-    /// Ends the connection when the time of its user is over.
-    fn watch_expiry(&mut self, slot: ConnSlot) {
-        let conn = &self.local.conns[slot];
-        let Some(expires) = conn.basis.token_user().and_then(|user| user.expires) else { return };
-        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX).min(EXPIRY_LOOK);
-        self.local.due.timers.set(self.local.now + left, (slot, conn.cid, Timer::Expiry));
-    }
-
     /// The time of a user may be over.
     pub(crate) fn check_expiry(&mut self, slot: ConnSlot) {
         let conn = &self.local.conns[slot];
         match conn.basis.token_user().and_then(|user| user.expires) {
             Some(expires) if expires <= SystemTime::now() => self.close(slot, CloseReason::Lapsed(Lapse::User)),
             // Of an earlier login, or far from over.
-            Some(_) => self.watch_expiry(slot),
+            Some(_) => self.local.watch_expiry(slot),
             None => {}
         }
     }
+}
 
+impl Local {
+    /// Remembers what a client has said of itself.
+    fn identify(&mut self, slot: ConnSlot, connect: Connect) {
+        let user = connect.claim().map(|claim| claim.shown().to_owned());
+        let conn = &mut self.conns[slot];
+        let account = self.config.access.account(conn.account).name.clone();
+        conn.identity = Some(Box::new(ClientIdentity {
+            user: user.or_else(|| conn.identity.take().and_then(|identity| identity.user)),
+            name: connect.name,
+            lang: connect.lang,
+            version: connect.version,
+            account,
+        }));
+    }
+
+    /// Ends the connection when the time of its user is over.
+    fn watch_expiry(&mut self, slot: ConnSlot) {
+        let conn = &self.conns[slot];
+        let Some(expires) = conn.basis.token_user().and_then(|user| user.expires) else { return };
+        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
+        let left = u64::try_from(left.as_nanos()).unwrap_or(u64::MAX).min(EXPIRY_LOOK);
+        self.due.timers.set(self.now + left, (slot, conn.cid, Timer::Expiry));
+    }
+}
+
+impl Config {
     /// Text for a client to sign, if there are nkeys.
-    pub(crate) fn nonce(&mut self) -> Option<Box<str>> {
-        self.config.access.needs_nonce().then(crate::auth::verify::nonce)?.map(Box::from)
+    pub(crate) fn nonce(&self) -> Option<Box<str>> {
+        self.access.needs_nonce().then(crate::auth::verify::nonce)?.map(Box::from)
     }
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use super::client_pauses::PausedSubjects;
 use crate::auth::{AccessTable, AccountNo};
-use crate::shard::Shard;
 use crate::shard::neighbours::descriptor::{NeighbourDescriptor, Side};
 use crate::shard::neighbours::handover::Role;
 use crate::shard::service::interest::imports_service;
+use crate::shard::{Local, Router};
 
 /// The longest wait while no new account reaches all servers: one may hang.
 const STALL_TIMEOUT_NS: u64 = 2_000_000_000;
@@ -43,32 +43,31 @@ impl NewAccounts {
         let count = self.paused_since.len() as u64;
         (count > 0).then(|| self.checked_at + CHECK_INTERVAL_NS + count * CHECK_NS)
     }
-}
 
-/// The service numbers its pauses from the other end.
-fn pause_of(account: AccountNo) -> u64 {
-    u64::MAX - u64::from(account.0)
-}
-
-impl Shard {
-    /// Pauses the accounts that were not there `before`, until [`Shard::resume_new_accounts`].
-    pub(crate) fn pause_for_siblings(&mut self, before: &AccessTable) {
-        let changed = self.config.access.changed_since(Some(before));
+    /// Pauses the accounts that were not there `before`, until [`NewAccounts::resume_after_siblings`].
+    pub(crate) fn pause_for_siblings(&mut self, local: &mut Local, before: &AccessTable) {
+        let changed = local.config.access.changed_since(Some(before));
         let is_new = |account: &AccountNo| before.accounts().get(*account).is_none_or(|it| !it.is_configured());
         for account in changed.iter().copied().filter(is_new) {
             let number = pause_of(account) - (1 << u32::BITS);
-            self.client_pauses.begin(number, PausedSubjects::of(Some(account), ">"));
-            self.new_accounts.local_pauses.push(number);
+            local.client_pauses.begin(number, PausedSubjects::of(Some(account), ">"));
+            self.local_pauses.push(number);
         }
     }
 
-    pub(crate) fn resume_new_accounts(&mut self) {
-        std::mem::take(&mut self.new_accounts.local_pauses).into_iter().for_each(|number| self.resume_clients(number));
+    pub(crate) fn resume_after_siblings(&mut self, local: &mut Local, router: &mut Router) {
+        std::mem::take(&mut self.local_pauses).into_iter().for_each(|number| router.resume_clients(local, number));
     }
 
     /// Pauses those of the `changed` accounts that were not there `before`, or had no JetStream.
-    pub(crate) fn pause_new_accounts(&mut self, before: &AccessTable, changed: &[AccountNo]) {
-        let servers = self.servers_with_jetstream();
+    pub(crate) fn pause(
+        &mut self,
+        local: &mut Local,
+        router: &mut Router,
+        before: &AccessTable,
+        changed: &[AccountNo],
+    ) {
+        let servers = router.servers_with_jetstream();
         for &account in changed {
             let stores = |table: &AccessTable| {
                 table
@@ -77,35 +76,41 @@ impl Shard {
                     .filter(|it| table.token(&it.name).is_some())
                     .map(|it| it.storage.is_some())
             };
-            if stores(&self.config.access) > stores(before)
-                && self.is_missing_on_any(account, &servers)
-                && self.new_accounts.paused_since.insert(account, self.local.now).is_none()
+            if stores(&local.config.access) > stores(before)
+                && router.is_missing_on_any(account, &servers)
+                && self.paused_since.insert(account, local.now).is_none()
             {
                 let subjects = PausedSubjects::of(Some(account), "$JS.>");
-                self.client_pauses.begin(pause_of(account), subjects);
+                local.client_pauses.begin(pause_of(account), subjects);
             }
         }
     }
 
     /// Resumes the accounts that have no reason to wait any longer.
-    pub(crate) fn check_new_accounts(&mut self) {
-        let (servers, mut paused) =
-            (self.servers_with_jetstream(), std::mem::take(&mut self.new_accounts.paused_since));
+    pub(crate) fn check(&mut self, local: &mut Local, router: &mut Router) {
+        let (servers, mut paused) = (router.servers_with_jetstream(), std::mem::take(&mut self.paused_since));
         paused.retain(|&account, &mut since| {
-            let is_missing = self.is_missing_on_any(account, &servers);
+            let is_missing = router.is_missing_on_any(account, &servers);
             if !is_missing {
-                self.new_accounts.progress_at = self.local.now;
+                self.progress_at = local.now;
             }
-            let deadline = (since.max(self.new_accounts.progress_at) + STALL_TIMEOUT_NS).min(since + TIMEOUT_NS);
-            let waits = is_missing && self.local.now < deadline;
+            let deadline = (since.max(self.progress_at) + STALL_TIMEOUT_NS).min(since + TIMEOUT_NS);
+            let waits = is_missing && local.now < deadline;
             if !waits {
-                self.resume_clients(pause_of(account));
+                router.resume_clients(local, pause_of(account));
             }
             waits
         });
-        (self.new_accounts.paused_since, self.new_accounts.checked_at) = (paused, self.local.now);
+        (self.paused_since, self.checked_at) = (paused, local.now);
     }
+}
 
+/// The service numbers its pauses from the other end.
+fn pause_of(account: AccountNo) -> u64 {
+    u64::MAX - u64::from(account.0)
+}
+
+impl Router {
     fn servers_with_jetstream(&mut self) -> Vec<Arc<NeighbourDescriptor>> {
         let system = self.config.access.system_account();
         system.map(|system| self.listeners(system, OF_SYSTEM_ACCOUNT)).unwrap_or_default()

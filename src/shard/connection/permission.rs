@@ -7,11 +7,11 @@ use std::rc::Rc;
 
 use crate::auth::{AccountNo, PermissionsId};
 use crate::config::leafnodes::domains::without_domain;
-use crate::shard::Shard;
 use crate::shard::routing::account::Destinations;
 use crate::shard::service::interest::imports_service;
 use crate::shard::service::purpose::ApiSubject;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Router};
 use crate::wire::errors::Violation;
 
 /// Whether a client may publish to a subject.
@@ -24,13 +24,14 @@ pub(crate) enum Permission {
     Once,
 }
 
-impl Shard {
+impl Router {
     /// The destinations of a message, if not those of the `last` one, or if the client's rules have to be asked. Their
     /// verdict stays with the destinations, for the next message. `None` if the client may not publish, which it is
     /// told.
     #[inline(never)]
     pub(crate) fn find_way(
         &mut self,
+        local: &mut Local,
         conn_slot: ConnSlot,
         account: AccountNo,
         subject: &[u8],
@@ -44,7 +45,7 @@ impl Shard {
             Some(destinations) if destinations.is_open_to(rules) => return Some(destinations),
             known => known,
         };
-        let permission = if rules.is_some() { self.permission(conn_slot, subject) } else { Permission::Lasting };
+        let permission = if rules.is_some() { local.permission(conn_slot, subject) } else { Permission::Lasting };
         if permission == Permission::Denied {
             return None;
         }
@@ -54,17 +55,19 @@ impl Shard {
         }
         Some(destinations)
     }
+}
 
+impl Local {
     /// Whether a publish is certain to be denied when its payload has come. Mappings may go by chance.
     pub(super) fn will_deny(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
-        let (account, permits) = (self.local.conns[conn_slot].account, &self.local.conns[conn_slot].permits);
-        permits.as_ref().is_some_and(|permits| !permits.owes_reply(subject, self.local.now))
+        let (account, permits) = (self.conns[conn_slot].account, &self.conns[conn_slot].permits);
+        permits.as_ref().is_some_and(|permits| !permits.owes_reply(subject, self.now))
             && !self.rules_allow(conn_slot, subject)
             && self.config.access.account(account).mappings().is_none_or(|it| it.map(subject, &mut |_| 0).is_none())
     }
 
     fn rules_allow(&mut self, conn_slot: ConnSlot, subject: &[u8]) -> bool {
-        let (conn, looks) = (&mut self.local.conns[conn_slot], &mut self.local.looks);
+        let (conn, looks) = (&mut self.conns[conn_slot], &mut self.looks);
         let account = conn.account;
         let Some(permits) = &mut conn.permits else { return true };
         match self.config.info.domain.as_deref().and_then(|domain| without_domain(subject, domain)) {
@@ -82,11 +85,8 @@ impl Shard {
         if self.rules_allow(conn_slot, subject) {
             Permission::Lasting
         } else if ApiSubject::of(subject) != Some(ApiSubject::Request)
-            && self.local.conns[conn_slot].rate_limit.as_ref().is_none_or(|limit| !limit.spares_account)
-            && self.local.conns[conn_slot]
-                .permits
-                .as_mut()
-                .is_some_and(|permits| permits.may_reply(subject, self.local.now))
+            && self.conns[conn_slot].rate_limit.as_ref().is_none_or(|limit| !limit.spares_account)
+            && self.conns[conn_slot].permits.as_mut().is_some_and(|permits| permits.may_reply(subject, self.now))
         {
             // Not for an API: a client can send itself a message with any reply subject.
             Permission::Once

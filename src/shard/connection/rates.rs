@@ -12,7 +12,7 @@ use super::client_pauses::subject_of;
 use super::stops::Stop;
 use crate::auth::AccountNo;
 use crate::config::rates::Rate;
-use crate::shard::Shard;
+use crate::shard::Local;
 use crate::shard::slots::ConnSlot;
 
 /// A bucket holds the tokens of so long.
@@ -83,40 +83,40 @@ impl RateLimit {
     }
 }
 
-impl Shard {
+impl Local {
     /// Gives a client the limits of its account, and of the user that it has proved to be.
     pub(crate) fn assign_rates(&mut self, slot: ConnSlot, account: AccountNo, user: Option<&str>) {
         let facts = self.config.access.account(account);
         let owners = user.map(Some).into_iter().chain([None]).filter(|_| !self.config.rates.is_empty());
         let buckets = Vec::from_iter(owners.filter_map(|user| {
             let rate = self.config.rates.find(&facts.name, facts.is_system, user)?;
-            Some(self.shared.buckets.get(self.local.now, (account, user.map(str::to_owned), rate)))
+            Some(self.shared.buckets.get(self.now, (account, user.map(str::to_owned), rate)))
         }));
-        let former = self.local.conns[slot].rate_limit.iter().flat_map(|limit| &limit.buckets);
+        let former = self.conns[slot].rate_limit.iter().flat_map(|limit| &limit.buckets);
         if !former.map(Arc::as_ptr).eq(buckets.iter().map(Arc::as_ptr)) {
             self.lift_rates(slot);
-            self.local.conns[slot].rate_limit = (!buckets.is_empty())
+            self.conns[slot].rate_limit = (!buckets.is_empty())
                 .then(|| Box::new(RateLimit { buckets, paid: 0, due: 0, wait_ns: 0, spares_account: false }));
         }
     }
 
     pub(super) fn lift_rates(&mut self, slot: ConnSlot) {
-        let conn = &mut self.local.conns[slot];
+        let conn = &mut self.conns[slot];
         if let Some(limit) = conn.rate_limit.take() {
             conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += limit.wait_ns);
-            self.local.resume(slot, Stop::Until(u64::MAX));
+            self.resume(slot, Stop::Until(u64::MAX));
         }
     }
 
     /// Stops reading a client if its next `publish`, a command of so many bytes, has to wait. Returns whether it does.
     #[inline]
     pub(super) fn awaits_tokens(&mut self, slot: ConnSlot, publish: &[u8], bytes: usize) -> bool {
-        let conn = &mut self.local.conns[slot];
+        let conn = &mut self.conns[slot];
         let Some(limit) = &mut conn.rate_limit else { return false };
         conn.permits.iter_mut().for_each(|permits| permits.throttled_ns += std::mem::take(&mut limit.wait_ns));
         // A user without rights must not use up what the others have.
         let spares_account = self.will_deny(slot, subject_of(publish));
-        let (now, conn) = (self.local.now, &mut self.local.conns[slot]);
+        let (now, conn) = (self.now, &mut self.conns[slot]);
         let Some(limit) = &mut conn.rate_limit else { return false };
         limit.spares_account = spares_account;
         while limit.due <= now {
@@ -129,7 +129,7 @@ impl Shard {
         let wait = (limit.due - now).clamp(WAIT_NS_MIN, SECOND_NS);
         limit.wait_ns = wait;
         self.config.access.account(conn.account).load.rate_wait_ns.fetch_add(wait, Relaxed);
-        self.local.stop_for(slot, wait);
+        self.stop_for(slot, wait);
         true
     }
 }

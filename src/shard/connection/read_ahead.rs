@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use bytes::{Buf as _, Bytes};
 
 use super::conn::Conn;
-use super::input::BLOCK_READ_BYTES;
-use crate::shard::Shard;
+use super::input::{BLOCK_READ_BYTES, Reader};
 use crate::shard::io::{Io, Recv};
 use crate::shard::memory::Use;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Shard};
 
 /// What a sender may have given away and not sent yet: a client to its socket, a leafnode to its own queue. So much is read
 /// ahead. One whose socket never gets empty counts as behind for as much again.
@@ -104,27 +104,28 @@ impl Shard {
     pub(crate) fn hurry_paused_input(&mut self) -> usize {
         let behind = self.local.conns.iter().filter(|(_, conn)| conn.read_ahead.is_some());
         let slots = Vec::from_iter(behind.map(|(slot, _)| slot));
-        slots.iter().for_each(|slot| self.lift_rates(*slot));
+        slots.iter().for_each(|slot| self.local.lift_rates(*slot));
         slots.len()
     }
+}
 
+impl Reader {
     /// One read of a paused connection. `true` if there may be more.
-    pub(super) fn read_ahead<I: Io>(&mut self, io: &mut I, slot: ConnSlot) -> bool {
-        let (budget, conn) = (&self.config.budget, &mut self.local.conns[slot]);
+    pub(super) fn read_ahead<I: Io>(&mut self, io: &mut I, local: &mut Local, slot: ConnSlot) -> bool {
+        let (budget, conn) = (&local.config.budget, &mut local.conns[slot]);
         let kept = conn.read_ahead.as_mut().expect("it is paused");
         // Clients are many, and must leave room for the output to others.
         let charged = if conn.neighbour.is_some() { kept.bytes } else { budget.used(Use::Connections) };
         let has_room = charged < budget.room_for_input() && budget.has_room_for_output(BLOCK_READ_BYTES);
-        if kept.end.is_some() || kept.bytes >= kept.catch_up_bytes.min(self.config.max_pending) || !has_room {
+        if kept.end.is_some() || kept.bytes >= kept.catch_up_bytes.min(local.config.max_pending) || !has_room {
             return false;
         }
-        let buffer = &mut self.read_buffer;
-        buffer.resize(buffer.len().max(BLOCK_READ_BYTES), 0);
+        let buffer = self.buffer(BLOCK_READ_BYTES);
         match io.recv(slot, &mut buffer[..BLOCK_READ_BYTES]) {
             Recv::Data { bytes, .. } => {
                 kept.chunks.push_back(Bytes::copy_from_slice(&buffer[..bytes]));
                 kept.bytes += bytes;
-                self.local.charge(slot);
+                local.charge(slot);
                 return true;
             }
             Recv::Nothing => {}
@@ -143,12 +144,17 @@ mod tests {
     use crate::shard::service::PausedSubjects;
     use crate::wire::errors::CloseReason;
 
+    fn resume(rig: &mut Rig) {
+        let (shard, _) = &mut rig.shards[0];
+        shard.router.resume_clients(&mut shard.local, 1);
+    }
+
     /// Returns how many bytes of 6 MB a paused leafnode cannot get rid of.
     fn unread_in_pause(options: &Options, is_replaced: bool) -> usize {
         let mut rig = Rig::new(options, 1, 2);
         let subscriber = rig.connect(0, "CONNECT {\"verbose\":false}\r\nSUB * 1\r\n");
         let (leaf, _events) = rig.adopt(0, "edge", leaf_role(AccountNo(0), "E", false));
-        rig.shards[0].0.client_pauses.begin(1, PausedSubjects::of(None, "0"));
+        rig.shards[0].0.local.client_pauses.begin(1, PausedSubjects::of(None, "0"));
         let messages = |verb: &str, sid: &str| {
             let payload = "x".repeat(60_000);
             String::from_iter((0..100).map(|subject| format!("{verb} {subject} {sid}60000\r\n{payload}\r\n")))
@@ -164,7 +170,7 @@ mod tests {
         assert_eq!(rig.heard(subscriber), "");
         let unread = rig.shards[0].1.socket(leaf.1).input.len();
 
-        rig.shards[0].0.resume_clients(1);
+        resume(&mut rig);
         rig.turn(0);
         let first = rig.heard(subscriber);
         assert!(first.len() < 1 << 20, "one turn executes {} bytes", first.len());
@@ -180,13 +186,13 @@ mod tests {
         let mut rig = Rig::new(&Options::default(), 1, 2);
         let [subscriber, client] =
             ["SUB a 1\r\n", ""].map(|more| rig.connect(0, &format!("CONNECT {{\"verbose\":false}}\r\n{more}")));
-        rig.shards[0].0.client_pauses.begin(1, PausedSubjects::of(None, "a"));
+        rig.shards[0].0.local.client_pauses.begin(1, PausedSubjects::of(None, "a"));
         rig.send(client, &format!("PUB a 400000\r\n{}\r\n", "x".repeat(400_000)).repeat(3));
         let (shard, world) = &mut rig.shards[0];
         world.socket(client.1).has_ended = true;
         assert_eq!((world.socket(client.1).input.len(), shard.hurry_paused_input()), (0, 1));
 
-        shard.resume_clients(1);
+        resume(&mut rig);
         rig.settle();
         assert_eq!(rig.heard(subscriber).matches("MSG a").count(), 3);
         assert_eq!(rig.shards[0].0.hurry_paused_input(), 0);

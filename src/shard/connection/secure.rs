@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::life;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
@@ -68,7 +67,7 @@ impl Shard {
         facts: Box<websocket::Facts>,
         tls: Option<Box<TlsFacts>>,
     ) -> ConnSlot {
-        life::accept(self, io, peer, Arrival { greeting: Greeting::Open, tls, websocket: Some(facts) })
+        self.open(io, peer, Arrival { greeting: Greeting::Open, tls, websocket: Some(facts) })
     }
 
     /// Takes over a connection that begins with a handshake; with `greets` it gets INFO before that.
@@ -80,7 +79,7 @@ impl Shard {
         greets: bool,
     ) -> Option<ConnSlot> {
         let greeting = if greets { Greeting::BeforeHandshake } else { Greeting::AfterHandshake };
-        let slot = life::accept(self, io, peer, Arrival::of(greeting));
+        let slot = self.open(io, peer, Arrival::of(greeting));
         self.local.conns[slot].closing.is_none().then_some(slot)
     }
 
@@ -88,7 +87,7 @@ impl Shard {
     pub(crate) fn greet_before_handshake<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         self.local.now = io.now();
         if let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) {
-            self.greet(slot, Some(conn.peer.ip()));
+            self.local.greet(slot, Some(conn.peer.ip()));
         }
     }
 
@@ -103,7 +102,7 @@ impl Shard {
             let (first, peer) = (facts.first, conn.peer);
             conn.tls = Some(Arc::from(facts));
             if first {
-                self.greet(slot, Some(peer.ip()));
+                self.local.greet(slot, Some(peer.ip()));
             }
         }
         self.begin(slot);

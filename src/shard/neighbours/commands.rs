@@ -9,12 +9,12 @@ use super::descriptor::{NeighbourDescriptor, Provenance, Side};
 use super::handover::{Event, Role, RouteAccounts, RouteSettings};
 use super::replies::{split_prefix, without_prefix};
 use crate::auth::AccountNo;
-use crate::shard::Shard;
 use crate::shard::connection::commands::may_be_reserved;
 use crate::shard::connection::conn::Input;
 use crate::shard::connection::trace;
 use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
@@ -24,6 +24,7 @@ use crate::shard::service::Purpose;
 use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::Flow;
+use crate::shard::{Local, Shard};
 use crate::wire::cluster::{ACKS, Command, ModeSwitch, Routed, Step, parse, parse_canonical, split_shown_subject};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 use crate::wire::message::{Message, Tail};
@@ -35,7 +36,7 @@ impl Shard {
         let mut at = 0;
         while self.local.conns[slot].closing.is_none() {
             match parse(&bytes[at..], dialect) {
-                Ok(Step::Done(Command::Message(_), _)) if self.pause_before(slot, &bytes[at..]) => {
+                Ok(Step::Done(Command::Message(_), _)) if self.local.pause_before(slot, &bytes[at..]) => {
                     self.local.conns[slot].input = Input::Paused(bytes[at..].to_vec());
                     break;
                 }
@@ -60,7 +61,7 @@ impl Shard {
         let neighbour = self.local.neighbour(slot);
         let Some((account, beginning)) = neighbour.last_account.clone().filter(|_| !traces) else { return 0 };
         let (descriptor, dialect) = (neighbour.descriptor.clone(), neighbour.dialect);
-        if descriptor.side == Side::Spoke && self.may_be_paused(account) {
+        if descriptor.side == Side::Spoke && self.local.client_pauses.may_concern(&self.router.accounts, account) {
             return 0;
         }
         let provenance = provenance_of(&descriptor);
@@ -91,9 +92,11 @@ impl Shard {
             Command::Message(routed) => self.unpack(io, slot, routed, block),
             Command::Purpose(name) => self.local.neighbour(slot).purpose_heard = Purpose::named(name),
             Command::Interest(interest) => self.hear_interest(slot, interest),
-            Command::Account { name, is_wanted } => self.hear_of_account(slot, name, *is_wanted),
+            Command::Account { name, is_wanted } => {
+                self.router.hear_of_account(&mut self.local, slot, name, *is_wanted)
+            }
             Command::Info(json) => match ModeSwitch::read(json) {
-                Some(switch) => self.hear_switch(slot, &switch),
+                Some(switch) => self.router.hear_switch(&mut self.local, slot, &switch),
                 None => self.report(slot, Event::Info(json.to_vec())),
             },
             Command::Ping => self.answer_ping(io, slot),
@@ -117,33 +120,14 @@ impl Shard {
         }
     }
 
-    /// The account of a message whose line has this name, which is empty where the connection has only one.
-    fn account_of_message(&mut self, slot: ConnSlot, name: &[u8]) -> Option<AccountNo> {
-        let neighbour = self.local.neighbour(slot);
-        if let Some((last, _)) = neighbour.last_account
-            && (name.is_empty() || self.accounts[last].name.as_bytes() == name)
-        {
-            return Some(last);
-        }
-        let account = match neighbour.role() {
-            Role::Leafnode(leaf) => leaf.account,
-            Role::Route(RouteSettings { accounts: RouteAccounts::Dedicated(name), .. }) => {
-                self.config.access.account_named(name.as_bytes())?
-            }
-            _ => self.config.access.account_named(name)?,
-        };
-        neighbour.last_account = Some((account, Arc::from(neighbour.dialect.beginning(name))));
-        Some(account)
-    }
-
     /// Makes a message as clients get it of one that a server has sent, and publishes it.
     fn unpack<I: Io>(&mut self, io: &mut I, slot: ConnSlot, routed: &Routed<'_>, block: Option<&Bytes>) {
         let descriptor = self.local.neighbour(slot).descriptor.clone();
-        let Some(account) = self.account_of_message(slot, routed.account) else {
+        let Some(account) = self.local.account_of_message(&self.router.accounts, slot, routed.account) else {
             let (label, name) = (self.local.conns[slot].label(), Quoted(routed.account));
             tracing::debug!("{label} - Unknown account {name} for message on subject: {}", Quoted(routed.subject));
             if descriptor.side == Side::Gateway {
-                self.say(slot, &[b"A- ", routed.account, b"\r\n"].concat());
+                self.local.say(slot, &[b"A- ", routed.account, b"\r\n"].concat());
             }
             return;
         };
@@ -153,8 +137,8 @@ impl Shard {
             None => (reply, routed.subject, &b""[..]),
         };
         if !reply_prefix.is_empty() {
-            if self.may_claim_answers(slot, reply) {
-                self.note_way_back(slot, account, reply_prefix, reply);
+            if self.local.may_claim_answers(slot, reply) {
+                self.router.note_way_back(&mut self.local, slot, account, reply_prefix, reply);
             } else {
                 reply_prefix = b"";
             }
@@ -168,7 +152,7 @@ impl Shard {
         };
         let message =
             Message { subject, to, reply_bytes: reply.len(), header_bytes: routed.header_bytes, argument_bytes, tail };
-        self.neighbours.pulls.count(descriptor.address.id(), account, &message);
+        self.router.neighbours.pulls.count(descriptor.address.id(), account, &message);
         let is_for_groups_only = routed.queues.contains(&GROUPS_ONLY);
         let mut provenance =
             Provenance { queues: Some(&routed.queues), reply_prefix, is_for_groups_only, ..provenance_of(&descriptor) };
@@ -192,10 +176,10 @@ impl Shard {
         message: &Message<'_>,
         provenance: &Provenance<'_>,
     ) {
-        self.shared.arrivals.note(account, message.reply(), self.local.now);
+        self.local.shared.arrivals.note(account, message.reply(), self.local.now);
         // What a consumer delivers is not traced, and not marked: a mirror would skip it if it grew over its limit.
         let is_delivery = message.reply().starts_with(ACKS);
-        let options = self.trace_options(account, &message.body()[..message.header_bytes]);
+        let options = self.router.trace_options(account, &message.body()[..message.header_bytes]);
         let options = options.filter(|options| !is_delivery || *options != TraceOptions::Sampled);
         // What a server sends itself has the headers of a stored message.
         let Some(options) = options.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
@@ -205,7 +189,13 @@ impl Shard {
             let (body, header_bytes) = without_destination(message.body(), message.header_bytes);
             Verdict::Untraced(body, header_bytes)
         } else {
-            self.begin_trace((slot, account), options, message.destination(), (message.body(), message.header_bytes))
+            self.router.begin_trace(
+                &mut self.local,
+                (slot, account),
+                options,
+                message.destination(),
+                (message.body(), message.header_bytes),
+            )
         };
         match verdict {
             Verdict::Traced => {
@@ -237,23 +227,24 @@ impl Shard {
     ) {
         self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.local.now);
         let flow = Flow { in_msgs: 1, in_bytes: message.size() as u64, ..Flow::default() };
-        self.ledger.carry(provenance.from, account, flow);
+        self.router.ledger.carry(provenance.from, account, flow);
         let conn = self.local.neighbour(slot).purpose_heard.map_or(slot, Purpose::routed_slot);
-        let origin = Origin { shard: self.siblings.shard(), conn, cid: provenance.id };
+        let origin = Origin { shard: self.router.siblings.shard(), conn, cid: provenance.id };
         let publisher = Publisher { origin, here: Some(slot), echo: true };
         let subject = without_prefix(message.destination());
         // Like a client, the other end of a leafnode connection is not trusted, and knows no mappings of this server.
         let is_leaf = provenance.from.is_leaf();
-        if is_leaf && !self.may_come_from(slot, subject, provenance) {
+        if is_leaf && !self.local.may_come_from(slot, subject, provenance) {
             return;
         }
         if !provenance.origin.is_empty() && depends_on_cluster(subject) && self.local.intake.has_service {
-            self.neighbours.replies.note_origin(account, message.reply(), provenance.origin, self.local.now);
+            self.router.neighbours.replies.note_origin(account, message.reply(), provenance.origin, self.local.now);
         }
         let is_answer = subject.len() != message.destination().len();
-        let maps = is_leaf && !is_answer && self.accounts[account].maps;
-        let mapped = if maps { self.map(account, subject) } else { None };
-        if is_system_only(mapped.as_deref().unwrap_or(subject)) && !self.may_ask_as_system(slot, account, message) {
+        let maps = is_leaf && !is_answer && self.router.accounts[account].maps;
+        let mapped = if maps { self.router.map(&self.local, account, subject) } else { None };
+        if is_system_only(mapped.as_deref().unwrap_or(subject)) && !self.local.may_ask_as_system(slot, account, message)
+        {
             return;
         }
         if is_answer {
@@ -265,16 +256,37 @@ impl Shard {
         } else {
             self.publish_from(io, account, &publisher, message, provenance);
         }
-        self.after_deliveries();
+        self.router.after_deliveries(&mut self.local);
+    }
+}
+
+impl Local {
+    /// The account of a message whose line has this name, which is empty where the connection has only one.
+    fn account_of_message(&mut self, accounts: &Accounts, slot: ConnSlot, name: &[u8]) -> Option<AccountNo> {
+        let neighbour = self.conns[slot].neighbour.as_deref_mut()?;
+        if let Some((last, _)) = neighbour.last_account
+            && (name.is_empty() || accounts[last].name.as_bytes() == name)
+        {
+            return Some(last);
+        }
+        let account = match neighbour.role() {
+            Role::Leafnode(leaf) => leaf.account,
+            Role::Route(RouteSettings { accounts: RouteAccounts::Dedicated(name), .. }) => {
+                self.config.access.account_named(name.as_bytes())?
+            }
+            _ => self.config.access.account_named(name)?,
+        };
+        neighbour.last_account = Some((account, Arc::from(neighbour.dialect.beginning(name))));
+        Some(account)
     }
 
     #[cold]
     fn may_ask_as_system(&mut self, slot: ConnSlot, account: AccountNo, request: &Message<'_>) -> bool {
         // Leat 0.1.0 passes on the requests of other accounts, with the header field that says so.
-        let vouches = self.local.neighbour(slot).dialect.has_purposes && self.local.conns[slot].options.headers;
+        let vouches = self.neighbour(slot).dialect.has_purposes && self.conns[slot].options.headers;
         let may = !self.config.access.account(account).is_system || is_of_system_user(request, vouches);
         if !may {
-            let (label, subject) = (self.local.conns[slot].label(), Quoted(request.destination()));
+            let (label, subject) = (self.conns[slot].label(), Quoted(request.destination()));
             tracing::debug!(
                 "{label} - Request to {subject} is dropped: it is of another account, or has no reply subject"
             );
@@ -283,13 +295,13 @@ impl Shard {
     }
 
     fn may_come_from(&mut self, slot: ConnSlot, subject: &[u8], provenance: &Provenance<'_>) -> bool {
-        let imports = &self.local.neighbour(slot).imports;
+        let imports = &self.neighbour(slot).imports;
         let may = imports.lets_message(subject, None)
             || provenance.queues.into_iter().flatten().any(|queue| imports.lets_message(subject, Some(queue)))
             || subject.starts_with(ANSWER_PREFIX);
         if !may {
-            self.local.tracer.note_violation(&Violation::Publish(subject));
-            tracing::debug!("{} - Not permitted to publish to {}", self.local.conns[slot].label(), Quoted(subject));
+            self.tracer.note_violation(&Violation::Publish(subject));
+            tracing::debug!("{} - Not permitted to publish to {}", self.conns[slot].label(), Quoted(subject));
         }
         may
     }

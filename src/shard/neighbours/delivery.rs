@@ -11,7 +11,6 @@ use super::log_oversized;
 use super::received_interest::is_optimistic;
 use super::rerouting::is_refuser;
 use crate::auth::AccountNo;
-use crate::shard::Shard;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::remote::RemoteInterest;
@@ -20,6 +19,7 @@ use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
 use crate::shard::snapshot::Flow;
+use crate::shard::{Local, Router};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
 use crate::wire::message::Message;
 
@@ -40,14 +40,14 @@ pub(crate) type Names<'a> = SmallVec<[&'a [u8]; 4]>;
 /// A neighbour that gets a message, and a queue group for which it does.
 pub(crate) type Recipient<'a> = (&'a NeighbourDescriptor, Option<&'a [u8]>);
 
-impl Shard {
+impl Router {
     /// Sends a message to the neighbours that want it and may have it, and to those that were `chosen` for queue
     /// groups. `false` if there are none. The caller commits batches that have grown large.
     #[inline]
     pub(crate) fn publish_remote(
         &mut self,
-        remote: &RemoteInterest,
-        chosen: &[Recipient<'_>],
+        local: &mut Local,
+        (remote, chosen): (&RemoteInterest, &[Recipient<'_>]),
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
@@ -56,11 +56,11 @@ impl Shard {
         let reached = remote.plain.iter().filter(|holder| provenance.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.descriptor, None));
         if chosen.is_empty() {
-            return self.send_to_neighbours(account, publisher, message, provenance, plain);
+            return self.send_to_neighbours(local, account, publisher, message, provenance, plain);
         }
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
         all.sort_by_key(|(descriptor, _)| descriptor.address);
-        self.send_to_neighbours(account, publisher, message, provenance, all.into_iter())
+        self.send_to_neighbours(local, account, publisher, message, provenance, all.into_iter())
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
@@ -68,6 +68,7 @@ impl Shard {
     #[inline]
     pub(crate) fn send_back(
         &mut self,
+        local: &mut Local,
         remote: &RemoteInterest,
         account: AccountNo,
         publisher: &Publisher,
@@ -80,6 +81,7 @@ impl Shard {
         };
         let subject = [prefix, message.destination()].concat();
         self.send_to_neighbours(
+            local,
             account,
             publisher,
             &message.redirected(&subject),
@@ -93,6 +95,7 @@ impl Shard {
     #[inline]
     pub(crate) fn send_to_neighbours<'a>(
         &mut self,
+        local: &mut Local,
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
@@ -127,13 +130,13 @@ impl Shard {
                 itineraries[place].1.extend_from_slice(&queues);
             } else {
                 let envelope = Envelope { origin, reply_prefix, queues: &queues };
-                self.write_to_neighbour(descriptor.address, account, publisher, envelope, message);
+                self.write_to_neighbour(local, descriptor.address, account, publisher, envelope, message);
             }
             queues.clear();
         }
         for (pos, names) in &itineraries {
             let flags = MessageFlags { remote: true, ..MessageFlags::default() };
-            self.feed(publisher, (*pos).into());
+            self.feed(local, publisher, (*pos).into());
             self.siblings.open(*pos).push_message(account, publisher.origin, flags, names.iter().copied(), message);
         }
         has_any
@@ -142,6 +145,7 @@ impl Shard {
     /// A message that another shard has for neighbours of this one.
     pub(crate) fn follow_itinerary(
         &mut self,
+        local: &mut Local,
         account: AccountNo,
         publisher: &Publisher,
         mut names: QueueNames<'_>,
@@ -153,12 +157,13 @@ impl Shard {
             let queues: Names<'_> =
                 std::iter::from_fn(|| names.next_if(|name| Address::read(name).is_none())).collect();
             let envelope = Envelope { origin, reply_prefix, queues: &queues };
-            self.write_to_neighbour(address, account, publisher, envelope, message);
+            self.write_to_neighbour(local, address, account, publisher, envelope, message);
         }
     }
 
     fn write_to_neighbour(
         &mut self,
+        local: &mut Local,
         address: Address,
         account: AccountNo,
         publisher: &Publisher,
@@ -167,11 +172,12 @@ impl Shard {
     ) {
         // An answer must find the subscription that waits for it.
         if !broken(Rule::RequestBeforeInterest) {
-            self.tell_news(account);
+            self.neighbours.tell_news(local, &mut self.accounts, account);
         }
         let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
-        let prefix = if may_need_prefix { self.prefix_for(account, message) } else { None };
-        let (slot, local, name) = (address.slot(), &mut self.local, self.accounts[account].name.as_bytes());
+        let prefix =
+            if may_need_prefix { self.neighbours.replies.prefix_for(&self.config, account, message) } else { None };
+        let (slot, name) = (address.slot(), self.accounts[account].name.as_bytes());
         let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
         // An account has no name on a shard that is yet to get the configuration with it.
         let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };
@@ -190,7 +196,7 @@ impl Shard {
         let line_bytes = envelope.line_bytes_max(name, message);
         if line_bytes > LINE_BYTES_MAX {
             for queues in &split_queues(envelope.queues, line_bytes, message.destination()) {
-                self.write_to_neighbour(address, account, publisher, Envelope { queues, ..envelope }, message);
+                self.write_to_neighbour(local, address, account, publisher, Envelope { queues, ..envelope }, message);
             }
             return;
         }

@@ -15,7 +15,7 @@ use crate::shard::rules::{Rule, broken};
 use crate::shard::service::RouteEvent;
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{NeighbourSnapshot, Want};
-use crate::shard::{Shard, nanos};
+use crate::shard::{Local, Router, Shard, nanos};
 use crate::wire::errors::CloseReason;
 
 /// First ping, nanoseconds; random up to a fifth more.
@@ -45,64 +45,36 @@ impl Shard {
             self.close(slot, CloseReason::UserGone);
             return slot;
         }
-        self.neighbours.slots.insert(id, slot);
-        self.shared.directory.put(&self.local.neighbour(slot).descriptor);
-        self.choose_journals();
-        self.join_audiences(slot, None);
-        self.attach_interest(slot);
-        self.advise_connection(slot, None);
-        let at = self.local.now + first_ping + self.rng.u64(..=first_ping / 5);
+        self.router.neighbours.slots.insert(id, slot);
+        let descriptor = self.local.neighbour(slot).descriptor.clone();
+        self.local.shared.directory.put(&descriptor);
+        self.router.neighbours.choose_journals(&self.local, &mut self.router.accounts);
+        self.router.neighbours.join_audiences(&mut self.local, &mut self.router.accounts, slot, None);
+        self.router.attach_interest(&mut self.local, slot);
+        self.router.advise_connection(&self.local, slot, None);
+        let at = self.local.now + first_ping + self.router.rng.u64(..=first_ping / 5);
         self.local.due.timers.set(at, (slot, id, Timer::Ping));
-        self.report_open_route(slot);
+        self.local.report_open_route(slot);
         self.attend_service(io);
         let used = self.run_neighbour(io, slot, &unread);
-        self.keep(slot, &unread, used);
+        self.reader.keep(&mut self.local, slot, &unread, used);
         self.local.make_ready(slot);
         slot
     }
 
     /// Does something with the connection of this id, if it is still there.
     pub(crate) fn instruct<I: Io>(&mut self, io: &mut I, id: u64, instruction: Instruction) {
-        let Some(&slot) = self.neighbours.slots.get(&id) else { return };
+        let Some(&slot) = self.router.neighbours.slots.get(&id) else { return };
         self.local.now = io.now();
         match instruction {
-            Instruction::Say(text) => self.say(slot, &text),
-            Instruction::Renew(settings) => self.renew_settings(slot, *settings),
+            Instruction::Say(text) => self.local.say(slot, &text),
+            Instruction::Renew(settings) => self.router.renew_settings(&mut self.local, slot, *settings),
             // Its next connection waits for this one, so the order holds.
             Instruction::Close(CloseReason::DuplicateLeafnode) if self.local.conns[slot].has_paused_input() => {
                 self.local.conns[slot].end_when_caught_up()
             }
             Instruction::Close(reason) => self.close(slot, reason),
         }
-    }
-
-    fn renew_settings(&mut self, slot: ConnSlot, settings: LinkSettings) {
-        self.tell_neighbours();
-        self.detach_interest(slot);
-        let neighbour = self.local.neighbour(slot);
-        neighbour.heard.forget_moved(&neighbour.descriptor.settings.role, &settings.role);
-        let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&settings.imports));
-        neighbour.dialect = dialect(&settings.role);
-        let NeighbourDescriptor { shard, address, rtt, .. } = &*neighbour.descriptor;
-        neighbour.descriptor = Arc::new(NeighbourDescriptor {
-            rtt: rtt.load(Ordering::Relaxed).into(),
-            ..NeighbourDescriptor::new(*shard, *address, settings)
-        });
-        self.shared.directory.put(&neighbour.descriptor);
-        self.attach_interest(slot);
-        self.join_audiences(slot, Some(&imports_before));
-    }
-
-    /// Another configuration is in force, with other accounts, imports and mappings perhaps.
-    pub(crate) fn reload_neighbours(&mut self, changed: &[AccountNo]) {
-        self.choose_journals();
-        self.recount_audiences(changed);
-        for slot in self.neighbours.slots.clone().into_values() {
-            self.forget_retired(slot);
-            self.join_audiences_of(changed, slot, None);
-            self.attach_interest(slot);
-        }
-        self.listen_for_latencies();
     }
 
     /// Tells whoever has made the connection.
@@ -131,19 +103,7 @@ impl Shard {
             (slot, conn.cid, Timer::Ping),
         );
         if is_read {
-            self.send_own_ping(slot);
-        }
-    }
-
-    pub(super) fn take_own_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        let pings = &mut self.local.conns[slot].pings;
-        let is_of_last = pings.outstanding == 1;
-        pings.outstanding = pings.outstanding.saturating_sub(1);
-        if is_of_last {
-            let rtt = (self.local.now - pings.sent_at).max(1);
-            pings.rtt = rtt;
-            self.local.neighbour(slot).descriptor.rtt.store(rtt, Ordering::Relaxed);
-            self.local.neighbour(slot).compression = io.measured(slot, std::time::Duration::from_nanos(rtt));
+            self.local.send_own_ping(slot);
         }
     }
 
@@ -152,7 +112,7 @@ impl Shard {
     pub(crate) fn leave_neighbours<I: Io>(&mut self, io: &mut I) -> usize {
         self.local.now = io.now();
         self.look(io);
-        for slot in self.neighbours.slots.clone().into_values() {
+        for slot in self.router.neighbours.slots.clone().into_values() {
             let conn = &self.local.conns[slot];
             let (sent, is_answered, is_written) =
                 (conn.traffic.out_msgs, conn.pings.outstanding == 0, conn.out.pending() == 0);
@@ -163,44 +123,15 @@ impl Shard {
                 self.close(slot, CloseReason::ServerShutdown);
             } else if is_answered {
                 *farewell = Some((sent, since));
-                self.send_own_ping(slot);
+                self.local.send_own_ping(slot);
             }
         }
-        self.neighbours.slots.len()
-    }
-
-    /// A connection to another server ends: its interest goes, and another one may come in its place.
-    pub(crate) fn lose_neighbour(&mut self, slot: ConnSlot, reason: CloseReason) {
-        let conn = &self.local.conns[slot];
-        let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
-        let neighbour = self.local.neighbour(slot);
-        let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
-        let remote = neighbour.descriptor.settings.server_name.escape_debug();
-        let account = match neighbour.role() {
-            Role::Leafnode(_) => format!(" - Account: {account}"),
-            _ => String::new(),
-        };
-        tracing::info!("{label} - {kind} connection closed: {text}{account} - Remote: {remote}");
-        self.neighbours.slots.remove(&id);
-        self.shared.directory.remove(&neighbour.descriptor);
-        self.report_route(slot, RouteEvent::Closed);
-        self.leave_audiences(slot);
-        if !broken(Rule::InterestOutlivesLink) {
-            self.detach_interest(slot);
-        }
-        self.tell_neighbours();
-        self.choose_journals();
-        // Its successor may be a connection of another shard, which must not take this interest for a third server's.
-        self.siblings.commit_interest();
-        if let Some(events) = self.local.neighbour(slot).events.take() {
-            // A channel that is full tells of the end by closing.
-            let _ = events.try_send(Event::Closed(reason));
-        }
+        self.router.neighbours.slots.len()
     }
 
     /// What monitoring shows.
     pub(crate) fn neighbour_snapshots(&self, want: &Want) -> Vec<NeighbourSnapshot> {
-        let snapshots = self.neighbours.slots.values().filter_map(|slot| {
+        let snapshots = self.router.neighbours.slots.values().filter_map(|slot| {
             let neighbour = self.local.conns[*slot].neighbour.as_deref()?;
             let mut settings = neighbour.descriptor.settings.clone();
             if let Some(mode) = neighbour.compression.filter(|mode| *mode != settings.compression) {
@@ -209,9 +140,85 @@ impl Shard {
             Some(NeighbourSnapshot {
                 settings,
                 interest: neighbour.heard.snapshots(want.neighbour_subscriptions),
-                connection: self.conn_snapshot(*slot, &Want::default()),
+                connection: self.router.conn_snapshot(&self.local, *slot, &Want::default()),
             })
         });
         snapshots.collect()
+    }
+}
+
+impl Router {
+    fn renew_settings(&mut self, local: &mut Local, slot: ConnSlot, settings: LinkSettings) {
+        self.neighbours.tell(local, &mut self.accounts);
+        self.detach_interest(local, slot);
+        let neighbour = local.neighbour(slot);
+        neighbour.heard.forget_moved(&neighbour.descriptor.settings.role, &settings.role);
+        let imports_before = std::mem::replace(&mut neighbour.imports, Filter::new(&settings.imports));
+        neighbour.dialect = dialect(&settings.role);
+        let NeighbourDescriptor { shard, address, rtt, .. } = &*neighbour.descriptor;
+        neighbour.descriptor = Arc::new(NeighbourDescriptor {
+            rtt: rtt.load(Ordering::Relaxed).into(),
+            ..NeighbourDescriptor::new(*shard, *address, settings)
+        });
+        let descriptor = neighbour.descriptor.clone();
+        local.shared.directory.put(&descriptor);
+        self.attach_interest(local, slot);
+        self.neighbours.join_audiences(local, &mut self.accounts, slot, Some(&imports_before));
+    }
+
+    /// Another configuration is in force, with other accounts, imports and mappings perhaps.
+    pub(crate) fn reload_neighbours(&mut self, local: &mut Local, changed: &[AccountNo]) {
+        self.neighbours.choose_journals(local, &mut self.accounts);
+        self.neighbours.recount_audiences(local, &self.accounts, changed);
+        for slot in self.neighbours.slots.clone().into_values() {
+            self.forget_retired(local, slot);
+            self.neighbours.join_audiences_of(local, &mut self.accounts, changed, slot, None);
+            self.attach_interest(local, slot);
+        }
+        self.listen_for_latencies(local);
+    }
+
+    /// A connection to another server ends: its interest goes, and another one may come in its place.
+    pub(crate) fn lose_neighbour(&mut self, local: &mut Local, slot: ConnSlot, reason: CloseReason) {
+        let conn = &local.conns[slot];
+        let (label, id, account) = (conn.label(), conn.cid, &self.config.access.account(conn.account).name);
+        let neighbour = local.neighbour(slot);
+        let (kind, text) = (neighbour.log_names().1, reason.monitor_text());
+        let remote = neighbour.descriptor.settings.server_name.escape_debug();
+        let account = match neighbour.role() {
+            Role::Leafnode(_) => format!(" - Account: {account}"),
+            _ => String::new(),
+        };
+        tracing::info!("{label} - {kind} connection closed: {text}{account} - Remote: {remote}");
+        self.neighbours.slots.remove(&id);
+        let descriptor = neighbour.descriptor.clone();
+        local.shared.directory.remove(&descriptor);
+        local.report_route(slot, RouteEvent::Closed);
+        self.neighbours.leave_audiences(slot);
+        if !broken(Rule::InterestOutlivesLink) {
+            self.detach_interest(local, slot);
+        }
+        self.neighbours.tell(local, &mut self.accounts);
+        self.neighbours.choose_journals(local, &mut self.accounts);
+        // Its successor may be a connection of another shard, which must not take this interest for a third server's.
+        self.siblings.commit_interest();
+        if let Some(events) = local.neighbour(slot).events.take() {
+            // A channel that is full tells of the end by closing.
+            let _ = events.try_send(Event::Closed(reason));
+        }
+    }
+}
+
+impl Local {
+    pub(super) fn take_own_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        let pings = &mut self.conns[slot].pings;
+        let is_of_last = pings.outstanding == 1;
+        pings.outstanding = pings.outstanding.saturating_sub(1);
+        if is_of_last {
+            let rtt = (self.now - pings.sent_at).max(1);
+            pings.rtt = rtt;
+            self.neighbour(slot).descriptor.rtt.store(rtt, Ordering::Relaxed);
+            self.neighbour(slot).compression = io.measured(slot, std::time::Duration::from_nanos(rtt));
+        }
     }
 }

@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 
+use super::Neighbours;
 use super::forwarded_pulls::ForwardedPulls;
 use super::handover::Role;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::service::RouteEvent;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Shard};
 
 /// While so many PINGs are unanswered, the next one of a service waits.
 const UNANSWERED_MAX: usize = 1024;
@@ -38,19 +39,29 @@ fn brings_copies(role: &Role) -> bool {
 }
 
 impl Shard {
-    /// See [`Outbox::ping_routes`](crate::shard::service::Outbox::ping_routes).
-    pub(crate) fn ping_routes(&mut self, number: u64) {
-        for slot in self.neighbours.slots.clone().into_values() {
-            let neighbour = self.local.neighbour(slot);
-            if brings_copies(neighbour.role()) {
-                neighbour.unanswered.waiting = Some(number);
-                self.send_waiting_ping(slot);
-            }
-        }
+    /// The PONG comes behind all interest so far, and behind the PINGs that the service has asked for.
+    pub(super) fn answer_ping<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        self.attend_service(io);
+        self.router.neighbours.tell(&mut self.local, &mut self.router.accounts);
+        self.local.say(slot, b"PONG\r\n");
     }
 
+    pub(super) fn take_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
+        match self.local.neighbour(slot).unanswered.pings.pop_front().flatten() {
+            None => self.local.take_own_pong(io, slot),
+            Some(number) => {
+                self.local.report_route(slot, RouteEvent::Answered(number));
+                // Other shards are to hear of it before the next message, which goes straight to them.
+                self.attend_service(io);
+            }
+        }
+        self.local.send_waiting_ping(slot);
+    }
+}
+
+impl Local {
     fn send_waiting_ping(&mut self, slot: ConnSlot) {
-        let Unanswered { pings, waiting } = &mut self.local.neighbour(slot).unanswered;
+        let Unanswered { pings, waiting } = &mut self.neighbour(slot).unanswered;
         if let Some(number) = waiting.take_if(|_| pings.len() < UNANSWERED_MAX) {
             pings.push_back(Some(number));
             self.say(slot, b"PING\r\n");
@@ -59,53 +70,47 @@ impl Shard {
 
     /// Sends a PING that counts for the life of the connection.
     pub(super) fn send_own_ping(&mut self, slot: ConnSlot) {
-        self.local.neighbour(slot).unanswered.pings.push_back(None);
+        self.neighbour(slot).unanswered.pings.push_back(None);
         self.send_ping(slot);
     }
 
-    /// The PONG comes behind all interest so far, and behind the PINGs that the service has asked for.
-    pub(super) fn answer_ping<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        self.attend_service(io);
-        self.tell_neighbours();
-        self.say(slot, b"PONG\r\n");
-    }
-
-    pub(super) fn take_pong<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
-        match self.local.neighbour(slot).unanswered.pings.pop_front().flatten() {
-            None => self.take_own_pong(io, slot),
-            Some(number) => {
-                self.report_route(slot, RouteEvent::Answered(number));
-                // Other shards are to hear of it before the next message, which goes straight to them.
-                self.attend_service(io);
-            }
-        }
-        self.send_waiting_ping(slot);
-    }
-
-    /// For a service that comes later than they.
-    pub(crate) fn report_open_routes(&mut self) {
-        self.neighbours.slots.clone().into_values().for_each(|slot| self.report_open_route(slot));
-    }
-
     pub(super) fn report_open_route(&mut self, slot: ConnSlot) {
-        let is_hub = matches!(self.local.neighbour(slot).role(), Role::Leafnode(_));
-        let hub_of = is_hub.then_some(self.local.conns[slot].account);
+        let is_hub = matches!(self.neighbour(slot).role(), Role::Leafnode(_));
+        let hub_of = is_hub.then_some(self.conns[slot].account);
         self.report_route(slot, RouteEvent::Opened { hub_of });
-    }
-
-    /// The next service numbers its PINGs from 1 again, and must not take a late PONG for the answer to one of them.
-    pub(crate) fn forget_service_on_routes(&mut self) {
-        self.neighbours.pulls = ForwardedPulls::default();
-        for slot in self.neighbours.slots.values() {
-            let Unanswered { pings, waiting } = &mut self.local.neighbour(*slot).unanswered;
-            pings.iter_mut().chain([waiting]).flatten().for_each(|number| *number = 0);
-        }
     }
 
     /// Tells the service, if there is one and this is a route.
     pub(super) fn report_route(&mut self, slot: ConnSlot, event: RouteEvent) {
-        if self.local.intake.has_service && brings_copies(self.local.neighbour(slot).role()) {
-            self.local.intake.push_route(self.local.conns[slot].cid, event);
+        if self.intake.has_service && brings_copies(self.neighbour(slot).role()) {
+            self.intake.push_route(self.conns[slot].cid, event);
+        }
+    }
+}
+
+impl Neighbours {
+    /// See [`Outbox::ping_routes`](crate::shard::service::Outbox::ping_routes).
+    pub(crate) fn ping_routes(&mut self, local: &mut Local, number: u64) {
+        for slot in self.slots.clone().into_values() {
+            let neighbour = local.neighbour(slot);
+            if brings_copies(neighbour.role()) {
+                neighbour.unanswered.waiting = Some(number);
+                local.send_waiting_ping(slot);
+            }
+        }
+    }
+
+    /// For a service that comes later than they.
+    pub(crate) fn report_open_routes(&mut self, local: &mut Local) {
+        self.slots.clone().into_values().for_each(|slot| local.report_open_route(slot));
+    }
+
+    /// The next service numbers its PINGs from 1 again, and must not take a late PONG for the answer to one of them.
+    pub(crate) fn forget_service(&mut self, local: &mut Local) {
+        self.pulls = ForwardedPulls::default();
+        for slot in self.slots.values() {
+            let Unanswered { pings, waiting } = &mut local.neighbour(*slot).unanswered;
+            pings.iter_mut().chain([waiting]).flatten().for_each(|number| *number = 0);
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::shard::connection::new_accounts::{MENTION, OF_ACCOUNT};
 use crate::shard::routing::tally::{join_key, split_key};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::{InterestMode, InterestSnapshot, SubSnapshot};
-use crate::shard::{Local, Shard};
+use crate::shard::{Local, Router, Shard};
 use crate::wire::cluster::{Interest, ModeSwitch};
 use crate::wire::errors::{CloseReason, Quoted, Violation};
 
@@ -152,10 +152,13 @@ impl Shard {
             _ if !subject::is_valid_subscription(subject) => return,
             Role::InboundGateway { .. } => return,
             Role::Leafnode(leaf) => {
-                if weight > 0 && subject.starts_with(LOOP_PREFIX) && subject == self.loop_subject(leaf.account) {
+                if weight > 0
+                    && subject.starts_with(LOOP_PREFIX)
+                    && subject == self.config.loop_subject(&self.router.accounts[leaf.account].name)
+                {
                     return self.break_loop(slot, leaf.account);
                 }
-                leaf_account = self.accounts[leaf.account].name.clone();
+                leaf_account = self.router.accounts[leaf.account].name.clone();
                 (leaf_account.as_bytes(), descriptor.leaf_cluster(), leaf.max_subscriptions)
             }
             Role::Route(RouteSettings { accounts, has_origins_in_unsub, .. }) => {
@@ -198,7 +201,7 @@ impl Shard {
         });
         let (key, weights, holder) = (join_key(subject, queue), &mut of_origin.weights, of_origin.holder.clone());
         if weight > 0 && keys_max.is_some_and(|max| weights.len() >= max) && !weights.contains_key(&key[..]) {
-            return self.violation(slot, &Violation::MaximumSubscriptions);
+            return self.local.violation(slot, &Violation::MaximumSubscriptions);
         }
         let old = if weight == 0 { weights.remove(&key[..]) } else { weights.insert(key[..].into(), weight) };
         if weights.is_empty() && !origin.is_empty() {
@@ -208,30 +211,32 @@ impl Shard {
         known.bytes = known.bytes + usize::from(weight > 0) * bytes - old.map_or(0, |_| bytes);
         known.charge(&config.access);
         if let Some(number) = known.number {
-            self.set_interest(number, &holder, &key, old.unwrap_or(0), weight);
-            self.feed_all(slot);
+            self.router.set_interest(number, &holder, &key, old.unwrap_or(0), weight);
+            self.router.feed_all(&mut self.local, slot);
         }
     }
 
     fn break_loop(&mut self, slot: ConnSlot, account: AccountNo) {
-        let account = Quoted(self.accounts[account].name.as_bytes());
+        let account = Quoted(self.router.accounts[account].name.as_bytes());
         let text = format!("Loop detected for leafnode account={account}. Delaying attempt to reconnect for 30s");
         tracing::error!("{} - {text}", self.local.conns[slot].label());
-        self.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
+        self.local.say(slot, format!("-ERR '{text}'\r\n").as_bytes());
         self.close(slot, CloseReason::LoopDetected);
     }
+}
 
+impl Router {
     /// Another cluster wants nothing of an account, or something again. That matters in optimistic mode only.
-    pub(super) fn hear_of_account(&mut self, slot: ConnSlot, account: &[u8], is_wanted: bool) {
-        self.change_mode(slot, account, |interest| {
+    pub(super) fn hear_of_account(&mut self, local: &mut Local, slot: ConnSlot, account: &[u8], is_wanted: bool) {
+        self.change_mode(local, slot, account, |interest| {
             interest.is_refused = !is_wanted;
             interest.refused.clear();
         });
     }
 
     /// Another cluster begins to tell all of its interest in an account, or has done so.
-    pub(super) fn hear_switch(&mut self, slot: ConnSlot, switch: &ModeSwitch) {
-        self.change_mode(slot, &switch.account, |interest| {
+    pub(super) fn hear_switch(&mut self, local: &mut Local, slot: ConnSlot, switch: &ModeSwitch) {
+        self.change_mode(local, slot, &switch.account, |interest| {
             if switch.is_complete {
                 (interest.mode, interest.refused) = (InterestMode::InterestOnly, HashSet::default());
             } else if interest.mode == InterestMode::Optimistic {
@@ -240,13 +245,19 @@ impl Shard {
         });
     }
 
-    fn change_mode(&mut self, slot: ConnSlot, account: &[u8], change: impl FnOnce(&mut AccountInterest)) {
-        let descriptor = self.local.neighbour(slot).descriptor.clone();
+    fn change_mode(
+        &mut self,
+        local: &mut Local,
+        slot: ConnSlot,
+        account: &[u8],
+        change: impl FnOnce(&mut AccountInterest),
+    ) {
+        let descriptor = local.neighbour(slot).descriptor.clone();
         if matches!(descriptor.settings.role, Role::OutboundGateway { .. }) {
-            let mut interest = std::mem::take(self.local.account_interest(&self.config.access, slot, account));
+            let mut interest = std::mem::take(local.account_interest(&self.config.access, slot, account));
             change(&mut interest);
             self.assume(&descriptor, &mut interest);
-            *self.local.account_interest(&self.config.access, slot, account) = interest;
+            *local.account_interest(&self.config.access, slot, account) = interest;
         }
     }
 
@@ -263,8 +274,8 @@ impl Shard {
     }
 
     /// Attaches the interest of a neighbour in all accounts that are known, as far as it is not attached.
-    pub(super) fn attach_interest(&mut self, slot: ConnSlot) {
-        let neighbour = self.local.neighbour(slot);
+    pub(super) fn attach_interest(&mut self, local: &mut Local, slot: ConnSlot) {
+        let neighbour = local.neighbour(slot);
         let (descriptor, mut heard) = (neighbour.descriptor.clone(), std::mem::take(&mut neighbour.heard));
         for facts in self.config.access.accounts().values().filter(|_| is_optimistic(&descriptor)) {
             heard.account(facts.name.as_bytes(), &descriptor);
@@ -285,14 +296,14 @@ impl Shard {
             }
             self.assume(&descriptor, interest);
         }
-        self.local.neighbour(slot).heard = heard;
+        local.neighbour(slot).heard = heard;
     }
 
     /// Takes all interest of a neighbour out of the indexes.
-    pub(super) fn detach_interest(&mut self, slot: ConnSlot) {
-        let mut heard = std::mem::take(&mut self.local.neighbour(slot).heard);
+    pub(super) fn detach_interest(&mut self, local: &mut Local, slot: ConnSlot) {
+        let mut heard = std::mem::take(&mut local.neighbour(slot).heard);
         heard.accounts.values_mut().for_each(|interest| self.detach(interest));
-        self.local.neighbour(slot).heard = heard;
+        local.neighbour(slot).heard = heard;
     }
 
     fn detach(&mut self, interest: &mut AccountInterest) {
@@ -307,8 +318,8 @@ impl Shard {
     }
 
     /// Detaches the interest of a neighbour in retired accounts, and forgets those of them in which it has none left.
-    pub(super) fn forget_retired(&mut self, slot: ConnSlot) {
-        let (neighbour, access) = (self.local.neighbour(slot), Arc::clone(&self.config.access));
+    pub(super) fn forget_retired(&mut self, local: &mut Local, slot: ConnSlot) {
+        let (neighbour, access) = (local.neighbour(slot), Arc::clone(&self.config.access));
         neighbour.last_account.take_if(|(account, _)| access.is_retired(*account));
         let (first_mode, mut heard) = (first_mode(&neighbour.descriptor), std::mem::take(&mut neighbour.heard));
         heard.accounts.retain(|_, interest| {
@@ -319,7 +330,7 @@ impl Shard {
             let is_empty = || interest.origins.values().all(|origin| origin.weights.is_empty());
             !(interest.was_retired && interest.mode == first_mode && is_empty())
         });
-        self.local.neighbour(slot).heard = heard;
+        local.neighbour(slot).heard = heard;
     }
 
     fn set_all(&mut self, account: AccountNo, interest: &OriginInterest, old_and_new: fn(u32) -> (u32, u32)) {

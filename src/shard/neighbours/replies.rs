@@ -21,12 +21,12 @@ use super::handover::{Role, RouteAccounts};
 use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
 use crate::base::subject::{self, Index};
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Config, Local, Router, Shard};
 use crate::wire::message::Message;
 
 pub(super) const PREFIX: &[u8] = b"_GR_.";
@@ -182,102 +182,66 @@ impl Replies {
             self.index.insert(pattern, None, account);
         }
     }
-}
 
-impl Shard {
     /// When something is to be forgotten.
-    pub(crate) fn replies_due_at(&self) -> Option<u64> {
-        let Replies { subscriptions, ways_back, origins, .. } = &self.neighbours.replies;
+    pub(crate) fn due_at(&self) -> Option<u64> {
+        let Replies { subscriptions, ways_back, origins, .. } = self;
         subscriptions.due_at().into_iter().chain(ways_back.due_at()).chain(origins.due_at()).min()
     }
 
-    pub(crate) fn forget_old_replies(&mut self) {
-        while self.neighbours.replies.origins.take_old(self.local.now).is_some() {}
-        while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(self.local.now) {
-            self.neighbours.replies.index.remove(&pattern, None, account);
-        }
-        while let Some(((account, reply), holder)) = self.neighbours.replies.ways_back.take_old(self.local.now) {
-            self.set_interest(account, &holder, &reply, 1, 0);
-        }
-    }
-
     /// `None` where there are no gateways.
-    fn own_prefix(&mut self) -> Option<[u8; PREFIX_BYTES]> {
-        let cluster = self.config.gateway.as_ref()?;
-        Some(*self.neighbours.replies.own_prefix.get_or_insert_with(|| {
-            let (cluster, server): (NameHash, NameHash) = (name_hash(cluster), name_hash(&self.config.info.server_id));
+    fn own_prefix(&mut self, config: &Config) -> Option<[u8; PREFIX_BYTES]> {
+        let cluster = config.gateway.as_ref()?;
+        Some(*self.own_prefix.get_or_insert_with(|| {
+            let (cluster, server): (NameHash, NameHash) = (name_hash(cluster), name_hash(&config.info.server_id));
             let prefix = [PREFIX, &cluster, b".", &server, b"."].concat();
             std::array::from_fn(|at| prefix[at])
         }))
     }
 
     /// The prefix that the reply subject of a message needs on its way to another cluster, if it needs one.
-    pub(super) fn prefix_for(&mut self, account: AccountNo, message: &Message<'_>) -> Option<[u8; PREFIX_BYTES]> {
+    pub(super) fn prefix_for(
+        &mut self,
+        config: &Config,
+        account: AccountNo,
+        message: &Message<'_>,
+    ) -> Option<[u8; PREFIX_BYTES]> {
         let mut is_needed = depends_on_cluster(message.subject);
-        self.neighbours.replies.index.visit(message.reply(), |of| is_needed |= of == account);
-        self.own_prefix().filter(|_| is_needed && !broken(Rule::NoReplyPrefix))
+        self.index.visit(message.reply(), |of| is_needed |= of == account);
+        self.own_prefix(config).filter(|_| is_needed && !broken(Rule::NoReplyPrefix))
     }
 
-    fn find_descriptor(&mut self, is_it: impl Fn(&NeighbourDescriptor) -> bool) -> Option<Arc<NeighbourDescriptor>> {
-        let (shared, own) = (&self.shared.directory, &mut self.neighbours.replies.directory);
-        let version = shared.version.load(Ordering::Acquire);
+    fn find_descriptor(
+        &mut self,
+        directory: &Directory,
+        is_it: impl Fn(&NeighbourDescriptor) -> bool,
+    ) -> Option<Arc<NeighbourDescriptor>> {
+        let own = &mut self.directory;
+        let version = directory.version.load(Ordering::Acquire);
         if own.0 != version {
-            *own = (version, shared.descriptors.lock().unwrap_or_else(PoisonError::into_inner).clone());
+            *own = (version, directory.descriptors.lock().unwrap_or_else(PoisonError::into_inner).clone());
         }
         own.1.iter().find(|descriptor| is_it(descriptor)).cloned()
     }
 
-    fn gateway_to(&mut self, prefix: &[u8]) -> Option<Arc<NeighbourDescriptor>> {
-        self.find_descriptor(|descriptor| descriptor.side == Side::Gateway && descriptor.hash == hashes(prefix).0)
+    fn gateway_to(&mut self, directory: &Directory, prefix: &[u8]) -> Option<Arc<NeighbourDescriptor>> {
+        self.find_descriptor(directory, |descriptor| {
+            descriptor.side == Side::Gateway && descriptor.hash == hashes(prefix).0
+        })
     }
 
     /// The route to the server that a prefix names: that of the account, or else any that can name it.
-    fn route_to(&mut self, prefix: &[u8], account: AccountNo) -> Option<Arc<NeighbourDescriptor>> {
-        let name = self.accounts[account].name.clone();
+    fn route_to(&mut self, directory: &Directory, prefix: &[u8], account: &str) -> Option<Arc<NeighbourDescriptor>> {
         let mut find = |fits: &dyn Fn(&RouteAccounts) -> bool| {
             let is_fit = |descriptor: &NeighbourDescriptor| matches!(&descriptor.settings.role, Role::Route(route) if fits(&route.accounts));
-            self.find_descriptor(|descriptor| descriptor.hash == hashes(prefix).1 && is_fit(descriptor))
+            self.find_descriptor(directory, |descriptor| descriptor.hash == hashes(prefix).1 && is_fit(descriptor))
         };
-        find(&|accounts| accounts.has(&name))
+        find(&|accounts| accounts.has(account))
             .or_else(|| find(&|accounts| !matches!(accounts, RouteAccounts::Dedicated(_))))
     }
+}
 
-    /// Whether a neighbour's prefix before `reply` counts, here and on the servers that get the request from here.
-    ///
-    /// A way back takes the messages of a subject from everybody else, streams included. No way leads to a spoke, and
-    /// any leafnode that dials may call itself a hub: that one has to have the right to publish them again.
-    pub(super) fn may_claim_answers(&mut self, slot: ConnSlot, reply: &[u8]) -> bool {
-        let neighbour = self.local.neighbour(slot);
-        match neighbour.descriptor.side {
-            Side::Spoke => false,
-            Side::Hub => neighbour.descriptor.settings.has_dialled || neighbour.imports.lets_message(reply, None),
-            Side::Own | Side::Route | Side::Gateway => true,
-        }
-    }
-
-    /// A request has come from a neighbour with `prefix` before its `reply`.
-    pub(super) fn note_way_back(&mut self, slot: ConnSlot, account: AccountNo, prefix: &[u8], reply: &[u8]) {
-        let sender = self.local.neighbour(slot).descriptor.clone();
-        // A leafnode has no gateways: its hub knows the way.
-        let way = if sender.side == Side::Hub { Some(sender) } else { self.gateway_to(prefix) };
-        let Some(descriptor) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
-        let replies = &mut self.neighbours.replies;
-        let last = replies.last_holder.take().filter(|last| {
-            Arc::ptr_eq(&last.descriptor, &descriptor)
-                && matches!(&last.stake, Stake::Answer { prefix: known } if **known == *prefix)
-        });
-        let holder = last.unwrap_or_else(|| Holder::new(&descriptor, Stake::Answer { prefix: prefix.into() }));
-        replies.last_holder = Some(holder.clone());
-        if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), self.local.now) {
-            if old.number == holder.number {
-                return;
-            }
-            self.set_interest(account, &old, reply, 1, 0);
-        }
-        self.set_interest(account, &holder, reply, 0, 1);
-        self.feed_all(slot);
-    }
-
+impl Shard {
     /// Brings an answer whose subject has a prefix one step nearer to the server that this names.
     pub(super) fn forward_answer<I: Io>(
         &mut self,
@@ -288,23 +252,32 @@ impl Shard {
         provenance: &Provenance<'_>,
     ) {
         let (prefix, subject) = split_prefix(message.destination());
-        let is_for_cluster = self.own_prefix().is_some_and(|own| hashes(&own).0 == hashes(prefix).0);
+        let (replies, directory) = (&mut self.router.neighbours.replies, &self.local.shared.directory);
+        let is_for_cluster = replies.own_prefix(&self.config).is_some_and(|own| hashes(&own).0 == hashes(prefix).0);
         let next = match provenance.from {
-            Side::Gateway if is_for_cluster => self.route_to(prefix, account),
-            Side::Spoke => self.gateway_to(prefix),
+            Side::Gateway if is_for_cluster => replies.route_to(directory, prefix, &self.router.accounts[account].name),
+            Side::Spoke => replies.gateway_to(directory, prefix),
             _ => None,
         };
         if let Some(descriptor) = next {
-            self.send_to_neighbours(account, publisher, message, provenance, [(&*descriptor, None)].into_iter());
+            self.router.send_to_neighbours(
+                &mut self.local,
+                account,
+                publisher,
+                message,
+                provenance,
+                [(&*descriptor, None)].into_iter(),
+            );
         } else if is_for_cluster {
             let own = Provenance { from: Side::Own, queues: None, ..*provenance };
             self.publish_from(io, account, publisher, &message.redirected(subject), &own);
-        } else if let Some(remote) = &self.accounts[account].destinations(message.destination()).remote {
+        } else if let Some(remote) = &self.router.accounts[account].destinations(message.destination()).remote {
             let hubs = remote
                 .plain
                 .iter()
                 .filter(|holder| holder.descriptor.side == Side::Hub && provenance.may_reach(holder));
-            self.send_to_neighbours(
+            self.router.send_to_neighbours(
+                &mut self.local,
                 account,
                 publisher,
                 message,
@@ -312,7 +285,68 @@ impl Shard {
                 hubs.map(|holder| (&*holder.descriptor, None)),
             );
         }
-        self.commit_large(io, self.siblings.all());
+        self.commit_large(io, self.router.siblings.all());
+    }
+}
+
+impl Router {
+    pub(crate) fn forget_old_replies(&mut self, now: u64) {
+        while self.neighbours.replies.origins.take_old(now).is_some() {}
+        while let Some(((account, pattern), ())) = self.neighbours.replies.subscriptions.take_old(now) {
+            self.neighbours.replies.index.remove(&pattern, None, account);
+        }
+        while let Some(((account, reply), holder)) = self.neighbours.replies.ways_back.take_old(now) {
+            self.set_interest(account, &holder, &reply, 1, 0);
+        }
+    }
+
+    /// A request has come from a neighbour with `prefix` before its `reply`.
+    pub(super) fn note_way_back(
+        &mut self,
+        local: &mut Local,
+        slot: ConnSlot,
+        account: AccountNo,
+        prefix: &[u8],
+        reply: &[u8],
+    ) {
+        let sender = local.neighbour(slot).descriptor.clone();
+        // A leafnode has no gateways: its hub knows the way.
+        let way = if sender.side == Side::Hub {
+            Some(sender)
+        } else {
+            self.neighbours.replies.gateway_to(&local.shared.directory, prefix)
+        };
+        let Some(descriptor) = way.filter(|_| subject::is_valid_literal(reply)) else { return };
+        let replies = &mut self.neighbours.replies;
+        let last = replies.last_holder.take().filter(|last| {
+            Arc::ptr_eq(&last.descriptor, &descriptor)
+                && matches!(&last.stake, Stake::Answer { prefix: known } if **known == *prefix)
+        });
+        let holder = last.unwrap_or_else(|| Holder::new(&descriptor, Stake::Answer { prefix: prefix.into() }));
+        replies.last_holder = Some(holder.clone());
+        if let Some(old) = replies.ways_back.put((account, reply.into()), holder.clone(), local.now) {
+            if old.number == holder.number {
+                return;
+            }
+            self.set_interest(account, &old, reply, 1, 0);
+        }
+        self.set_interest(account, &holder, reply, 0, 1);
+        self.feed_all(local, slot);
+    }
+}
+
+impl Local {
+    /// Whether a neighbour's prefix before `reply` counts, here and on the servers that get the request from here.
+    ///
+    /// A way back takes the messages of a subject from everybody else, streams included. No way leads to a spoke, and
+    /// any leafnode that dials may call itself a hub: that one has to have the right to publish them again.
+    pub(super) fn may_claim_answers(&mut self, slot: ConnSlot, reply: &[u8]) -> bool {
+        let neighbour = self.neighbour(slot);
+        match neighbour.descriptor.side {
+            Side::Spoke => false,
+            Side::Hub => neighbour.descriptor.settings.has_dialled || neighbour.imports.lets_message(reply, None),
+            Side::Own | Side::Route | Side::Gateway => true,
+        }
     }
 }
 

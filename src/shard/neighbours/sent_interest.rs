@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::Neighbours;
 use super::descriptor::{Holder, NeighbourDescriptor, Side};
 use super::filter::Filter;
 use super::handover::{Role, RouteAccounts, pool_index};
@@ -15,12 +16,13 @@ use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::StreamImport;
 use crate::base::compact::First as _;
 use crate::base::server_id::name_hash;
-use crate::shard::Shard;
 use crate::shard::connection::new_accounts::MENTION;
 use crate::shard::routing::account::remote::{JournalEntry, Journalled};
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::tally::{Key, Tally, join_key, split_key};
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Config, Local};
 use crate::wire::cluster::{Dialect, Interest, LINE_BYTES_MAX, ModeSwitch};
 
 /// Begins the subject that a server wants from its leafnode connections in order to see whether that comes back.
@@ -107,6 +109,31 @@ impl Audience {
         let is_weighed = self.view != View::Gateways && split_key(key).1.is_some();
         self.tally.add(&join_key(origin.unwrap_or_default(), Some(key)), is_weighed, by);
     }
+
+    /// Counts all that is wanted in an account: by subscribers, by accounts that import from it, by the server itself.
+    fn count_all(&mut self, local: &Local, accounts: &Accounts, account: AccountNo) {
+        accounts[account].each_interest(|holder, key, weight| self.count(holder, key, weight));
+        let facts = local.config.access.account(account);
+        for stream in facts.crossings.iter().flat_map(|crossings| crossings.streams.values()) {
+            accounts[stream.to].each_interest(|holder, key, weight| {
+                if let Some((holder, key)) = upstream(&stream.import, holder, key) {
+                    self.count(holder, &key, weight);
+                }
+            });
+        }
+        if facts.awaits_answers() {
+            self.count(None, &[ANSWER_PREFIX, &local.shared.answer_tag, b".>"].concat(), 1);
+        }
+        if let View::Leaf { .. } = self.view {
+            self.count(None, &local.config.loop_subject(&accounts[account].name), 1);
+            if local.config.gateway.is_some() {
+                self.count(None, &[replies::PREFIX, b">"].concat(), 1);
+            }
+            for pattern in facts.crossings.iter().flat_map(|crossings| crossings.entrances()) {
+                self.count(None, pattern, 1);
+            }
+        }
+    }
 }
 
 /// Whether a subscription serves the connection itself, so that no permission is about it.
@@ -147,101 +174,109 @@ fn may_tell(imports: &Filter, side: Side, line: &Interest<'_>) -> bool {
         || side.is_leaf() && (is_between_servers(line.subject) || line.subject.starts_with(ANSWER_PREFIX))
 }
 
-impl Shard {
+impl Local {
+    fn say_lines(&mut self, slot: ConnSlot, text: &mut Vec<u8>) {
+        if !text.is_empty() {
+            self.say(slot, text);
+            text.clear();
+        }
+    }
+}
+
+impl Neighbours {
     /// Lets the accounts keep the journals that the neighbours of this shard need.
-    pub(super) fn choose_journals(&mut self) {
-        let mut neighbours =
-            self.neighbours.slots.values().filter_map(|slot| self.local.conns[*slot].neighbour.as_ref());
-        let journalled = if self.neighbours.is_empty() {
+    pub(super) fn choose_journals(&mut self, local: &Local, accounts: &mut Accounts) {
+        let mut neighbours = self.slots.values().filter_map(|slot| local.conns[*slot].neighbour.as_ref());
+        let journalled = if self.is_empty() {
             Journalled::Nobody
         } else if neighbours.all(|neighbour| neighbour.descriptor.side == Side::Route) {
             Journalled::Near
         } else {
             Journalled::All
         };
-        for account in self.config.access.accounts().keys() {
-            self.neighbours.audiences.get_or_insert_with(account, Vec::new);
-            self.accounts[account].journalled = journalled;
+        for account in local.config.access.accounts().keys() {
+            self.audiences.get_or_insert_with(account, Vec::new);
+            accounts[account].journalled = journalled;
         }
     }
 
     /// Takes back all that was told of accounts that are retired now, while they still have their names.
-    pub(crate) fn dissolve_audiences(&mut self, retired: &[AccountNo]) {
+    pub(crate) fn dissolve_audiences(&mut self, local: &mut Local, accounts: &mut Accounts, retired: &[AccountNo]) {
         for &account in retired {
-            self.accounts[account].journalled = Journalled::Nobody;
-            let audiences = self.neighbours.audiences.get_or_insert_with(account, Vec::new);
+            accounts[account].journalled = Journalled::Nobody;
+            let audiences = self.audiences.get_or_insert_with(account, Vec::new);
             audiences.iter_mut().for_each(|audience| audience.tally.reset());
-            self.tell_changes(account);
+            self.tell_changes(local, accounts, account);
         }
-        self.neighbours.audiences.retain(|account, _| !self.config.access.is_retired(account));
+        self.audiences.retain(|account, _| !local.config.access.is_retired(account));
     }
 
     /// Tells the neighbours what has changed.
-    pub(crate) fn tell_neighbours(&mut self) {
-        while let Some(account) = self.changed.for_neighbours.pop() {
-            self.tell_news(account);
+    pub(crate) fn tell(&mut self, local: &mut Local, accounts: &mut Accounts) {
+        while let Some(account) = accounts.changed().for_neighbours.pop() {
+            self.tell_news(local, accounts, account);
         }
     }
 
     /// The same for one account.
     #[inline]
-    pub(super) fn tell_news(&mut self, account: AccountNo) {
-        if !self.accounts[account].journal.is_empty() {
-            self.read_journal(account);
+    pub(super) fn tell_news(&mut self, local: &mut Local, accounts: &mut Accounts, account: AccountNo) {
+        if !accounts[account].journal.is_empty() {
+            self.read_journal(local, accounts, account);
         }
     }
 
-    fn read_journal(&mut self, account: AccountNo) {
-        let journal = std::mem::take(&mut self.accounts[account].journal);
-        let access = Arc::clone(&self.config.access);
+    fn read_journal(&mut self, local: &mut Local, accounts: &mut Accounts, account: AccountNo) {
+        let journal = std::mem::take(&mut accounts[account].journal);
+        let access = Arc::clone(&local.config.access);
         let imports = access.account(account).crossings.iter().flat_map(|crossings| &crossings.stream_imports);
         for JournalEntry { holder, key, by } in &journal {
             let holder = holder.as_deref();
-            self.count_for_all(account, holder, key, *by);
+            self.count_for_all(local, account, holder, key, *by);
             for import in imports.clone() {
                 if let Some((holder, key)) = upstream(import, holder, key) {
-                    self.count_for_all(import.from, holder, &key, *by);
+                    self.count_for_all(local, import.from, holder, &key, *by);
                 }
             }
         }
         for account in imports.map(|import| import.from).chain([account]) {
-            self.tell_changes(account);
+            self.tell_changes(local, accounts, account);
         }
     }
 
-    fn count_for_all(&mut self, account: AccountNo, holder: Option<&Holder>, key: &[u8], by: i64) {
-        let is_paused = by < 0 && self.client_pauses.has_pattern(account, key);
-        for audience in &mut self.neighbours.audiences[account] {
+    fn count_for_all(&mut self, local: &Local, account: AccountNo, holder: Option<&Holder>, key: &[u8], by: i64) {
+        let is_paused = by < 0 && local.client_pauses.has_pattern(account, key);
+        for audience in &mut self.audiences[account] {
             if !is_paused || !matches!(audience.view, View::Leaf { side: Side::Spoke, .. }) {
                 audience.count(holder, key, by);
             } else if holder.is_none_or(|holder| audience.view.shows(holder, key)) {
                 audience.deferred.push((key.into(), by));
             }
         }
-        if by > 0 && self.config.gateway.is_some() && holder.is_none_or(|holder| View::Gateways.shows(holder, key)) {
-            self.neighbours.replies.note_subscription(account, split_key(key).0, self.local.now);
+        if by > 0 && local.config.gateway.is_some() && holder.is_none_or(|holder| View::Gateways.shows(holder, key)) {
+            self.replies.note_subscription(account, split_key(key).0, local.now);
         }
     }
 
     /// A pause in this account has ended.
-    pub(crate) fn tell_deferred(&mut self, account: AccountNo) {
-        if self.neighbours.audiences.get(account).is_none_or(Vec::is_empty) {
+    pub(crate) fn tell_deferred(&mut self, local: &mut Local, accounts: &mut Accounts, account: AccountNo) {
+        if self.audiences.get(account).is_none_or(Vec::is_empty) {
             return;
         }
         // The interest that takes its place comes first.
-        self.tell_news(account);
-        for audience in &mut self.neighbours.audiences[account] {
+        self.tell_news(local, accounts, account);
+        for audience in &mut self.audiences[account] {
             let deferred = std::mem::take(&mut audience.deferred).into_iter();
-            let (paused, ended) = deferred.partition(|(key, _)| self.client_pauses.has_pattern(account, key));
+            let (paused, ended) = deferred.partition(|(key, _)| local.client_pauses.has_pattern(account, key));
             audience.deferred = paused;
             ended.into_iter().for_each(|(key, by)| audience.count(None, &key, by));
         }
-        self.tell_changes(account);
+        self.tell_changes(local, accounts, account);
     }
 
-    fn tell_changes(&mut self, account: AccountNo) {
-        let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
-        let name = self.accounts[account].name.clone();
+    fn tell_changes(&mut self, local: &mut Local, accounts: &Accounts, account: AccountNo) {
+        let mut audiences = std::mem::take(&mut self.audiences[account]);
+        let name = accounts[account].name.clone();
         let (mut changes, mut text) = (Vec::new(), Vec::new());
         for audience in audiences.iter_mut().filter(|audience| audience.tally.has_changes()) {
             changes.clear();
@@ -249,58 +284,60 @@ impl Shard {
             // Who replaces a subscription by a wider one misses nothing between the two.
             changes.sort_by_key(|change| change.new == 0);
             for slot in &audience.members {
-                let neighbour = self.local.neighbour(*slot);
+                let neighbour = local.neighbour(*slot);
                 let lines = changes.iter().map(|change| line_of(&name, &change.key, change.new));
                 for line in lines.filter(|line| may_tell(&neighbour.imports, neighbour.descriptor.side, line)) {
                     write_if_it_fits(&line, &mut text, neighbour.dialect);
                 }
-                self.say_lines(*slot, &mut text);
+                local.say_lines(*slot, &mut text);
             }
         }
-        self.neighbours.audiences[account] = audiences;
-    }
-
-    fn say_lines(&mut self, slot: ConnSlot, text: &mut Vec<u8>) {
-        if !text.is_empty() {
-            self.say(slot, text);
-            text.clear();
-        }
+        self.audiences[account] = audiences;
     }
 
     /// Makes a neighbour a member of the audiences that its settings name, and of no other, and tells it the
     /// difference. `imports_before` are the permissions by which it has been told so far, if it has others now.
-    pub(super) fn join_audiences(&mut self, slot: ConnSlot, imports_before: Option<&Filter>) {
-        let all = Vec::from_iter(self.neighbours.audiences.keys());
-        self.join_audiences_of(&all, slot, imports_before);
+    pub(super) fn join_audiences(
+        &mut self,
+        local: &mut Local,
+        accounts: &mut Accounts,
+        slot: ConnSlot,
+        imports_before: Option<&Filter>,
+    ) {
+        let all = Vec::from_iter(self.audiences.keys());
+        self.join_audiences_of(local, accounts, &all, slot, imports_before);
     }
 
     /// The same in some accounts.
     pub(super) fn join_audiences_of(
         &mut self,
-        accounts: &[AccountNo],
+        local: &mut Local,
+        accounts: &mut Accounts,
+        numbers: &[AccountNo],
         slot: ConnSlot,
         imports_before: Option<&Filter>,
     ) {
-        self.tell_neighbours();
-        let descriptor = self.local.neighbour(slot).descriptor.clone();
+        self.tell(local, accounts);
+        let descriptor = local.neighbour(slot).descriptor.clone();
         // A server loads the accounts that it hears of. Without JetStream there is no interest to tell before the first
         // client is in, so this one takes back some that it never had.
         let has_to_mention =
-            !self.config.info.jetstream && matches!(&descriptor.settings.role, Role::Route(it) if it.has_streams);
+            !local.config.info.jetstream && matches!(&descriptor.settings.role, Role::Route(it) if it.has_streams);
         let mut text = Vec::new();
-        for &account in accounts {
-            let name = self.accounts[account].name.clone();
-            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
+        for &account in numbers {
+            let name = accounts[account].name.clone();
+            let mut audiences = std::mem::take(&mut self.audiences[account]);
             let old = audiences.iter().position(|audience| audience.members.contains(&slot));
-            let new = View::of(&descriptor, account, &name).map(|view| self.audience_of(&mut audiences, account, view));
+            let new = View::of(&descriptor, account, &name)
+                .map(|view| audience_of(local, accounts, &mut audiences, account, view));
             if old != new || imports_before.is_some() {
-                let switch = self.config.gateway.as_ref().filter(|_| descriptor.side == Side::Gateway && old != new);
+                let switch = local.config.gateway.clone().filter(|_| descriptor.side == Side::Gateway && old != new);
                 let write_switch = |text: &mut Vec<u8>, is_complete| {
-                    if let Some(gateway) = switch {
+                    if let Some(gateway) = &switch {
                         ModeSwitch { account: name.as_bytes().to_vec(), is_complete }.write(text, gateway);
                     }
                 };
-                let neighbour = &*self.local.neighbour(slot);
+                let neighbour = &*local.neighbour(slot);
                 let told = |place: Option<usize>, imports: &Filter| {
                     let all = place.into_iter().flat_map(|place| audiences[place].tally.told());
                     all.filter(|(key, _)| may_tell(imports, descriptor.side, &line_of(&name, key, 1)))
@@ -314,35 +351,22 @@ impl Shard {
                 }
                 write_switch(&mut text, true);
             }
-            if has_to_mention && new.is_some() && self.config.access.token(&name).is_some() {
+            if has_to_mention && new.is_some() && local.config.access.token(&name).is_some() {
                 let key = join_key(b"", Some(MENTION));
-                line_of(&name, &key, 0).write(&mut text, self.local.neighbour(slot).dialect);
+                line_of(&name, &key, 0).write(&mut text, local.neighbour(slot).dialect);
             }
             if old != new {
                 old.inspect(|old| audiences[*old].members.retain(|member| *member != slot));
                 new.inspect(|new| audiences[*new].members.push(slot));
                 audiences.retain(|audience| !audience.members.is_empty());
             }
-            self.neighbours.audiences[account] = audiences;
+            self.audiences[account] = audiences;
         }
-        self.say_lines(slot, &mut text);
-    }
-
-    /// The place of the audience with this view, which is made if there is none.
-    fn audience_of(&self, audiences: &mut Vec<Audience>, account: AccountNo, view: View) -> usize {
-        audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
-            let mut audience = Audience { view, members: Vec::new(), tally: Tally::default(), deferred: Vec::new() };
-            audience.tally.is_being_filled = true;
-            self.count_all(&mut audience, account);
-            audience.tally.is_being_filled = false;
-            audiences.reserve_first();
-            audiences.push(audience);
-            audiences.len() - 1
-        })
+        local.say_lines(slot, &mut text);
     }
 
     pub(super) fn leave_audiences(&mut self, slot: ConnSlot) {
-        for audiences in self.neighbours.audiences.values_mut() {
+        for audiences in self.audiences.values_mut() {
             audiences.retain_mut(|audience| {
                 audience.members.retain(|member| *member != slot);
                 !audience.members.is_empty()
@@ -351,49 +375,45 @@ impl Shard {
     }
 
     /// Counts anew by another configuration, and tells the difference. The journals have been read by the one before.
-    pub(super) fn recount_audiences(&mut self, accounts: &[AccountNo]) {
-        for &account in accounts {
-            let mut audiences = std::mem::take(&mut self.neighbours.audiences[account]);
+    pub(super) fn recount_audiences(&mut self, local: &mut Local, accounts: &Accounts, numbers: &[AccountNo]) {
+        for &account in numbers {
+            let mut audiences = std::mem::take(&mut self.audiences[account]);
             for audience in &mut audiences {
                 audience.tally.reset();
                 audience.deferred.clone().iter().for_each(|(key, by)| audience.count(None, key, -by));
-                self.count_all(audience, account);
+                audience.count_all(local, accounts, account);
             }
-            self.neighbours.audiences[account] = audiences;
-            self.tell_changes(account);
+            self.audiences[account] = audiences;
+            self.tell_changes(local, accounts, account);
         }
     }
+}
 
-    /// Counts all that is wanted in an account: by subscribers, by accounts that import from it, by the server itself.
-    fn count_all(&self, audience: &mut Audience, account: AccountNo) {
-        self.accounts[account].each_interest(|holder, key, weight| audience.count(holder, key, weight));
-        let facts = self.config.access.account(account);
-        for stream in facts.crossings.iter().flat_map(|crossings| crossings.streams.values()) {
-            self.accounts[stream.to].each_interest(|holder, key, weight| {
-                if let Some((holder, key)) = upstream(&stream.import, holder, key) {
-                    audience.count(holder, &key, weight);
-                }
-            });
-        }
-        if facts.awaits_answers() {
-            audience.count(None, &self.awaited.pattern(), 1);
-        }
-        if let View::Leaf { .. } = audience.view {
-            audience.count(None, &self.loop_subject(account), 1);
-            if self.config.gateway.is_some() {
-                audience.count(None, &[replies::PREFIX, b">"].concat(), 1);
-            }
-            for pattern in facts.crossings.iter().flat_map(|crossings| crossings.entrances()) {
-                audience.count(None, pattern, 1);
-            }
-        }
-    }
-
+impl Config {
     /// The subject by which this server finds a loop of leafnode connections in an account.
-    pub(super) fn loop_subject(&self, account: AccountNo) -> Vec<u8> {
-        let name = format!("{} {}", self.config.info.server_id, self.accounts[account].name);
+    pub(super) fn loop_subject(&self, account: &str) -> Vec<u8> {
+        let name = format!("{} {account}", self.info.server_id);
         [LOOP_PREFIX, &name_hash::<22>(&name)].concat()
     }
+}
+
+/// The place of the audience with this view, which is made if there is none.
+fn audience_of(
+    local: &Local,
+    accounts: &Accounts,
+    audiences: &mut Vec<Audience>,
+    account: AccountNo,
+    view: View,
+) -> usize {
+    audiences.iter().position(|audience| audience.view == view).unwrap_or_else(|| {
+        let mut audience = Audience { view, members: Vec::new(), tally: Tally::default(), deferred: Vec::new() };
+        audience.tally.is_being_filled = true;
+        audience.count_all(local, accounts, account);
+        audience.tally.is_being_filled = false;
+        audiences.reserve_first();
+        audiences.push(audience);
+        audiences.len() - 1
+    })
 }
 
 /// What has to be told to who knows the weights of `before`: new weights, then 0 for keys that have gone.

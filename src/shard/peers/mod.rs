@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 use self::link::{Connection, PeerLink};
 use super::Shard;
 use super::io::Io;
+use super::service::hosted::ServiceHost;
 use super::slots::ConnSlot;
 use crate::base::server_id::ServerId;
 
@@ -93,6 +94,25 @@ impl Peers {
         (!self.is_empty()).then_some(self.tick_at)
     }
 
+    /// Writes the frames of this turn, with one write for each peer. A link that fails is closed in the next turn: the
+    /// rings are settled, and what the service does about it has to be in them before any output.
+    pub(super) fn write<I: Io>(&mut self, io: &mut I, service: &mut ServiceHost) {
+        let mut has_drained = false;
+        for link in &mut self.links {
+            let before = link.backlog();
+            link.write(io);
+            has_drained |= before >= LONG_BACKLOG_BYTES && link.backlog() < before;
+        }
+        if has_drained {
+            service.wake();
+        }
+        // Peers need not wait for the logs to be closed before they elect other leaders.
+        let is_stopping = service.is_stopping();
+        for link in self.links.iter_mut().filter(|_| is_stopping) {
+            link.failure = Some("Server Shutdown");
+        }
+    }
+
     fn connections(&self) -> impl Iterator<Item = &Connection> {
         self.links.iter().flat_map(|link| &link.connections)
     }
@@ -143,7 +163,7 @@ impl Shard {
         for at in 0..self.peers.links.len() {
             for number in 0..self.peers.links[at].connections.len() {
                 for _ in 0..READS_PER_TURN {
-                    if self.siblings.is_spilled() || !self.peers.links[at].receive(io, number) {
+                    if self.router.siblings.is_spilled() || !self.peers.links[at].receive(io, number) {
                         break;
                     }
                     self.look_before_parsing(io);
@@ -162,32 +182,9 @@ impl Shard {
         // What waits for the service may be what the peer has acted on.
         self.attend_service(io);
         let link = &mut self.peers.links[at];
-        let (peer, mut hosted) = (link.peer, self.service.as_deref_mut());
-        link.take_frames(number, |frame| {
-            if let Some(hosted) = &mut hosted {
-                hosted.call(|service, now, out| service.frame(now, peer, frame, out));
-            }
-        });
+        let peer = link.peer;
+        link.take_frames(number, |frame| self.service.call(|service, now, out| service.frame(now, peer, frame, out)));
         self.carry_out_calls(io);
-    }
-
-    /// Writes the frames of this turn, with one write for each peer. A link that fails is closed in the next turn: the
-    /// rings are settled, and what the service does about it has to be in them before any output.
-    pub(super) fn write_links<I: Io>(&mut self, io: &mut I) {
-        let mut has_drained = false;
-        for link in &mut self.peers.links {
-            let before = link.backlog();
-            link.write(io);
-            has_drained |= before >= LONG_BACKLOG_BYTES && link.backlog() < before;
-        }
-        if has_drained {
-            self.wake_service();
-        }
-        // Peers need not wait for the logs to be closed before they elect other leaders.
-        let is_stopping = self.is_service_stopping();
-        for link in self.peers.links.iter_mut().filter(|_| is_stopping) {
-            link.failure = Some("Server Shutdown");
-        }
     }
 }
 

@@ -303,7 +303,7 @@ impl Account {
     }
 
     /// What it shares with all accounts of its shard.
-    pub(crate) fn changed(&self) -> &Rc<ChangedAccounts> {
+    pub(super) fn changed(&self) -> &ChangedAccounts {
         &self.changed
     }
 

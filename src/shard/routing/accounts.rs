@@ -3,6 +3,7 @@
 use std::ops::{Index, IndexMut};
 
 use super::account::Account;
+use super::changed::ChangedAccounts;
 use crate::auth::{AccessTable, AccountMap, AccountNo};
 
 /// Any number may be asked for: a sibling that has reloaded first speaks of accounts that are yet to come, and messages
@@ -28,6 +29,11 @@ impl Accounts {
     /// Frees the accounts that are retired, but for those in which somebody has yet to take back interest.
     pub(crate) fn free_retired(&mut self, access: &AccessTable) {
         self.known.retain(|number, account| !access.is_retired(number) || account.has_interest());
+    }
+
+    #[inline]
+    pub(crate) fn changed(&self) -> &ChangedAccounts {
+        self.blank.changed()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Account> {

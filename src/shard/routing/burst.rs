@@ -51,12 +51,12 @@ impl Shard {
         rules: Option<PermissionsId>,
     ) -> bool {
         let number = self.local.conns[slot].account;
-        let account = &self.accounts[number];
+        let account = &self.router.accounts[number];
         let known = account.last_destinations(burst.subject()).filter(|it| !account.crosses && it.is_open_to(rules));
         let Some(destinations) = known.filter(|it| it.queues.is_empty() && it.remote.is_none()).cloned() else {
             return false;
         };
-        let publisher = self.publisher(slot);
+        let publisher = self.router.publisher(&self.local, slot);
         if !self.local.deliver_burst(&destinations.plain, burst, &publisher) {
             return false;
         }
@@ -68,11 +68,11 @@ impl Shard {
         );
         let mask = destinations.siblings;
         if !mask.is_empty() {
-            self.feed(&publisher, mask);
+            self.router.feed(&mut self.local, &publisher, mask);
             let is_shared = mask.len() > 1 && burst.commands.len() >= SHARED_BYTES_MIN;
             let block = is_shared.then(|| Bytes::copy_from_slice(burst.commands));
             for pos in mask.iter() {
-                self.siblings.open(pos).push_burst(number, publisher.origin, burst, block.as_ref());
+                self.router.siblings.open(pos).push_burst(number, publisher.origin, burst, block.as_ref());
             }
             self.commit_large(io, mask);
         }
@@ -82,7 +82,7 @@ impl Shard {
     /// Delivers a burst of another shard to the plain subscriptions here.
     pub(super) fn receive_burst<I: Io>(&mut self, io: &mut I, account: AccountNo, origin: Origin, burst: &Burst<'_>) {
         let publisher = Publisher { origin, here: None, echo: true };
-        let destinations = self.accounts[account].destinations(burst.subject());
+        let destinations = self.router.accounts[account].destinations(burst.subject());
         if !self.local.deliver_burst(&destinations.plain, burst, &publisher) {
             drop(destinations);
             let flags = MessageFlags { plain: true, ..MessageFlags::default() };

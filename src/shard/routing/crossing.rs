@@ -30,7 +30,6 @@ use crate::auth::accounts::crossings::{JETSTREAM_REQUESTS, SYSTEM_REQUESTS, Serv
 use crate::auth::{AccessTable, AccountNo, UserInfo};
 use crate::base::server_id::digit;
 use crate::config::access::exports::ResponseType;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{INLINE_BODY_MAX, MessageFlags};
 use crate::shard::neighbours::delivery::Recipient;
@@ -39,6 +38,7 @@ use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{ApiSubject, is_pull};
 use crate::shard::service::{Purpose, ReturnPath, Source, UsedImport};
+use crate::shard::{Config, Local, Router, Shard};
 use crate::wire::cluster::ACKS;
 use crate::wire::headers::header_value;
 use crate::wire::message::{self, Message, Tail};
@@ -122,11 +122,6 @@ impl Awaited {
             traces: VecDeque::new(),
             sibling_paths: HashMap::new(),
         }
-    }
-
-    /// Matches the subjects of all answers that this server waits for.
-    pub(crate) fn pattern(&self) -> Vec<u8> {
-        [ANSWER_PREFIX, &self.tag[..SERVER_BYTES], b">"].concat()
     }
 
     /// One token that names this shard among those of all servers.
@@ -345,7 +340,7 @@ impl<'a> Chain<'a> {
 
 /// Who gives an answer.
 #[derive(Clone, Copy)]
-enum Answerer<'a> {
+pub(super) enum Answerer<'a> {
     /// The publisher, of this account.
     Here(AccountNo),
     /// A client of another shard: an [`RequestInfo`] with all that there is to say, as JSON. Empty if it was not thought to
@@ -374,19 +369,6 @@ struct Groups<'a> {
 type Legs = SmallVec<[Leg; 2]>;
 
 impl Shard {
-    /// What a subject becomes in `account` before anything else is done with it; `None` if it stays.
-    pub(crate) fn map(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
-        self.mapped(account, subject).inspect(|mapped| self.local.tracer.note_mapping(mapped))
-    }
-
-    /// The same, without a record in a trace.
-    fn mapped(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
-        let mappings = self.config.access.account(account).mappings()?;
-        let rng = &mut self.rng;
-        let mapped = mappings.map(subject, &mut |below| rng.u32(..below))?;
-        Some(if mapped.len() > subject.len() + GROWTH_MAX { Vec::new() } else { mapped })
-    }
-
     /// Sends a message to everybody who wants it, in whichever account.
     pub(crate) fn publish_across<I: Io>(
         &mut self,
@@ -406,7 +388,7 @@ impl Shard {
             message.tail = Tail::Shared { arguments: message.arguments(), body: &block };
         }
         let access = Arc::clone(&self.config.access);
-        let mut legs: Legs = smallvec![self.leg(account, message.destination().to_vec())];
+        let mut legs: Legs = smallvec![self.router.leg(account, message.destination().to_vec())];
         if let Some(crossings) = &access.account(account).crossings {
             let streams = if broken(Rule::WideImport) {
                 crossings.streams.values().collect()
@@ -417,7 +399,7 @@ impl Shard {
                 let subject = stream.carry(message.destination());
                 let is_denied = is_system_only(&subject) && access.account(stream.to).is_system;
                 if !is_denied && (stream.allows_trace || !self.local.tracer.is_only()) {
-                    let leg = self.leg(stream.to, subject);
+                    let leg = self.router.leg(stream.to, subject);
                     legs.push(Leg { allows_trace: stream.allows_trace, ..leg });
                 }
             }
@@ -425,35 +407,52 @@ impl Shard {
         for leg in legs.iter_mut().filter(|_| provenance.is_for_groups_only) {
             leg.destinations = Rc::new(leg.destinations.groups_only());
         }
-        let mut spread = self.publish_on(&legs, publisher, &message, provenance, status);
+        let mut spread = self.router.publish_on(&mut self.local, &legs, publisher, &message, provenance, status);
         if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
                 Provenance { from: from @ Side::Hub, origin, .. } => {
-                    Provenance { from, origin, is_on_each_server: self.cluster.name.is_some(), ..Provenance::OWN }
+                    Provenance { from, origin, is_on_each_server: self.local.cluster.name.is_some(), ..Provenance::OWN }
                 }
                 _ => Provenance::OWN,
             };
-            spread += self.ask_services(
+            spread += self.router.ask_services(
+                &mut self.local,
                 account,
                 publisher,
                 &message,
                 status,
-                Caller::Client(&provenance),
-                Chain::new(&RefCell::default()),
+                (Caller::Client(&provenance), Chain::new(&RefCell::default())),
             );
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
-            spread.taken += self.answer_by(Answerer::Here(account), account, publisher, &message, 0);
+            spread.taken +=
+                self.router.answer_by(&mut self.local, Answerer::Here(account), account, publisher, &message, 0);
         }
         // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
-        self.commit_large(io, self.siblings.all());
+        self.commit_large(io, self.router.siblings.all());
         spread
+    }
+}
+
+impl Router {
+    /// What a subject becomes in `account` before anything else is done with it; `None` if it stays.
+    pub(crate) fn map(&mut self, local: &Local, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
+        self.mapped(account, subject).inspect(|mapped| local.tracer.note_mapping(mapped))
+    }
+
+    /// The same, without a record in a trace.
+    fn mapped(&mut self, account: AccountNo, subject: &[u8]) -> Option<Vec<u8>> {
+        let mappings = self.config.access.account(account).mappings()?;
+        let rng = &mut self.rng;
+        let mapped = mappings.map(subject, &mut |below| rng.u32(..below))?;
+        Some(if mapped.len() > subject.len() + GROWTH_MAX { Vec::new() } else { mapped })
     }
 
     /// Publishes in one account what has come from another one. Its streams do not carry that on.
     fn publish_in(
         &mut self,
+        local: &mut Local,
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
@@ -461,7 +460,7 @@ impl Shard {
         status: Status,
     ) -> Spread {
         let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(&[leg], publisher, message, provenance, status)
+        self.publish_on(local, &[leg], publisher, message, provenance, status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
@@ -472,29 +471,30 @@ impl Shard {
     /// The first leg is the account of the message; streams have brought it to the others.
     fn publish_on(
         &mut self,
+        local: &mut Local,
         legs: &[Leg],
         publisher: &Publisher,
         message: &Message<'_>,
         provenance: &Provenance<'_>,
         status: Status,
     ) -> Spread {
-        let groups = self.assign_groups(legs, publisher, message, provenance);
+        let groups = self.assign_groups(local, legs, publisher, message, provenance);
         let mut spread = Spread::default();
         for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
             let (message, provenance) =
                 (message.redirected(&leg.subject), Provenance { is_imported: n > 0, ..*provenance });
             if let Some(remote) = &leg.destinations.remote
-                && self.send_back(remote, leg.account, publisher, &message, &provenance)
+                && self.send_back(local, remote, leg.account, publisher, &message, &provenance)
             {
                 return Spread { taken: 1, sent: 0 };
             }
-            let route = |shard: &mut Self, message: &Message<'_>| {
-                shard.publish_on_leg((leg, groups), publisher, message, &provenance, status)
+            let route = |router: &mut Self, local: &mut Local, message: &Message<'_>| {
+                router.publish_on_leg(local, (leg, groups), publisher, message, &provenance, status)
             };
-            spread += if n > 0 && self.local.tracer.is_on() {
-                self.trace_export((leg.account, leg.allows_trace), &message, route)
+            spread += if n > 0 && local.tracer.is_on() {
+                self.trace_export(local, (leg.account, leg.allows_trace), &message, route)
             } else {
-                route(self, &message)
+                route(self, local, &message)
             };
         }
         spread
@@ -503,6 +503,7 @@ impl Shard {
     #[inline]
     fn publish_on_leg(
         &mut self,
+        local: &mut Local,
         (Leg { account, destinations, .. }, groups): (&Leg, &Groups<'_>),
         publisher: &Publisher,
         message: &Message<'_>,
@@ -511,17 +512,24 @@ impl Shard {
     ) -> Spread {
         let mut taken = 0;
         if let Some(remote) = &destinations.remote {
-            taken += usize::from(self.publish_remote(remote, &groups.remote, *account, publisher, message, provenance));
+            taken += usize::from(self.publish_remote(
+                local,
+                (remote, &groups.remote),
+                *account,
+                publisher,
+                message,
+                provenance,
+            ));
             for name in &groups.deserted {
-                self.pass_on((*account, destinations), name, publisher, message, provenance);
+                self.pass_on(local, (*account, destinations), name, publisher, message, provenance);
             }
         }
-        taken += self.local.deliver_to_all(&destinations.plain, message, publisher);
+        taken += local.deliver_to_all(&destinations.plain, message, publisher);
         let (mut spread, _) = self.publish_to_groups_and_siblings(
-            destinations,
+            local,
+            (*account, destinations),
             publisher,
             message,
-            *account,
             status,
             (Some(&groups.here), provenance),
         );
@@ -532,6 +540,7 @@ impl Shard {
     /// Members of a queue group in several accounts that share a stream are one group: one of them gets the message.
     fn assign_groups<'a>(
         &mut self,
+        local: &mut Local,
         legs: &'a [Leg],
         publisher: &Publisher,
         message: &Message<'_>,
@@ -546,8 +555,7 @@ impl Shard {
         for name in names.into_iter().filter(|name| provenance.is_for(name)) {
             let members = legs.iter().enumerate().filter_map(|(n, leg)| {
                 let message = message.redirected(&leg.subject);
-                let queue =
-                    leg.destinations.queue(name).filter(|queue| self.local.may_take(queue, &message, publisher))?;
+                let queue = leg.destinations.queue(name).filter(|queue| local.may_take(queue, &message, publisher))?;
                 Some((n, queue.local.len() as u32 + queue.sibling_weight))
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
@@ -571,7 +579,14 @@ impl Shard {
             {
                 assigned[0].deserted.push(name);
             } else {
-                self.pass_on_refused((legs[0].account, &legs[0].destinations), name, publisher, message, provenance);
+                self.pass_on_refused(
+                    local,
+                    (legs[0].account, &legs[0].destinations),
+                    name,
+                    publisher,
+                    message,
+                    provenance,
+                );
             }
         }
         assigned
@@ -580,12 +595,12 @@ impl Shard {
     /// Hands a request to the services that `account` imports under its subject.
     fn ask_services(
         &mut self,
+        local: &mut Local,
         account: AccountNo,
         publisher: &Publisher,
         message: &Message<'_>,
         status: Status,
-        caller: Caller<'_>,
-        chain: Chain<'_>,
+        (caller, chain): (Caller<'_>, Chain<'_>),
     ) -> Spread {
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
@@ -598,7 +613,7 @@ impl Shard {
         }
         let built_in = imported
             .is_empty()
-            .then(|| self.built_in_service(account, publisher, message.destination(), caller))
+            .then(|| self.built_in_service(local, account, publisher, message.destination(), caller))
             .flatten();
         let provenance = match caller {
             Caller::Client(provenance) | Caller::Passed(_, provenance) => provenance,
@@ -613,7 +628,7 @@ impl Shard {
                     continue;
                 }
                 Caller::Answer { by: Answerer::Here(from), service: answered, .. } => {
-                    self.requester(publisher, access.account(from).name.to_string(), answered.share)
+                    local.requester(publisher, access.account(from).name.to_string(), answered.share)
                 }
                 Caller::Answer { by: Answerer::Elsewhere(said), of, service: answered } => {
                     match serde_json::from_slice::<RequestInfo>(said) {
@@ -626,7 +641,7 @@ impl Shard {
                     // Where only a later service may see who asks, it is told the server.
                     let server = service.share.then(|| self.config.info.server_name.clone());
                     let server = server.or_else(|| first.server.clone());
-                    let cluster = self.cluster.name.clone().filter(|_| server.is_some());
+                    let cluster = local.cluster.name.clone().filter(|_| server.is_some());
                     RequestInfo { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
                 Caller::Client(_) => {
@@ -634,7 +649,7 @@ impl Shard {
                         str::from_utf8(message.reply()).ok().filter(|it| it.as_bytes().ends_with(FAST_BATCH_SUFFIX));
                     RequestInfo {
                         reply: reply.map(str::to_owned),
-                        ..self.requester(publisher, facts.name.to_string(), service.share)
+                        ..local.requester(publisher, facts.name.to_string(), service.share)
                     }
                 }
             };
@@ -647,7 +662,7 @@ impl Shard {
             if is_denied || chain.services().any(|passed| passed == (service.to, &subject[..])) {
                 continue;
             }
-            let (id, mut reply) = self.await_answer(account, service, message.reply());
+            let (id, mut reply) = self.await_answer(local.now, account, service, message.reply());
             if subject.starts_with(b"$JS.")
                 && subject != message.destination()
                 && let Some(request) = self.awaited.by_id.get_mut(&id)
@@ -656,28 +671,28 @@ impl Shard {
             }
             // The server's own documents are not measured: one could cause the next, without end.
             let is_measured = service.latency.is_some()
-                && !self.local.tracer.is_only()
+                && !local.tracer.is_only()
                 && (reply.is_some() || publisher.origin.purpose().is_none())
-                && self.measure((id, reply.as_mut()), (account, &requester), service, message);
+                && self.measure(local, (id, reply.as_mut()), (account, &requester), service, message);
             let request = Owned::request(message, reply.as_deref().unwrap_or_default(), &requester);
             let request = request.message(message.subject, message.to).redirected(&subject);
-            let route = |shard: &mut Self, request: &Message<'_>| {
-                shard.send_return_path(service.to, request);
-                let mut asked = shard.publish_in(service.to, publisher, request, provenance, status);
+            let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
+                router.send_return_path(service.to, request);
+                let mut asked = router.publish_in(local, service.to, publisher, request, provenance, status);
                 let caller = Caller::Passed(&requester, provenance);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
-                asked += shard.ask_services(service.to, publisher, request, status, caller, chain);
+                asked += router.ask_services(local, service.to, publisher, request, status, (caller, chain));
                 asked
             };
-            let asked = if self.local.tracer.is_on() {
-                self.trace_import((account, message.destination()), service, &request, route)
+            let asked = if local.tracer.is_on() {
+                self.trace_import(local, (account, message.destination()), service, &request, route)
             } else {
-                route(self, &request)
+                route(self, local, &request)
             };
-            if asked.is_nowhere() || self.local.tracer.is_only() {
+            if asked.is_nowhere() || local.tracer.is_only() {
                 self.awaited.by_id.remove(&id);
                 if is_measured {
-                    self.measure_refusal(id);
+                    self.measure_refusal(local, id);
                 }
             }
             spread += asked;
@@ -696,25 +711,21 @@ impl Shard {
         }
     }
 
-    /// Whether a subject may be that of a service which accounts have without importing it.
-    #[inline]
-    pub(crate) fn may_be_built_in(&self, subject: &[u8]) -> bool {
-        subject.starts_with(SYSTEM_REQUESTS) || !self.config.info.jetstream && subject.starts_with(JETSTREAM_REQUESTS)
-    }
-
     fn built_in_service(
         &mut self,
+        local: &Local,
         account: AccountNo,
         publisher: &Publisher,
         subject: &[u8],
         caller: Caller<'_>,
     ) -> Option<ServiceCrossing> {
-        let service = self.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
+        let service =
+            self.config.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
         let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
             self.accounts[service.to].destinations(subject).remote.is_some()
         } else {
             // The other end of a leafnode connection has a system account of its own.
-            let conn = publisher.here.and_then(|slot| self.local.conns.get(slot));
+            let conn = publisher.here.and_then(|slot| local.conns.get(slot));
             matches!(caller, Caller::Client(_)) && conn.is_some_and(|conn| conn.neighbour.is_none())
         };
         is_served.then_some(service)
@@ -722,7 +733,13 @@ impl Shard {
 
     /// The reply subject for a request that is passed on, if it has one. That of a consumer's message stays, here and
     /// in answers: clients read it, and use it more than once.
-    fn await_answer(&mut self, asking: AccountNo, service: &ServiceCrossing, reply: &[u8]) -> (u64, Option<Vec<u8>>) {
+    fn await_answer(
+        &mut self,
+        now: u64,
+        asking: AccountNo,
+        service: &ServiceCrossing,
+        reply: &[u8],
+    ) -> (u64, Option<Vec<u8>>) {
         let id = self.request_id(asking, reply);
         if reply.is_empty() {
             return (id, None);
@@ -730,34 +747,41 @@ impl Shard {
         if reply.starts_with(ACKS) {
             return (id, Some(reply.to_vec()));
         }
-        (id, Some(self.await_answers(id, (asking, reply), service, service.response)))
+        (id, Some(self.await_answers(now, id, (asking, reply), service, service.response)))
     }
 
     /// The subject in the account of a service from which events of other servers get back to the `destination` of a
     /// trace.
-    pub(super) fn await_events(&mut self, asking: AccountNo, service: &ServiceCrossing, destination: &[u8]) -> Vec<u8> {
+    pub(super) fn await_events(
+        &mut self,
+        now: u64,
+        asking: AccountNo,
+        service: &ServiceCrossing,
+        destination: &[u8],
+    ) -> Vec<u8> {
         let id = self.request_id(asking, destination) | FOR_EVENTS;
         let Awaited { traces, by_id, .. } = &mut self.awaited;
         if traces.len() >= TRACES_MAX {
             traces.pop_front().and_then(|oldest| by_id.remove(&oldest));
         }
         traces.push_back(id);
-        self.await_answers(id, (asking, destination), service, ResponseType::Stream)
+        self.await_answers(now, id, (asking, destination), service, ResponseType::Stream)
     }
 
     #[inline]
     fn await_answers(
         &mut self,
+        now: u64,
         id: u64,
         (asking, reply): (AccountNo, &[u8]),
         service: &ServiceCrossing,
         response: ResponseType,
     ) -> Vec<u8> {
         let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
-        let (answering, expires) = (service.to, self.local.now.saturating_add(timeout_ns));
+        let (answering, expires) = (service.to, now.saturating_add(timeout_ns));
         let service = Asked { exported: service.exported.clone(), share: service.share, sent: None };
         let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
-        self.awaited.add(id, self.local.now, request)
+        self.awaited.add(id, now, request)
     }
 
     /// A number for a request of account `asking`. It is odd if the answer leads on to a service, which is told who has
@@ -773,57 +797,10 @@ impl Shard {
         self.rng.u64(1..1 << 62) << 2 | u64::from(leads_on)
     }
 
-    /// What an advisory says of a connection of this shard, as JSON: all but its JWT, or little if it has gone.
-    pub(crate) fn described(&self, account: AccountNo, source: Source) -> Vec<u8> {
-        let here = self.local.conns.get(source.conn).filter(|conn| conn.cid == source.cid).map(|_| source.conn);
-        let acc = self.config.access.account(account).name.to_string();
-        let mut requester = self.requester(&Publisher { origin: source, here, echo: true }, acc, true);
-        requester.user.jwt = None;
-        // The client chooses these, and they go to other servers with each of its requests.
-        for text in [&mut requester.name, &mut requester.lang, &mut requester.ver].into_iter().flatten() {
-            const CHARS_MAX: usize = 256;
-            text.truncate(text.char_indices().nth(CHARS_MAX).map_or(text.len(), |(end, _)| end));
-        }
-        serde_json::to_vec(&requester).expect("plain strings and numbers always serialise")
-    }
-
-    pub(super) fn requester(&self, publisher: &Publisher, acc: String, share: bool) -> RequestInfo {
-        let mut requester = RequestInfo { acc, ..RequestInfo::default() };
-        let Some(conn) = publisher.here.and_then(|slot| self.local.conns.get(slot)) else { return requester };
-        requester.rtt = conn.pings.rtt;
-        if share {
-            let identity = conn.identity.as_deref().cloned().unwrap_or_default();
-            let given = |text: String| Some(text).filter(|text| !text.is_empty());
-            requester.start = Some(crate::base::clock::timestamp(conn.start.label));
-            requester.host = Some(conn.peer.ip().to_canonical().to_string());
-            requester.id = Some(conn.cid);
-            requester.user = conn.user_info();
-            requester.name = given(identity.name);
-            requester.lang = given(identity.lang);
-            requester.ver = given(identity.version);
-            requester.server = Some(self.config.info.server_name.clone());
-            requester.cluster.clone_from(&self.cluster.name);
-            requester.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
-            let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
-            requester.client_type = conn.neighbour.is_none().then(|| transport.into());
-        }
-        requester
-    }
-
-    /// An answer that another shard has passed on with what it `said` of who has given it.
-    pub(crate) fn answer_of_sibling(
-        &mut self,
-        said: &[u8],
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-    ) -> usize {
-        self.answer_by(Answerer::Elsewhere(said), account, publisher, message, 0)
-    }
-
     /// A message published in `account` to a reply subject of some shard: passes it on to who waits for it.
-    fn answer_by(
+    pub(super) fn answer_by(
         &mut self,
+        local: &mut Local,
         by: Answerer<'_>,
         account: AccountNo,
         publisher: &Publisher,
@@ -836,13 +813,15 @@ impl Shard {
         }
         let Some((shard, id)) = self.awaited.address(message.destination()) else { return 0 };
         // The service sees where events go, but may not publish in the account that asks.
-        let is_link = |slot| self.local.conns.get(slot).is_some_and(|conn| conn.neighbour.is_some());
+        let is_link = |slot| local.conns.get(slot).is_some_and(|conn| conn.neighbour.is_some());
         if id & FOR_EVENTS != 0 && matches!(by, Answerer::Here(_)) && !publisher.here.is_some_and(is_link) {
             return 0;
         }
-        if self.local.tracer.is_on() {
+        if local.tracer.is_on() {
             // The account that asks has not shared its inbox, nor who listens there.
-            return self.leave_trace(message, |shard, message| shard.answer_by(by, account, publisher, message, depth));
+            return self.leave_trace(local, message, |router, local, message| {
+                router.answer_by(local, by, account, publisher, message, depth)
+            });
         }
         let is_measured = is_measured(message.destination());
         if shard != self.siblings.shard() {
@@ -851,18 +830,18 @@ impl Shard {
             let said = match by {
                 Answerer::Here(from) if leads_on(id) || is_measured => {
                     let name = self.config.access.account(from).name.to_string();
-                    let requester = self.requester(publisher, name, true);
+                    let requester = local.requester(publisher, name, true);
                     serde_json::to_vec(&requester).expect("plain strings and numbers always serialise")
                 }
                 Answerer::Here(_) => Vec::new(),
                 Answerer::Elsewhere(said) => said.to_vec(),
             };
             let said = Some(&*said).filter(|said| !said.is_empty() && said.len() <= usize::from(u16::MAX));
-            self.feed(publisher, pos.into());
+            self.feed(local, publisher, pos.into());
             self.siblings.open(pos).push_message(account, publisher.origin, flags, said.into_iter(), message);
             return 1;
         }
-        let now = self.local.now;
+        let now = local.now;
         let known = self.awaited.by_id.get_mut(&id);
         let Some(request) = known.filter(|request| request.answering == account && request.expires > now) else {
             return 0;
@@ -879,8 +858,8 @@ impl Shard {
         if is_last {
             self.awaited.by_id.remove(&id);
             if is_measured {
-                let responder = self.responder(by, account, publisher);
-                self.measure_answer(id, responder);
+                let responder = local.responder(by, account, publisher);
+                self.measure_answer(local, id, responder);
             }
         }
         // An answer may ask back; that answer comes the other way.
@@ -909,27 +888,66 @@ impl Shard {
         // The requester chose the reply subject, and the responder has no rights in that account.
         let purpose = publisher.origin.purpose_in_cluster().filter(|purpose| *purpose == Purpose::Reply);
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
-        let unauthorised = &Publisher { origin: Source { shard: self.id(), conn, cid: 0 }, ..*publisher };
+        let unauthorised = &Publisher { origin: Source { shard: self.siblings.shard(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(asking, publisher, &answer, &Provenance::OWN, Status::Unwanted);
+        let mut spread = self.publish_in(local, asking, publisher, &answer, &Provenance::OWN, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             // A service may have named the subject for events as the reply subject of a request of its own.
             if self.awaited.address(&reply).is_none_or(|(_, next)| next & FOR_EVENTS <= id & FOR_EVENTS) {
-                spread.taken += self.answer_by(by, asking, publisher, &answer, depth + 1);
+                spread.taken += self.answer_by(local, by, asking, publisher, &answer, depth + 1);
             }
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
             spread += self.ask_services(
+                local,
                 asking,
                 unauthorised,
                 &answer,
                 Status::Unwanted,
-                caller,
-                Chain::new(&RefCell::default()),
+                (caller, Chain::new(&RefCell::default())),
             );
         }
-        self.after_deliveries();
+        self.after_deliveries(local);
         spread.taken + spread.sent
+    }
+}
+
+impl Local {
+    /// What an advisory says of a connection of this shard, as JSON: all but its JWT, or little if it has gone.
+    pub(crate) fn described(&self, account: AccountNo, source: Source) -> Vec<u8> {
+        let here = self.conns.get(source.conn).filter(|conn| conn.cid == source.cid).map(|_| source.conn);
+        let acc = self.config.access.account(account).name.to_string();
+        let mut requester = self.requester(&Publisher { origin: source, here, echo: true }, acc, true);
+        requester.user.jwt = None;
+        // The client chooses these, and they go to other servers with each of its requests.
+        for text in [&mut requester.name, &mut requester.lang, &mut requester.ver].into_iter().flatten() {
+            const CHARS_MAX: usize = 256;
+            text.truncate(text.char_indices().nth(CHARS_MAX).map_or(text.len(), |(end, _)| end));
+        }
+        serde_json::to_vec(&requester).expect("plain strings and numbers always serialise")
+    }
+
+    pub(super) fn requester(&self, publisher: &Publisher, acc: String, share: bool) -> RequestInfo {
+        let mut requester = RequestInfo { acc, ..RequestInfo::default() };
+        let Some(conn) = publisher.here.and_then(|slot| self.conns.get(slot)) else { return requester };
+        requester.rtt = conn.pings.rtt;
+        if share {
+            let identity = conn.identity.as_deref().cloned().unwrap_or_default();
+            let given = |text: String| Some(text).filter(|text| !text.is_empty());
+            requester.start = Some(crate::base::clock::timestamp(conn.start.label));
+            requester.host = Some(conn.peer.ip().to_canonical().to_string());
+            requester.id = Some(conn.cid);
+            requester.user = conn.user_info();
+            requester.name = given(identity.name);
+            requester.lang = given(identity.lang);
+            requester.ver = given(identity.version);
+            requester.server = Some(self.config.info.server_name.clone());
+            requester.cluster.clone_from(&self.cluster.name);
+            requester.kind = Some(conn.neighbour.as_ref().map_or("Client", |neighbour| neighbour.log_names().1).into());
+            let transport = if conn.websocket.is_some() { "websocket" } else { "nats" };
+            requester.client_type = conn.neighbour.is_none().then(|| transport.into());
+        }
+        requester
     }
 
     /// Who has answered a request to a service of `account`, as far as that account may know.
@@ -942,6 +960,14 @@ impl Shard {
         // In a chain of services it is a client of another account.
         let acc = name(account);
         responder.filter(|responder| responder.acc == acc).unwrap_or(RequestInfo { acc, ..RequestInfo::default() })
+    }
+}
+
+impl Config {
+    /// Whether a subject may be that of a service which accounts have without importing it.
+    #[inline]
+    pub(crate) fn may_be_built_in(&self, subject: &[u8]) -> bool {
+        subject.starts_with(SYSTEM_REQUESTS) || !self.info.jetstream && subject.starts_with(JETSTREAM_REQUESTS)
     }
 }
 

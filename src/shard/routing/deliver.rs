@@ -19,7 +19,7 @@ use crate::shard::neighbours::descriptor::{Provenance, Side};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::may_leave;
 use crate::shard::slots::{ConnSlot, SubSlot};
-use crate::shard::{Local, Shard};
+use crate::shard::{Local, Router, Shard};
 use crate::wire::message::{Message, Tail};
 
 /// A connection with this much queued is written to before the turn ends.
@@ -112,8 +112,8 @@ impl Shard {
         rules: Option<PermissionsId>,
     ) {
         let Conn { account, options, .. } = self.local.conns[conn_slot];
-        let publisher = self.count_publisher(conn_slot, message);
-        let of_account = &mut self.accounts[account];
+        let publisher = self.router.count_publisher(&mut self.local, conn_slot, message);
+        let of_account = &mut self.router.accounts[account];
         if of_account.crosses {
             return self.publish_rarely(io, conn_slot, &publisher, message, rules);
         }
@@ -121,7 +121,7 @@ impl Shard {
             Some(destinations) if destinations.is_open_to(rules) => destinations.clone(),
             last => {
                 let last = last.cloned();
-                match self.find_way(conn_slot, account, message.subject, rules, last) {
+                match self.router.find_way(&mut self.local, conn_slot, account, message.subject, rules, last) {
                     Some(destinations) => destinations,
                     None => return,
                 }
@@ -130,24 +130,9 @@ impl Shard {
         let wants_503 = options.no_responders && message.reply_bytes != 0;
         let spread = self.publish_along(io, (account, &destinations), &publisher, message, &Provenance::OWN, wants_503);
         if spread.is_nowhere() && wants_503 {
-            self.no_responders(account, conn_slot, message.subject, message.reply());
+            self.router.no_responders(&mut self.local, account, conn_slot, message.subject, message.reply());
         }
-        self.after_deliveries();
-    }
-
-    /// Counts a client's message; gives the client as deliveries need it.
-    #[inline(always)]
-    pub(crate) fn count_publisher(&mut self, slot: ConnSlot, message: &Message<'_>) -> Publisher {
-        self.local.conns[slot].count_publishes(&mut self.local.counters, 1, message.size(), self.local.now);
-        self.publisher(slot)
-    }
-
-    /// A client as deliveries need it.
-    #[inline(always)]
-    pub(super) fn publisher(&self, slot: ConnSlot) -> Publisher {
-        let conn = &self.local.conns[slot];
-        let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: conn.cid };
-        Publisher { origin, here: Some(slot), echo: conn.options.echo }
+        self.router.after_deliveries(&mut self.local);
     }
 
     /// Sends a message of a service or of another server to everybody who wants it and may have it.
@@ -160,7 +145,7 @@ impl Shard {
         message: &Message<'_>,
         provenance: &Provenance<'_>,
     ) -> Spread {
-        let account = &mut self.accounts[number];
+        let account = &mut self.router.accounts[number];
         if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
             return self.publish_across(io, number, publisher, message, provenance, Status::Unwanted);
         }
@@ -232,9 +217,16 @@ impl Shard {
             let status = if wants_503 && may_be_refused { Status::Wanted } else { Status::Unwanted };
             let mask = destinations.siblings;
             let (others, mask) = if destinations.queues.is_empty() && (status == Status::Unwanted || mask.len() == 1) {
-                (self.publish_to_siblings(mask, publisher, message, account, status), mask)
+                (self.router.publish_to_siblings(&mut self.local, mask, publisher, message, account, status), mask)
             } else {
-                self.publish_to_groups_and_siblings(destinations, publisher, message, account, status, queues)
+                self.router.publish_to_groups_and_siblings(
+                    &mut self.local,
+                    (account, destinations),
+                    publisher,
+                    message,
+                    status,
+                    queues,
+                )
             };
             spread += others;
             if !mask.is_empty() {
@@ -255,7 +247,7 @@ impl Shard {
         provenance: &Provenance<'_>,
         wants_503: bool,
     ) -> Spread {
-        if self.send_back(remote, account, publisher, message, provenance) {
+        if self.router.send_back(&mut self.local, remote, account, publisher, message, provenance) {
             return Spread { taken: 1, sent: 0 };
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
@@ -265,8 +257,8 @@ impl Shard {
             let takers = here.filter(|queue| self.local.may_take(queue, message, publisher));
             if let Some(queue) = takers {
                 let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
-                let rivals = self.rivals(group, publisher, message, provenance);
-                if rivals == 0 || self.rng.u64(..own + rivals) < own {
+                let rivals = self.router.rivals(group, publisher, message, provenance);
+                if rivals == 0 || self.router.rng.u64(..own + rivals) < own {
                     continue;
                 }
             }
@@ -276,21 +268,109 @@ impl Shard {
                     || destinations.queues.iter().map(|it| &*it.name).filter(|name| provenance.is_for(name)).collect();
                 left_here.get_or_insert_with(all).retain(|name| **name != *group.name);
             }
-            if let Some(recipient) = group.choose(provenance, &mut self.rng) {
+            if let Some(recipient) = group.choose(provenance, &mut self.router.rng) {
                 chosen.push(recipient);
             } else if here.is_none() && provenance.queues.is_some() {
-                self.pass_on((account, destinations), &group.name, publisher, message, provenance);
+                self.router.pass_on(
+                    &mut self.local,
+                    (account, destinations),
+                    &group.name,
+                    publisher,
+                    message,
+                    provenance,
+                );
             } else {
-                self.pass_on_refused((account, destinations), &group.name, publisher, message, provenance);
+                self.router.pass_on_refused(
+                    &mut self.local,
+                    (account, destinations),
+                    &group.name,
+                    publisher,
+                    message,
+                    provenance,
+                );
             }
         }
-        let is_taken = self.publish_remote(remote, &chosen, account, publisher, message, provenance);
+        let is_taken =
+            self.router.publish_remote(&mut self.local, (remote, &chosen), account, publisher, message, provenance);
         let (queues, wants_503) = (left_here.as_deref().or(provenance.queues), wants_503 && !is_taken);
         let mut spread =
             self.publish_here(io, (account, destinations), publisher, message, (queues, provenance), wants_503);
         spread.taken += usize::from(is_taken);
-        self.commit_large(io, self.siblings.all());
+        self.commit_large(io, self.router.siblings.all());
         spread
+    }
+
+    /// As [`Shard::publish`], for a message that may go to other accounts, and has been counted.
+    #[inline(never)]
+    pub(crate) fn publish_rarely<I: Io>(
+        &mut self,
+        io: &mut I,
+        conn_slot: ConnSlot,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        rules: Option<PermissionsId>,
+    ) {
+        if rules.is_some() && self.local.permission(conn_slot, message.subject) == Permission::Denied {
+            return;
+        }
+        let conn = &self.local.conns[conn_slot];
+        let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
+        let inquiry = wants_503.then(|| self.router.inquiries.open(publisher.origin, account, message));
+        let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
+        let spread = self.publish_across(io, account, publisher, message, &Provenance::OWN, status);
+        if let Some(inquiry) = inquiry
+            && (spread.taken > 0 || spread.sent == 0)
+        {
+            self.router.inquiries.close(inquiry);
+        }
+        if spread.is_nowhere() && wants_503 {
+            self.router.no_responders(&mut self.local, account, conn_slot, message.subject, message.reply());
+        }
+        self.router.after_deliveries(&mut self.local);
+    }
+
+    /// Delivers to one member of one queue group, and to nobody else. `false` if nobody takes the message.
+    pub(crate) fn publish_to_group<I: Io>(
+        &mut self,
+        io: &mut I,
+        queue: &QueueMembers,
+        publisher: &Publisher,
+        message: &Message<'_>,
+        account: AccountNo,
+    ) -> bool {
+        let (pos, trail) = match self.router.choose_member(&mut self.local, queue, publisher, message) {
+            Choice::Local => return true,
+            Choice::Nobody => return false,
+            Choice::Sibling(pos) => (pos, Trail::default()),
+            Choice::SiblingInstead(pos) => (pos, Trail::default().refused_by(self.router.siblings.shard())),
+        };
+        let flags = MessageFlags { trail, ..MessageFlags::default() };
+        self.router.siblings.open(pos).push_message(
+            account,
+            publisher.origin,
+            flags,
+            std::iter::once(&*queue.name),
+            message,
+        );
+        self.commit_large(io, pos.into());
+        true
+    }
+}
+
+impl Router {
+    /// Counts a client's message; gives the client as deliveries need it.
+    #[inline(always)]
+    pub(crate) fn count_publisher(&mut self, local: &mut Local, slot: ConnSlot, message: &Message<'_>) -> Publisher {
+        local.conns[slot].count_publishes(&mut local.counters, 1, message.size(), local.now);
+        self.publisher(local, slot)
+    }
+
+    /// A client as deliveries need it.
+    #[inline(always)]
+    pub(super) fn publisher(&self, local: &Local, slot: ConnSlot) -> Publisher {
+        let conn = &local.conns[slot];
+        let origin = Origin { shard: self.siblings.shard(), conn: slot, cid: conn.cid };
+        Publisher { origin, here: Some(slot), echo: conn.options.echo }
     }
 
     /// How many members of a queue group on other servers have the same chance of a message as each one here.
@@ -306,52 +386,23 @@ impl Shard {
         if is_own || provenance.is_for_whole_cluster() { group.members_in_cluster() } else { 0 }
     }
 
-    /// As [`Shard::publish`], for a message that may go to other accounts, and has been counted.
-    #[inline(never)]
-    pub(crate) fn publish_rarely<I: Io>(
-        &mut self,
-        io: &mut I,
-        conn_slot: ConnSlot,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        rules: Option<PermissionsId>,
-    ) {
-        if rules.is_some() && self.permission(conn_slot, message.subject) == Permission::Denied {
-            return;
-        }
-        let conn = &self.local.conns[conn_slot];
-        let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
-        let inquiry = wants_503.then(|| self.inquiries.open(publisher.origin, account, message));
-        let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
-        let spread = self.publish_across(io, account, publisher, message, &Provenance::OWN, status);
-        if let Some(inquiry) = inquiry
-            && (spread.taken > 0 || spread.sent == 0)
-        {
-            self.inquiries.close(inquiry);
-        }
-        if spread.is_nowhere() && wants_503 {
-            self.no_responders(account, conn_slot, message.subject, message.reply());
-        }
-        self.after_deliveries();
-    }
-
     /// Removes subscriptions that have had their last message, and slows publishers down that met a stall gate.
     #[inline]
-    pub(crate) fn after_deliveries(&mut self) {
-        if !self.local.due.finished.is_empty() {
-            self.remove_finished();
+    pub(crate) fn after_deliveries(&mut self, local: &mut Local) {
+        if !local.due.finished.is_empty() {
+            self.remove_finished(local);
         }
-        if !self.local.due.stalls.is_empty() {
-            self.send_stalls();
+        if !local.due.stalls.is_empty() {
+            self.send_stalls(local);
         }
     }
 
     /// Notes that a publisher of this shard has something in the open batches of the siblings of `mask`.
     #[inline]
-    pub(crate) fn feed(&mut self, publisher: &Publisher, mask: SiblingMask) {
+    pub(crate) fn feed(&mut self, local: &mut Local, publisher: &Publisher, mask: SiblingMask) {
         // A message that has been to another shard may outlive its connection.
         if let Some(slot) = publisher.here
-            && let Some(conn) = self.local.conns.get_mut(slot)
+            && let Some(conn) = local.conns.get_mut(slot)
         {
             let fresh = mask - conn.fed;
             if !fresh.is_empty() {
@@ -361,10 +412,11 @@ impl Shard {
         }
     }
 
-    /// The usual case of [`Shard::publish_to_groups_and_siblings`]: no groups, and no more than one shard to ask.
+    /// The usual case of [`Router::publish_to_groups_and_siblings`]: no groups, and no more than one shard to ask.
     #[inline(never)]
     fn publish_to_siblings(
         &mut self,
+        local: &mut Local,
         mask: SiblingMask,
         publisher: &Publisher,
         message: &Message<'_>,
@@ -373,7 +425,7 @@ impl Shard {
     ) -> Spread {
         let no_takers = if status == Status::Unwanted { NoTakersReply::Unwanted } else { NoTakersReply::FromOne };
         let flags = MessageFlags { plain: true, no_takers, ..MessageFlags::default() };
-        self.feed(publisher, mask);
+        self.feed(local, publisher, mask);
         let mut sent = 0;
         for pos in mask.iter() {
             self.siblings.open(pos).push_message(account, publisher.origin, flags, std::iter::empty(), message);
@@ -389,10 +441,10 @@ impl Shard {
     /// before the message is in all of them.
     pub(crate) fn publish_to_groups_and_siblings(
         &mut self,
-        destinations: &Destinations,
+        local: &mut Local,
+        (account, destinations): (AccountNo, &Destinations),
         publisher: &Publisher,
         message: &Message<'_>,
-        account: AccountNo,
         status: Status,
         (groups, provenance): Served<'_>,
     ) -> (Spread, SiblingMask) {
@@ -405,7 +457,7 @@ impl Shard {
             if groups.is_some_and(|groups| !groups.contains(&&*queue.name)) {
                 continue;
             }
-            match self.choose_member(queue, publisher, message) {
+            match self.choose_member(local, queue, publisher, message) {
                 Choice::Local => taken += 1,
                 Choice::Sibling(pos) => assigned.push((pos, n as u16)),
                 Choice::SiblingInstead(pos) => refused_here.push((pos, n as u16)),
@@ -431,7 +483,7 @@ impl Shard {
             Status::Inquiry(inquiry) => NoTakersReply::FromAll(self.inquiries.share(inquiry, sent)),
             Status::Unwanted => NoTakersReply::Unwanted,
         };
-        self.feed(publisher, mask);
+        self.feed(local, publisher, mask);
         let trailer = provenance.trailer();
         for pos in together.iter() {
             let flags = MessageFlags { plain: destinations.siblings.has(pos), no_takers, ..MessageFlags::default() };
@@ -454,35 +506,20 @@ impl Shard {
         (Spread { taken, sent }, mask)
     }
 
-    /// Delivers to one member of one queue group, and to nobody else. `false` if nobody takes the message.
-    pub(crate) fn publish_to_group<I: Io>(
+    /// Picks one member of a group, uniformly over all members on all shards, and delivers if it is here.
+    fn choose_member(
         &mut self,
-        io: &mut I,
+        local: &mut Local,
         queue: &QueueMembers,
         publisher: &Publisher,
         message: &Message<'_>,
-        account: AccountNo,
-    ) -> bool {
-        let (pos, trail) = match self.choose_member(queue, publisher, message) {
-            Choice::Local => return true,
-            Choice::Nobody => return false,
-            Choice::Sibling(pos) => (pos, Trail::default()),
-            Choice::SiblingInstead(pos) => (pos, Trail::default().refused_by(self.siblings.shard())),
-        };
-        let flags = MessageFlags { trail, ..MessageFlags::default() };
-        self.siblings.open(pos).push_message(account, publisher.origin, flags, std::iter::once(&*queue.name), message);
-        self.commit_large(io, pos.into());
-        true
-    }
-
-    /// Picks one member of a group, uniformly over all members on all shards, and delivers if it is here.
-    fn choose_member(&mut self, queue: &QueueMembers, publisher: &Publisher, message: &Message<'_>) -> Choice {
-        let local = queue.local.len() as u32;
-        let chosen = self.rng.u32(..local + queue.sibling_weight);
-        if let Some(chosen) = chosen.checked_sub(local) {
+    ) -> Choice {
+        let here = queue.local.len() as u32;
+        let chosen = self.rng.u32(..here + queue.sibling_weight);
+        if let Some(chosen) = chosen.checked_sub(here) {
             return pick(queue.siblings.iter().copied(), chosen.into()).map_or(Choice::Nobody, Choice::Sibling);
         }
-        if self.local.deliver_to_one(&queue.local, chosen as usize, message, publisher) {
+        if local.deliver_to_one(&queue.local, chosen as usize, message, publisher) {
             return Choice::Local;
         }
         if queue.sibling_weight == 0 {
@@ -492,10 +529,10 @@ impl Shard {
         pick(queue.siblings.iter().copied(), other.into()).map_or(Choice::Nobody, Choice::SiblingInstead)
     }
 
-    pub(crate) fn send_stalls(&mut self) {
-        for (origin, millis) in std::mem::take(&mut self.local.due.stalls) {
+    pub(crate) fn send_stalls(&mut self, local: &mut Local) {
+        for (origin, millis) in std::mem::take(&mut local.due.stalls) {
             if origin.shard == self.siblings.shard() {
-                self.local.stall(origin.conn, origin.cid, millis);
+                local.stall(origin.conn, origin.cid, millis);
             } else {
                 let pos = self.siblings.position(origin.shard);
                 self.siblings.open(pos).push_stall(origin, millis);

@@ -21,11 +21,11 @@ use crate::base::clock::timestamp;
 use crate::base::server_id::digit;
 use crate::base::subject;
 use crate::config::access::exports::Latency;
-use crate::shard::Shard;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::neighbours::replies::without_prefix;
 use crate::shard::slots::{ConnSlot, SubSlot};
+use crate::shard::{Local, Router, Shard};
 use crate::wire::message::Message;
 
 const HALVES: &[u8] = b"$SYS.LATENCY.M2.";
@@ -192,18 +192,47 @@ impl Latencies {
 }
 
 impl Shard {
+    /// Joins halves, ends the measurements whose time is up, and publishes what is complete.
+    #[cold]
+    pub(crate) fn report_latencies<I: Io>(&mut self, io: &mut I) {
+        for document in std::mem::take(&mut self.local.latencies.halves) {
+            if let Ok(document) = serde_json::from_slice(&document) {
+                self.router.join_half(&mut self.local, document);
+            }
+        }
+        while let Some(&(_, id)) = self.local.latencies.deadlines.first().filter(|(at, _)| *at <= self.local.now) {
+            let mut measurement = self.local.latencies.take(id).expect("each deadline has its measurement");
+            let ending = match measurement.relayed.take() {
+                Some((elapsed, link)) => Ending::Answered(elapsed, Half::new(link, elapsed)),
+                None if self.router.is_requestor_gone(&measurement) => Ending::RequestorGone,
+                None if measurement.timeout <= self.local.now => Ending::TimedOut,
+                None => {
+                    measurement.deadline = measurement.timeout.min(self.local.now + CHECK_TIME);
+                    self.local.latencies.keep(id, measurement);
+                    continue;
+                }
+            };
+            self.router.conclude(&mut self.local, &measurement, &ending);
+        }
+        for (account, subject, document) in std::mem::take(&mut self.local.latencies.ready) {
+            self.publish_event(io, (account, &subject), b"", &document);
+        }
+    }
+}
+
+impl Router {
     /// Subscribes to the halves of other servers, for good, once an account imports a measured service. At the first
     /// request it would be too late: the interest takes another route than the request.
-    pub(crate) fn listen_for_latencies(&mut self) {
+    pub(crate) fn listen_for_latencies(&mut self, local: &mut Local) {
         let access = &self.config.access;
-        let is_new = self.config.has_other_servers && self.local.latencies.subscription.is_none();
+        let is_new = self.config.has_other_servers && local.latencies.subscription.is_none();
         let Some(system) = access.system_account().filter(|_| is_new) else { return };
         let crossings = access.accounts().values().filter_map(|account| account.crossings.as_ref());
         if crossings.flat_map(|crossings| crossings.services.values()).any(|service| service.latency.is_some()) {
             let subject = [HALVES, &self.awaited.token()].concat();
-            let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, &subject));
+            let slot = local.subs.insert(Sub::of_server(ConnSlot::SYSTEM, &subject));
             self.accounts[system].subscribe(&subject, None, slot);
-            self.local.latencies.subscription = Some(slot);
+            local.latencies.subscription = Some(slot);
         }
     }
 
@@ -212,17 +241,18 @@ impl Shard {
     #[inline(never)]
     pub(super) fn measure(
         &mut self,
+        local: &mut Local,
         (id, reply): (u64, Option<&mut Vec<u8>>),
         (asking, requestor): (AccountNo, &RequestInfo),
         service: &ServiceCrossing,
         message: &Message<'_>,
     ) -> bool {
-        let has_room = self.local.latencies.open.len() < MEASURED_MAX;
+        let has_room = local.latencies.open.len() < MEASURED_MAX;
         let Some(settings) = service.latency.as_ref().filter(|_| has_room) else { return false };
         let is_drawn = settings.sampling.is_some_and(|percent| self.rng.u8(..100) < percent);
         let header = if is_drawn { Some(Fields::new()) } else { sampled_by(&message.body()[..message.header_bytes]) };
         let Some(header) = header else { return false };
-        let timeout = self.local.now.saturating_add(crate::shard::nanos(service.response_time));
+        let timeout = local.now.saturating_add(crate::shard::nanos(service.response_time));
         let measurement = Measurement {
             exporter: service.to,
             settings: settings.clone(),
@@ -230,8 +260,8 @@ impl Shard {
             header,
             inbox: (asking, message.reply().into()),
             start: SystemTime::now(),
-            started: self.local.now,
-            deadline: timeout.min(self.local.now + CHECK_TIME),
+            started: local.now,
+            deadline: timeout.min(local.now + CHECK_TIME),
             timeout,
             relayed: None,
             half: None,
@@ -239,27 +269,27 @@ impl Shard {
         match reply {
             Some(reply) if reply.starts_with(ANSWER_PREFIX) => {
                 reply.extend([b".", &*self.awaited.token(), MARK].concat());
-                self.local.latencies.keep(id, measurement);
+                local.latencies.keep(id, measurement);
                 return true;
             }
             // A consumer's delivery, which keeps its reply subject.
             Some(_) => {}
-            None => self.conclude(&measurement, &Ending::NoReplySubject),
+            None => self.conclude(local, &measurement, &Ending::NoReplySubject),
         }
         false
     }
 
     /// Nobody has taken the measured request of this id.
-    pub(super) fn measure_refusal(&mut self, id: u64) {
-        if let Some(measurement) = self.local.latencies.take(id) {
-            self.conclude(&measurement, &Ending::NoResponder);
+    pub(super) fn measure_refusal(&mut self, local: &mut Local, id: u64) {
+        if let Some(measurement) = local.latencies.take(id) {
+            self.conclude(local, &measurement, &Ending::NoResponder);
         }
     }
 
     /// The request of this id has been answered by a client, or through a link to another server.
-    pub(super) fn measure_answer(&mut self, id: u64, responder: RequestInfo) {
-        let Some(mut measurement) = self.local.latencies.take(id) else { return };
-        let elapsed = self.local.now.saturating_sub(measurement.started);
+    pub(super) fn measure_answer(&mut self, local: &mut Local, id: u64, responder: RequestInfo) {
+        let Some(mut measurement) = local.latencies.take(id) else { return };
+        let elapsed = local.now.saturating_sub(measurement.started);
         let ending = if self.is_requestor_gone(&measurement) {
             Ending::RequestorGone
         } else if !responder.is_link() {
@@ -268,64 +298,37 @@ impl Shard {
             Ending::Answered(elapsed, half)
         } else {
             (measurement.relayed, measurement.deadline) =
-                (Some((elapsed, responder.unshared())), self.local.now + HALF_TIME);
-            return self.local.latencies.keep(id, measurement);
+                (Some((elapsed, responder.unshared())), local.now + HALF_TIME);
+            return local.latencies.keep(id, measurement);
         };
-        self.conclude(&measurement, &ending);
+        self.conclude(local, &measurement, &ending);
     }
 
     /// A client publishes to the reply subject of a measured request: if another server measures, it gets this half.
     #[cold]
-    pub(crate) fn measure_for_other(&mut self, slot: ConnSlot, reply: &[u8]) {
-        let account = self.local.conns[slot].account;
-        let Some(arrived) = self.shared.arrivals.take(account, reply) else { return };
+    pub(crate) fn measure_for_other(&mut self, local: &mut Local, slot: ConnSlot, reply: &[u8]) {
+        let account = local.conns[slot].account;
+        let Some(arrived) = local.shared.arrivals.take(account, reply) else { return };
         let Some(system) = self.config.access.system_account() else { return };
         let tag = reply.rsplit(|byte| *byte == b'.').nth(1).unwrap_or_default();
         let name = self.config.access.account(account).name.to_string();
-        let responder = self.requester(&self.publisher(slot), name.clone(), true);
-        let m2 = Half::new(responder, self.local.now.saturating_sub(arrived));
+        let responder = local.requester(&self.publisher(local, slot), name.clone(), true);
+        let m2 = Half::new(responder, local.now.saturating_sub(arrived));
         let document = HalfDocument { account: name, req_id: String::from_utf8_lossy(reply).into_owned(), m2 };
         let document = serde_json::to_vec(&document).expect("plain strings and numbers always serialise");
-        self.local.latencies.ready.push((system, [HALVES, tag].concat(), document));
+        local.latencies.ready.push((system, [HALVES, tag].concat(), document));
     }
 
-    /// Joins halves, ends the measurements whose time is up, and publishes what is complete.
-    #[cold]
-    pub(crate) fn report_latencies<I: Io>(&mut self, io: &mut I) {
-        for document in std::mem::take(&mut self.local.latencies.halves) {
-            if let Ok(document) = serde_json::from_slice(&document) {
-                self.join_half(document);
-            }
-        }
-        while let Some(&(_, id)) = self.local.latencies.deadlines.first().filter(|(at, _)| *at <= self.local.now) {
-            let mut measurement = self.local.latencies.take(id).expect("each deadline has its measurement");
-            let ending = match measurement.relayed.take() {
-                Some((elapsed, link)) => Ending::Answered(elapsed, Half::new(link, elapsed)),
-                None if self.is_requestor_gone(&measurement) => Ending::RequestorGone,
-                None if measurement.timeout <= self.local.now => Ending::TimedOut,
-                None => {
-                    measurement.deadline = measurement.timeout.min(self.local.now + CHECK_TIME);
-                    self.local.latencies.keep(id, measurement);
-                    continue;
-                }
-            };
-            self.conclude(&measurement, &ending);
-        }
-        for (account, subject, document) in std::mem::take(&mut self.local.latencies.ready) {
-            self.publish_event(io, (account, &subject), b"", &document);
-        }
-    }
-
-    fn join_half(&mut self, HalfDocument { account, req_id, m2 }: HalfDocument) {
+    fn join_half(&mut self, local: &mut Local, HalfDocument { account, req_id, m2 }: HalfDocument) {
         let Some((_, id)) = self.awaited.address(without_prefix(req_id.as_bytes())) else { return };
-        let Some(mut measurement) = self.local.latencies.take(id) else { return };
+        let Some(mut measurement) = local.latencies.take(id) else { return };
         if *self.config.access.account(measurement.exporter).name == account {
             if let Some((elapsed, _)) = measurement.relayed {
-                return self.conclude(&measurement, &Ending::Answered(elapsed, m2));
+                return self.conclude(local, &measurement, &Ending::Answered(elapsed, m2));
             }
             measurement.half = Some(m2);
         }
-        self.local.latencies.keep(id, measurement);
+        local.latencies.keep(id, measurement);
     }
 
     fn is_requestor_gone(&mut self, Measurement { inbox: (account, reply), .. }: &Measurement) -> bool {
@@ -334,7 +337,7 @@ impl Shard {
             && !crate::shard::service::interest::imports_service(&self.config.access, *account, reply)
     }
 
-    fn conclude(&mut self, measurement: &Measurement, ending: &Ending) {
+    fn conclude(&mut self, local: &mut Local, measurement: &Measurement, ending: &Ending) {
         let Measurement { exporter, settings, requestor, header, start, .. } = measurement;
         let (status, description) = match ending {
             Ending::Answered(..) => (200, ""),
@@ -372,7 +375,7 @@ impl Shard {
             (text.len() <= max_payload).then_some(text)
         });
         let subject = || settings.subject.as_bytes().to_vec();
-        self.local.latencies.ready.extend(fitting.map(|document| (*exporter, subject(), document)));
+        local.latencies.ready.extend(fitting.map(|document| (*exporter, subject(), document)));
     }
 }
 

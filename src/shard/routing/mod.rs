@@ -84,3 +84,55 @@ pub(crate) mod receive;
 pub(crate) mod system_requests;
 pub(crate) mod tally;
 pub(crate) mod traced;
+
+use std::rc::Rc;
+
+use self::accounts::Accounts;
+use self::crossing::Awaited;
+use self::inquiries::Inquiries;
+use super::ledger::Ledger;
+use super::links::siblings::{Links, Siblings};
+use super::neighbours::Neighbours;
+use super::{Config, Local};
+
+/// Who wants what, and the ways to other shards and servers. Routing only appends, to batches and to the buffers of [`Local`].
+pub(crate) struct Router {
+    pub(super) config: Rc<Config>,
+    pub(super) accounts: Accounts,
+    pub(super) siblings: Siblings,
+    /// Connections to other servers.
+    pub(super) neighbours: Neighbours,
+    pub(super) ledger: Ledger,
+    /// Answers that requests to other accounts wait for.
+    pub(super) awaited: Awaited,
+    /// Requests that may still turn out to have no responders.
+    inquiries: Inquiries,
+    /// Nothing may leave, because the service has not been told everything that led to it, or a message is being traced.
+    pub(super) withholds: bool,
+    pub(super) rng: fastrand::Rng,
+}
+
+impl Router {
+    pub(super) fn new(local: &mut Local, links: Links, seed: u64) -> Self {
+        let siblings = Siblings::new(links);
+        let mut router = Self {
+            config: local.config.clone(),
+            accounts: Accounts::new(&local.config.access, !siblings.is_empty()),
+            awaited: Awaited::new(local.shared.answer_tag, siblings.shard()),
+            siblings,
+            neighbours: Neighbours::default(),
+            ledger: Ledger::default(),
+            inquiries: Inquiries::default(),
+            withholds: false,
+            rng: fastrand::Rng::with_seed(seed),
+        };
+        router.listen_for_latencies(local);
+        router
+    }
+
+    /// Frees what a shard that rests does not need.
+    pub(super) fn trim(&mut self) {
+        self.siblings.trim();
+        self.inquiries.clear();
+    }
+}

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 
 use super::account::{Destinations, QueueMembers};
+use super::crossing::Answerer;
 use super::deliver::{Publisher, pick};
 use crate::auth::AccountNo;
-use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
 use crate::shard::links::masks::SiblingPos;
@@ -16,12 +16,13 @@ use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::neighbours::rerouting::{is_group, trailer_of};
 use crate::shard::rules::{Rule, broken};
 use crate::shard::slots::ConnSlot;
+use crate::shard::{Local, Router, Shard};
 use crate::wire::message::{self, Message, Tail};
 
 impl Shard {
     /// Handles a batch of another shard.
     pub(crate) fn receive<I: Io>(&mut self, io: &mut I, from: SiblingPos, batch: &Batch) {
-        self.awaited.sibling_paths.extend(batch.return_paths.iter().cloned());
+        self.router.awaited.sibling_paths.extend(batch.return_paths.iter().cloned());
         for item in batch.items() {
             match item {
                 BatchItem::Message { account, origin, flags, queues, message } => {
@@ -30,29 +31,29 @@ impl Shard {
                 BatchItem::Burst { account, origin, burst } => self.receive_burst(io, account, origin, &burst),
                 BatchItem::NoResponders { account, origin, subject, reply } => {
                     if self.local.has(origin.conn, origin.cid) {
-                        self.no_responders(account, origin.conn, subject, reply);
-                        self.remove_finished();
+                        self.router.no_responders(&mut self.local, account, origin.conn, subject, reply);
+                        self.router.remove_finished(&mut self.local);
                     }
                 }
-                BatchItem::TraceBegins { scope } => self.enter_trace(batch.scope(scope)),
+                BatchItem::TraceBegins { scope } => self.router.enter_trace(&mut self.local, batch.scope(scope)),
                 BatchItem::TraceEnds => self.end_trace(io),
-                BatchItem::Refusal { share } => self.refused(share),
+                BatchItem::Refusal { share } => self.router.refused(&mut self.local, share),
                 BatchItem::Stall { origin, millis } => self.local.stall(origin.conn, origin.cid, millis),
-                BatchItem::Signal(signal) => self.take_signal(signal),
+                BatchItem::Signal(signal) => self.service.take_signal(&mut self.local, signal),
                 BatchItem::Relay { origin, said } => {
-                    self.local.intake.push_relay(self.siblings.shard_at(from), origin, said);
+                    self.local.intake.push_relay(self.router.siblings.shard_at(from), origin, said);
                 }
             }
             self.flush_if_large(io);
         }
         if !batch.return_paths.is_empty() {
             self.attend_service(io);
-            self.awaited.sibling_paths.clear();
+            self.router.awaited.sibling_paths.clear();
         }
         if !self.local.due.stalls.is_empty() {
-            self.send_stalls();
+            self.router.send_stalls(&mut self.local);
         }
-        self.send_signals();
+        self.service.send_signals(&mut self.local, &mut self.router.siblings);
     }
 
     /// Delivers a message of another shard: to the plain subscriptions here if `flags` say so, and to one member of
@@ -67,17 +68,18 @@ impl Shard {
         mut queues: QueueNames<'_>,
         message: &Message<'_>,
     ) {
-        let here = (origin.shard == self.siblings.shard()).then_some(origin.conn);
-        let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.echoes(slot, origin.cid)) };
+        let here = (origin.shard == self.router.siblings.shard()).then_some(origin.conn);
+        let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.local.echoes(slot, origin.cid)) };
         if flags.remote {
-            return self.follow_itinerary(account, &publisher, queues, message);
+            return self.router.follow_itinerary(&mut self.local, account, &publisher, queues, message);
         }
         if flags.answer {
-            self.answer_of_sibling(queues.next().unwrap_or_default(), account, &publisher, message);
-            self.commit_large(io, self.siblings.all());
+            let by = Answerer::Elsewhere(queues.next().unwrap_or_default());
+            self.router.answer_by(&mut self.local, by, account, &publisher, message, 0);
+            self.commit_large(io, self.router.siblings.all());
             return;
         }
-        let destinations: Rc<Destinations> = self.accounts[account].destinations(message.destination());
+        let destinations: Rc<Destinations> = self.router.accounts[account].destinations(message.destination());
         let mut taken = 0;
         if flags.plain {
             taken += self.local.deliver_to_all(&destinations.plain, message, &publisher);
@@ -85,10 +87,10 @@ impl Shard {
         if !queues.is_empty() {
             self.receive_for_groups(io, (account, &destinations), &publisher, (flags, queues), message, taken);
         } else if taken == 0 {
-            self.refuse(flags.no_takers, account, origin, message);
+            self.router.refuse(&mut self.local, flags.no_takers, account, origin, message);
         }
         if !self.local.due.finished.is_empty() {
-            self.remove_finished();
+            self.router.remove_finished(&mut self.local);
         }
     }
 
@@ -113,7 +115,14 @@ impl Shard {
             let Some(group) = destinations.queue(name) else {
                 let trailer = trailer_of(queues);
                 let provenance = Provenance::from_trailer(&trailer, publisher);
-                taken += usize::from(self.pass_on((account, destinations), name, publisher, message, &provenance));
+                taken += usize::from(self.router.pass_on(
+                    &mut self.local,
+                    (account, destinations),
+                    name,
+                    publisher,
+                    message,
+                    &provenance,
+                ));
                 continue;
             };
             let members = &group.local;
@@ -123,21 +132,22 @@ impl Shard {
                 left.extend(flags.trail.past().map(|trail| (group, trail)));
                 continue;
             }
-            let first = self.rng.usize(..members.len());
+            let first = self.router.rng.usize(..members.len());
             if self.local.deliver_to_one(members, first, message, publisher) {
                 taken += 1;
             } else {
-                left.push((group, flags.trail.refused_by(self.siblings.shard())));
+                left.push((group, flags.trail.refused_by(self.router.siblings.shard())));
             }
         }
         let mut onward: SmallVec<[(&QueueMembers, Trail, SiblingPos); 2]> = SmallVec::new();
         for (group, trail) in left.into_iter().filter(|(_, trail)| may_go_on(*trail)) {
-            match self.pick_other(group, trail) {
+            match self.router.pick_other(group, trail) {
                 Some(pos) => onward.push((group, trail, pos)),
                 None => {
                     let trailer = trailer_of(queues);
                     let provenance = Provenance::from_trailer(&trailer, publisher);
-                    taken += usize::from(self.pass_on_refused(
+                    taken += usize::from(self.router.pass_on_refused(
+                        &mut self.local,
                         (account, destinations),
                         &group.name,
                         publisher,
@@ -156,18 +166,16 @@ impl Shard {
             let no_takers = replies.next().unwrap_or_default();
             let flags = MessageFlags { no_takers, trail: *trail, ..MessageFlags::default() };
             let names = std::iter::once(&*group.name).chain(trailer_of(queues));
-            self.siblings.open(*pos).push_message(account, origin, flags, names, message);
+            self.router.siblings.open(*pos).push_message(account, origin, flags, names, message);
             self.commit_large(io, (*pos).into());
         }
         if taken == 0 && onward.is_empty() {
-            self.refuse(flags.no_takers, account, origin, message);
+            self.router.refuse(&mut self.local, flags.no_takers, account, origin, message);
         }
     }
+}
 
-    fn echoes(&self, slot: ConnSlot, cid: u64) -> bool {
-        self.local.conns.get(slot).is_none_or(|conn| conn.cid != cid || conn.options.echo)
-    }
-
+impl Router {
     /// Another shard with members of a group that has not refused the message, if there is one.
     fn pick_other(&mut self, group: &QueueMembers, trail: Trail) -> Option<SiblingPos> {
         let refused = trail.refused.siblings_of(self.siblings.shard());
@@ -182,16 +190,23 @@ impl Shard {
     }
 
     /// Nobody takes a message that has come here, and it goes nowhere else: the shard of its publisher has to know.
-    fn refuse(&mut self, no_takers: NoTakersReply, account: AccountNo, origin: Origin, message: &Message<'_>) {
+    fn refuse(
+        &mut self,
+        local: &mut Local,
+        no_takers: NoTakersReply,
+        account: AccountNo,
+        origin: Origin,
+        message: &Message<'_>,
+    ) {
         let is_here = origin.shard == self.siblings.shard();
         match no_takers {
             NoTakersReply::Unwanted => {}
             NoTakersReply::FromOne if is_here => {
-                if self.local.has(origin.conn, origin.cid) {
-                    self.no_responders(account, origin.conn, message.subject, message.reply());
+                if local.has(origin.conn, origin.cid) {
+                    self.no_responders(local, account, origin.conn, message.subject, message.reply());
                 }
             }
-            NoTakersReply::FromAll(share) if is_here => self.refused(share),
+            NoTakersReply::FromAll(share) if is_here => self.refused(local, share),
             _ if broken(Rule::NoRemoteStatus) => {}
             NoTakersReply::FromOne => {
                 let pos = self.siblings.position(origin.shard);
@@ -205,21 +220,28 @@ impl Shard {
     }
 
     /// One of the destinations of a request has no taker. The last one brings the 503.
-    fn refused(&mut self, share: Share) {
+    fn refused(&mut self, local: &mut Local, share: Share) {
         if broken(Rule::RefusalsNotCounted) {
             return;
         }
         let Some(inquiry) = self.inquiries.refuse(share) else { return };
-        if self.local.has(inquiry.conn, inquiry.cid) {
-            self.no_responders(inquiry.account, inquiry.conn, inquiry.subject(), inquiry.reply());
+        if local.has(inquiry.conn, inquiry.cid) {
+            self.no_responders(local, inquiry.account, inquiry.conn, inquiry.subject(), inquiry.reply());
         }
     }
 
     /// Answers a request that nobody took, if the requester listens on the reply itself.
-    pub(crate) fn no_responders(&mut self, account: AccountNo, conn_slot: ConnSlot, subject: &[u8], reply: &[u8]) {
+    pub(crate) fn no_responders(
+        &mut self,
+        local: &mut Local,
+        account: AccountNo,
+        conn_slot: ConnSlot,
+        subject: &[u8],
+        reply: &[u8],
+    ) {
         let destinations = self.accounts[account].destinations(reply);
-        let own = destinations.plain.iter().find(|slot| self.local.subs[**slot].conn == conn_slot);
-        let Some(&slot) = own.filter(|_| self.local.conns[conn_slot].options.no_responders) else { return };
+        let own = destinations.plain.iter().find(|slot| local.subs[**slot].conn == conn_slot);
+        let Some(&slot) = own.filter(|_| local.conns[conn_slot].options.no_responders) else { return };
         let mut tail = Vec::with_capacity(subject.len() + 64);
         let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
         let status = Message {
@@ -231,10 +253,15 @@ impl Shard {
             tail: Tail::Joined(&tail),
         };
         // It is no message of the subject: the subscription does not count it.
-        let local = &mut self.local;
         let conn = &mut local.conns[conn_slot];
         conn.out.write_message(&mut local.buffers, &local.subs[slot].sid, &status);
         local.due.write(conn_slot, conn);
+    }
+}
+
+impl Local {
+    fn echoes(&self, slot: ConnSlot, cid: u64) -> bool {
+        self.conns.get(slot).is_none_or(|conn| conn.cid != cid || conn.options.echo)
     }
 }
 

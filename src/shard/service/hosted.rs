@@ -25,19 +25,21 @@ use super::{
 use crate::auth::{AccountHold, AccountNo};
 use crate::base::clock::{Clock, Tick};
 use crate::base::work::WorkMeter;
-use crate::shard::Shard;
 use crate::shard::connection::blocks::BlockPool;
 use crate::shard::connection::conn::Sub;
 use crate::shard::io::Io;
 use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
+use crate::shard::links::siblings::Siblings;
 use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
+use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
 use crate::shard::routing::deliver::Publisher;
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
+use crate::shard::{Local, Router, Shard};
 use crate::storage::log::{Answer, LogId, Request, RequestId};
 use crate::wire::message::{self, Message, Tail};
 
@@ -46,8 +48,17 @@ const ROUNDS_MAX: usize = 32;
 /// Where a subscription of the service stands, and whether other shards know of it. Its account keeps its number.
 type ListeningSlot = (SubSlot, bool, AccountHold);
 
+/// The place of the service in a shard.
+#[derive(Default)]
+pub(crate) struct ServiceHost {
+    /// Away while it is at work, so that what it sends cannot enter it again.
+    hosted: Option<Box<Hosted>>,
+    /// How many shards have removed theirs, until all have.
+    removals: u16,
+}
+
 /// A service and what its shard knows of it.
-pub(crate) struct Hosted {
+struct Hosted {
     service: Box<dyn Service>,
     outbox: Outbox,
     /// Its subscriptions that come and go, by account, tag and pattern.
@@ -92,14 +103,6 @@ impl Hosted {
         self.is_due = true;
     }
 
-    /// Tells it something at once, unless it is being stopped.
-    pub(crate) fn call(&mut self, call: impl FnOnce(&mut dyn Service, &Clock, &mut Outbox)) {
-        if !self.is_stopping {
-            call(&mut *self.service, &self.clock, &mut self.outbox);
-            self.is_due = true;
-        }
-    }
-
     fn read_clocks<I: Io>(&mut self, io: &mut I) {
         let now = Tick::from_nanos(io.now());
         self.clock.set(now, io.calendar());
@@ -113,6 +116,95 @@ impl Hosted {
     }
 }
 
+impl ServiceHost {
+    /// Tells the service something at once, unless it is being stopped.
+    pub(crate) fn call(&mut self, call: impl FnOnce(&mut dyn Service, &Clock, &mut Outbox)) {
+        if let Some(hosted) = self.hosted.as_mut().filter(|hosted| !hosted.is_stopping) {
+            call(&mut *hosted.service, &hosted.clock, &mut hosted.outbox);
+            hosted.is_due = true;
+        }
+    }
+
+    /// Another configuration is in force: the service is to be told.
+    pub(crate) fn configure(&mut self) {
+        if let Some(hosted) = &mut self.hosted {
+            (hosted.is_configured, hosted.is_due) = (false, true);
+        }
+    }
+
+    /// Whether there is a service inside.
+    #[must_use]
+    pub(crate) fn is_installed(&self) -> bool {
+        self.hosted.is_some()
+    }
+
+    /// The service is to have a turn.
+    pub(crate) fn wake(&mut self) {
+        if let Some(hosted) = &mut self.hosted {
+            hosted.is_due = true;
+        }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| hosted.is_stopping)
+    }
+
+    /// Lets the service tell waiting clients that the server shuts down.
+    pub(crate) fn announce_shutdown(&mut self) {
+        if let Some(hosted) = &mut self.hosted {
+            hosted.service.announce_shutdown();
+            hosted.is_due = true;
+        }
+    }
+
+    /// Begins to stop the service: from now on it gets turns and nothing else.
+    pub(crate) fn stop<I: Io>(&mut self, io: &mut I) {
+        if let Some(hosted) = &mut self.hosted {
+            hosted.read_clocks(io);
+            hosted.service.stop(&hosted.clock);
+            (hosted.is_stopping, hosted.is_due) = (true, true);
+        }
+    }
+
+    /// Whether the service has been stopped, or there is none.
+    #[must_use]
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.hosted.as_ref().is_none_or(|hosted| hosted.is_stopping && hosted.service.is_stopped())
+    }
+
+    /// See [`Service::take_stores`].
+    #[cfg(test)]
+    pub(crate) fn take_stores(&mut self) -> Vec<(LogId, crate::storage::store::Store)> {
+        self.hosted.as_mut().map(|hosted| hosted.service.take_stores()).unwrap_or_default()
+    }
+
+    pub(crate) fn snapshot<I: Io>(&mut self, io: &mut I, want: &Opaque) -> Option<ServiceSnapshot> {
+        let hosted = self.hosted.as_mut()?;
+        hosted.read_clocks(io);
+        Some(hosted.service.snapshot(&hosted.clock, want))
+    }
+
+    /// Those of the subjects whose interest the service follows.
+    pub(crate) fn watched_topics(&self) -> u64 {
+        self.hosted.as_ref().map_or(0, |hosted| hosted.watches.topics())
+    }
+
+    /// Whether the service needs another turn at once.
+    pub(crate) fn goes_on(&self, local: &Local, accounts: &Accounts, siblings: &Siblings) -> bool {
+        self.hosted.as_ref().is_some_and(|hosted| {
+            let has_room = hosted.wants_room && !siblings.is_spilled();
+            hosted.is_due || !local.intake.is_empty() || has_room || !accounts.changed().for_service.is_empty()
+        })
+    }
+
+    /// When the service's next turn is due, on the clock of the shard. What is overdue only for want of room comes when
+    /// there is some.
+    pub(crate) fn due_at(&self, now: u64) -> Option<u64> {
+        let hosted = self.hosted.as_ref()?;
+        hosted.deadline.map(Tick::nanos).filter(|at| *at > now || !hosted.wants_room)
+    }
+}
+
 impl Shard {
     /// Puts a service into the shard. It gets what other instances have relayed before.
     /// `clock` is the one that it has known until now.
@@ -120,14 +212,14 @@ impl Shard {
     /// # Panics
     /// If there is a service already.
     pub(crate) fn install(&mut self, service: Box<dyn Service>, clock: Clock) {
-        assert!(self.service.is_none(), "a shard has one service");
-        let slots = service.subscriptions().iter().map(|subscription| self.listen(subscription)).collect();
+        assert!(self.service.hosted.is_none(), "a shard has one service");
+        let slots = service.subscriptions().iter().map(|it| self.router.listen(&mut self.local, it)).collect();
         if let Some(joined) = service.joined() {
-            self.accounts[AccountNo::DEFAULT].join(joined, slots);
+            self.router.accounts[AccountNo::DEFAULT].join(joined, slots);
         }
         self.local.intake.has_service = true;
-        self.report_open_routes();
-        self.service = Some(Box::new(Hosted {
+        self.router.neighbours.report_open_routes(&mut self.local);
+        self.service.hosted = Some(Box::new(Hosted {
             service,
             outbox: Outbox::new(BlockPool::new(&self.config)),
             subscriptions: HashMap::default(),
@@ -147,72 +239,23 @@ impl Shard {
         }));
     }
 
-    /// Subscribes the service.
-    fn listen(&mut self, subscription: &Subscription) -> SubSlot {
-        let Subscription { account, pattern, of_own_shard, .. } = subscription;
-        let slot = self.local.subs.insert(Sub::of_server(ConnSlot::SERVICE, b""));
-        self.local.intake.listen(self.id(), slot, subscription);
-        let account = &mut self.accounts[*account];
-        if *of_own_shard {
-            for pattern in each_pattern(pattern) {
-                account.share_pattern(pattern);
-                account.subscribe_here(pattern, None, slot);
-            }
-        } else {
-            account.subscribe(pattern, None, slot);
-        }
-        slot
-    }
-
-    /// Unsubscribes it.
-    fn ignore(&mut self, account: AccountNo, pattern: &[u8], (slot, is_told, _): ListeningSlot) {
-        let index = &mut self.accounts[account];
-        if is_told {
-            index.unsubscribe(pattern, None, slot);
-        } else {
-            each_pattern(pattern).for_each(|pattern| index.unsubscribe_here(pattern, None, slot));
-        }
-        self.local.intake.ignore(slot);
-        self.local.subs.remove(slot);
-    }
-
-    /// Another configuration is in force: the service is to be told.
-    pub(crate) fn configure_service(&mut self) {
-        if let Some(hosted) = &mut self.service {
-            (hosted.is_configured, hosted.is_due) = (false, true);
-        }
-    }
-
-    /// Whether there is a service inside.
-    #[must_use]
-    pub(crate) fn has_service(&self) -> bool {
-        self.service.is_some()
-    }
-
     /// Tells the service something that does not come through the intake, behind what waits there.
     pub(crate) fn call_service<I: Io>(&mut self, io: &mut I, call: impl FnOnce(&mut dyn Service, &Clock, &mut Outbox)) {
         self.attend_service(io);
-        if let Some(hosted) = &mut self.service {
+        if let Some(hosted) = &mut self.service.hosted {
             hosted.read_clocks(io);
-            hosted.call(call);
         }
+        self.service.call(call);
         self.carry_out_calls(io);
     }
 
-    /// Does what the service wants after [`Hosted::call`]. Nothing leaves before the end of the turn.
+    /// Does what the service wants after [`ServiceHost::call`]. Nothing leaves before the end of the turn.
     pub(crate) fn carry_out_calls<I: Io>(&mut self, io: &mut I) {
-        let Some(mut hosted) = self.service.take() else { return };
-        let withheld = std::mem::replace(&mut self.withholds, true);
+        let Some(mut hosted) = self.service.hosted.take() else { return };
+        let withheld = std::mem::replace(&mut self.router.withholds, true);
         self.carry_out(io, &mut hosted);
-        self.withholds = withheld;
-        self.service = Some(hosted);
-    }
-
-    /// The service is to have a turn.
-    pub(crate) fn wake_service(&mut self) {
-        if let Some(hosted) = &mut self.service {
-            hosted.is_due = true;
-        }
+        self.router.withholds = withheld;
+        self.service.hosted = Some(hosted);
     }
 
     pub(crate) fn set_roster<I: Io>(&mut self, io: &mut I, roster: &Roster) {
@@ -226,52 +269,14 @@ impl Shard {
 
     /// See [`Service::is_handing_over`].
     pub(crate) fn is_service_handing_over(&self) -> bool {
-        !self.client_pauses.is_empty() || self.service.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
-    }
-
-    pub(crate) fn is_service_stopping(&self) -> bool {
-        self.service.as_ref().is_some_and(|hosted| hosted.is_stopping)
-    }
-
-    /// Lets the service tell waiting clients that the server shuts down.
-    pub(crate) fn announce_shutdown_to_service(&mut self) {
-        if let Some(hosted) = &mut self.service {
-            hosted.service.announce_shutdown();
-            hosted.is_due = true;
-        }
-    }
-
-    /// Begins to stop the service: from now on it gets turns and nothing else.
-    pub(crate) fn stop_service<I: Io>(&mut self, io: &mut I) {
-        if let Some(hosted) = &mut self.service {
-            hosted.read_clocks(io);
-            hosted.service.stop(&hosted.clock);
-            (hosted.is_stopping, hosted.is_due) = (true, true);
-        }
-    }
-
-    /// Whether the service has been stopped, or there is none.
-    #[must_use]
-    pub(crate) fn is_service_stopped(&self) -> bool {
-        self.service.as_ref().is_none_or(|hosted| hosted.is_stopping && hosted.service.is_stopped())
-    }
-
-    /// See [`Service::take_stores`].
-    #[cfg(test)]
-    pub(crate) fn take_stores(&mut self) -> Vec<(LogId, crate::storage::store::Store)> {
-        self.service.as_mut().map(|hosted| hosted.service.take_stores()).unwrap_or_default()
-    }
-
-    pub(crate) fn service_snapshot<I: Io>(&mut self, io: &mut I, want: &Opaque) -> Option<ServiceSnapshot> {
-        let hosted = self.service.as_mut()?;
-        hosted.read_clocks(io);
-        Some(hosted.service.snapshot(&hosted.clock, want))
+        !self.local.client_pauses.is_empty()
+            || self.service.hosted.as_ref().is_some_and(|hosted| hosted.service.is_handing_over())
     }
 
     /// Reads the clocks for this turn, and passes on what has become of requests for files, and another configuration:
     /// the service has to listen in a new account before its first client is read.
     pub(crate) fn begin_service_turn<I: Io>(&mut self, io: &mut I) {
-        let Some(hosted) = &mut self.service else { return };
+        let Some(hosted) = &mut self.service.hosted else { return };
         hosted.read_clocks(io);
         io.file_answers(&mut hosted.answers);
         for Answer { log, id, outcome, free } in hosted.answers.drain(..) {
@@ -280,7 +285,7 @@ impl Shard {
             hosted.is_due = true;
         }
         if !std::mem::replace(&mut hosted.is_configured, true) {
-            hosted.watches.reload(&mut self.accounts, &self.config.access);
+            hosted.watches.reload(&mut self.router.accounts, &self.config.access);
             hosted.service.configured(&hosted.clock, &self.config, &mut hosted.outbox);
             self.carry_out_calls(io);
         }
@@ -288,14 +293,14 @@ impl Shard {
 
     /// The service's part of the end of a turn. `true` if it had something to do.
     pub(crate) fn run_service<I: Io>(&mut self, io: &mut I) -> bool {
-        let Some(mut hosted) = self.service.take() else { return false };
-        while let Some(changed) = self.changed.for_service.pop() {
-            hosted.watches.take_changes(&mut self.accounts, changed, |account, subject| {
+        let Some(mut hosted) = self.service.hosted.take() else { return false };
+        while let Some(changed) = self.router.accounts.changed().for_service.pop() {
+            hosted.watches.take_changes(&mut self.router.accounts, changed, |account, subject| {
                 hosted.service.interest_changed(account, subject);
                 hosted.is_due = true;
             });
         }
-        let has_room = hosted.wants_room && !self.siblings.is_spilled();
+        let has_room = hosted.wants_room && !self.router.siblings.is_spilled();
         hosted.is_due |= has_room || hosted.deadline.is_some_and(|deadline| deadline <= hosted.clock.tick());
         let mut rounds = 0;
         let (mut had_turn, mut is_spent) = (false, false);
@@ -306,18 +311,18 @@ impl Shard {
             had_turn = self.local.intake.is_empty();
             if had_turn {
                 let interest = &mut Listeners {
-                    accounts: &mut self.accounts,
+                    accounts: &mut self.router.accounts,
                     access: &self.config.access,
-                    awaited: &self.awaited,
+                    awaited: &self.router.awaited,
                 };
-                let meter = WorkMeter::start();
-                hosted.turn(!self.siblings.is_spilled(), self.local.thresholds.pace_bytes, interest, &mut self.peers);
+                let (meter, may_deliver) = (WorkMeter::start(), !self.router.siblings.is_spilled());
+                hosted.turn(may_deliver, self.local.thresholds.pace_bytes, interest, &mut self.peers);
                 is_spent = meter.is_step_done();
                 self.carry_out(io, &mut hosted);
             } else {
                 self.tell(io, &mut hosted);
             }
-            self.send_signals();
+            self.service.send_signals(&mut self.local, &mut self.router.siblings);
         }
         self.flush_if_large(io);
         if rounds > 0 {
@@ -330,7 +335,7 @@ impl Shard {
                 io.file(log, request);
             }
         }
-        self.service = Some(hosted);
+        self.service.hosted = Some(hosted);
         rounds > 0
     }
 
@@ -340,57 +345,37 @@ impl Shard {
         if self.local.intake.is_empty() {
             return;
         }
-        let Some(mut hosted) = self.service.take() else { return };
-        self.withholds = true;
+        let Some(mut hosted) = self.service.hosted.take() else { return };
+        self.router.withholds = true;
         let mut rounds = 0;
         while rounds < ROUNDS_MAX && !self.local.intake.is_empty() {
             rounds += 1;
             self.tell(io, &mut hosted);
         }
-        self.withholds = false;
-        self.service = Some(hosted);
+        self.router.withholds = false;
+        self.service.hosted = Some(hosted);
     }
 
     /// Tells the service what waits. Nothing leaves before all that follows from it is in the open batches.
     fn tell<I: Io>(&mut self, io: &mut I, hosted: &mut Hosted) {
         self.local.intake.swap(&mut hosted.mail);
-        hosted.hear(&self.awaited, &self.neighbours.replies);
-        let withheld = std::mem::replace(&mut self.withholds, true);
+        hosted.hear(&self.router.awaited, &self.router.neighbours.replies);
+        let withheld = std::mem::replace(&mut self.router.withholds, true);
         self.carry_out(io, hosted);
-        self.withholds = withheld;
+        self.router.withholds = withheld;
     }
 
     /// Whether the service has answered what it was told, as far as answers wait for the disk.
     pub(crate) fn has_service_answered(&self) -> bool {
         let is_told = self.local.intake.is_empty();
-        self.service.as_ref().is_none_or(|hosted| is_told && !hosted.is_due && hosted.commits.is_empty())
-    }
-
-    /// Those of the subjects whose interest the service follows.
-    pub(crate) fn watched_topics(&self) -> u64 {
-        self.service.as_ref().map_or(0, |hosted| hosted.watches.topics())
-    }
-
-    /// Whether the service needs another turn at once.
-    pub(crate) fn service_goes_on(&self) -> bool {
-        self.service.as_ref().is_some_and(|hosted| {
-            let has_room = hosted.wants_room && !self.siblings.is_spilled();
-            hosted.is_due || !self.local.intake.is_empty() || has_room || !self.changed.for_service.is_empty()
-        })
-    }
-
-    /// When the service's next turn is due, on the clock of the shard. What is overdue only for want of room comes when
-    /// there is some.
-    pub(crate) fn service_due_at(&self) -> Option<u64> {
-        let hosted = self.service.as_ref()?;
-        hosted.deadline.map(Tick::nanos).filter(|at| *at > self.local.now || !hosted.wants_room)
+        self.service.hosted.as_ref().is_none_or(|hosted| is_told && !hosted.is_due && hosted.commits.is_empty())
     }
 
     /// Frees the buffers of a shard that rests, or is short of memory.
     pub(crate) fn trim_service(&mut self) {
-        if let Some(hosted) = &mut self.service {
+        if let Some(hosted) = &mut self.service.hosted {
             self.local.intake.trim();
-            self.neighbours.pulls.trim(self.local.now);
+            self.router.neighbours.pulls.trim(self.local.now);
             hosted.outbox = Outbox::new(BlockPool::new(&self.config));
             hosted.mail = Waiting::default();
             hosted.service.rest();
@@ -427,58 +412,58 @@ impl Shard {
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
-                ServiceAction::PingRoutes(number) => self.ping_routes(number),
+                ServiceAction::PingRoutes(number) => self.router.neighbours.ping_routes(&mut self.local, number),
                 ServiceAction::AnnounceMetaGroup(id, version) => {
-                    _ = self.shared.meta_group.send_replace(Some((id, version)))
+                    _ = self.local.shared.meta_group.send_replace(Some((id, version)))
                 }
-                ServiceAction::SetAdmission(it) => _ = self.shared.admission.send_replace(Some(it.clone())),
+                ServiceAction::SetAdmission(it) => _ = self.local.shared.admission.send_replace(Some(it.clone())),
                 ServiceAction::SteerClock(steering) => hosted.clock.steer(steering),
                 ServiceAction::Stall { source, millis } if source.shard == self.id() => {
                     self.local.stall(source.conn, source.cid, millis);
                 }
                 ServiceAction::Stall { source, millis } => {
-                    if let Some(pos) = self.siblings.find(source.shard) {
-                        self.siblings.open(pos).push_stall(source, millis);
+                    if let Some(pos) = self.router.siblings.find(source.shard) {
+                        self.router.siblings.open(pos).push_stall(source, millis);
                     }
                 }
                 ServiceAction::SetSuspended { source, is_on } => {
                     hosted.holds.set_suspended(source, is_on);
-                    let signal = if is_on { Signal::Suspend } else { Signal::Resume };
-                    self.send_signal(source.shard, signal(source.conn, source.cid));
+                    let signal = (if is_on { Signal::Suspend } else { Signal::Resume })(source.conn, source.cid);
+                    self.service.send_signal(&mut self.local, &mut self.router.siblings, source.shard, signal);
                 }
                 ServiceAction::PauseClients(number, subjects) => {
                     hosted.holds.pauses.insert(number);
-                    self.client_pauses.begin(number, subjects.clone());
+                    self.local.client_pauses.begin(number, subjects.clone());
                 }
                 ServiceAction::ResumeClients(number) => {
                     hosted.holds.pauses.remove(&number);
-                    self.resume_clients(number);
+                    self.router.resume_clients(&mut self.local, number);
                 }
                 ServiceAction::ResumePulls(changes) => {
-                    let Self { accounts, config, awaited, neighbours, .. } = self;
+                    let Router { accounts, config, awaited, neighbours, .. } = &mut self.router;
                     let interest = &mut Listeners { accounts, access: &config.access, awaited };
                     neighbours.resume_pulls(self.local.now, changes, interest, &mut hosted.outbox);
                 }
                 ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {
-                    let slot = self.listen(&subscription);
+                    let slot = self.router.listen(&mut self.local, &subscription);
                     let Subscription { account, tag, pattern, of_own_shard } = subscription;
                     let hold = self.config.access.hold(account);
                     hosted.subscriptions.insert((account, tag, pattern.into()), (slot, !of_own_shard, hold));
                 }
                 ServiceAction::Unsubscribe { account, tag, pattern } => {
                     if let Some(slot) = hosted.subscriptions.remove(&(account, tag, pattern.into())) {
-                        self.ignore(account, pattern, slot);
+                        self.router.ignore(&mut self.local, account, pattern, slot);
                     }
                 }
                 ServiceAction::Watch { account, subject, is_on: true } => {
-                    hosted.watches.add(&mut self.accounts, &self.config.access, (account, subject.into()));
+                    hosted.watches.add(&mut self.router.accounts, &self.config.access, (account, subject.into()));
                 }
                 ServiceAction::Watch { account, subject, is_on: false } => {
-                    hosted.watches.remove(&mut self.accounts, &(account, subject.into()));
+                    hosted.watches.remove(&mut self.router.accounts, &(account, subject.into()));
                 }
                 ServiceAction::RelayAbout { to, account, source, said } => {
-                    let said = [said, &self.described(account, source)].concat();
+                    let said = [said, &self.local.described(account, source)].concat();
                     hosted
                         .outbox
                         .relay(Some(to), Source::of_service(self.id()), |bytes| bytes.extend_from_slice(&said));
@@ -503,8 +488,9 @@ impl Shard {
     ) {
         // Another account or another server may have what this service has not.
         let is_imported = imports_service(&self.config.access, account, subject);
-        if reply.is_empty() || is_imported || self.accounts[account].destinations(subject).remote.is_some() {
-        } else if reply.starts_with(ANSWER_PREFIX) || self.accounts[account].destinations(reply).is_only_remote() {
+        if reply.is_empty() || is_imported || self.router.accounts[account].destinations(subject).remote.is_some() {
+        } else if reply.starts_with(ANSWER_PREFIX) || self.router.accounts[account].destinations(reply).is_only_remote()
+        {
             let mut tail = Vec::new();
             let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
             let tail = Tail::Joined(&tail);
@@ -513,10 +499,10 @@ impl Shard {
             self.publish_for(io, account, &publisher, &status, &Provenance::OWN);
         } else if source.shard == self.id() {
             if self.local.has(source.conn, source.cid) {
-                self.no_responders(account, source.conn, subject, reply);
+                self.router.no_responders(&mut self.local, account, source.conn, subject, reply);
             }
-        } else if let Some(pos) = self.siblings.find(source.shard) {
-            self.siblings.open(pos).push_no_responders(account, source, subject, reply);
+        } else if let Some(pos) = self.router.siblings.find(source.shard) {
+            self.router.siblings.open(pos).push_no_responders(account, source, subject, reply);
         }
     }
 
@@ -528,7 +514,7 @@ impl Shard {
         if group.is_empty() {
             return self.publish_for(io, account, &publisher, message, &Provenance::OWN);
         }
-        let of_account = &mut self.accounts[account];
+        let of_account = &mut self.router.accounts[account];
         let destinations = of_account.destinations(message.destination());
         let is_only_here =
             !of_account.crosses && destinations.remote.as_ref().is_none_or(|remote| remote.group(group).is_none());
@@ -537,7 +523,7 @@ impl Shard {
             return self.publish_for(io, account, &publisher, message, &provenance);
         };
         let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
-        self.after_deliveries();
+        self.router.after_deliveries(&mut self.local);
         self.flush_if_large(io);
         is_taken
     }
@@ -551,7 +537,7 @@ impl Shard {
         provenance: &Provenance<'_>,
     ) -> bool {
         let spread = self.publish_from(io, number, publisher, message, provenance);
-        self.after_deliveries();
+        self.router.after_deliveries(&mut self.local);
         self.flush_if_large(io);
         !spread.is_nowhere()
     }
@@ -560,14 +546,14 @@ impl Shard {
     fn relay<I: Io>(&mut self, io: &mut I, to: Option<u16>, source: Source, said: &[u8]) {
         let own = self.id();
         let mask = match to {
-            None => self.siblings.all(),
-            Some(shard) => self.siblings.find(shard).map_or(SiblingMask::NONE, SiblingMask::from),
+            None => self.router.siblings.all(),
+            Some(shard) => self.router.siblings.find(shard).map_or(SiblingMask::NONE, SiblingMask::from),
         };
         if !mask.is_empty() {
-            self.feed_for(source, mask);
+            self.router.feed_for(&mut self.local, source, mask);
             let block = (said.len() > INLINE_BODY_MAX).then(|| Bytes::copy_from_slice(said));
             for pos in mask.iter() {
-                self.siblings.open(pos).push_relay(source, said, block.as_ref());
+                self.router.siblings.open(pos).push_relay(source, said, block.as_ref());
             }
             self.commit_large(io, mask);
         }
@@ -575,13 +561,42 @@ impl Shard {
             self.local.intake.push_relay(own, source, said);
         }
     }
+}
+
+impl Router {
+    /// Subscribes the service.
+    fn listen(&mut self, local: &mut Local, subscription: &Subscription) -> SubSlot {
+        let Subscription { account, pattern, of_own_shard, .. } = subscription;
+        let slot = local.subs.insert(Sub::of_server(ConnSlot::SERVICE, b""));
+        local.intake.listen(self.siblings.shard(), slot, subscription);
+        let account = &mut self.accounts[*account];
+        if *of_own_shard {
+            for pattern in each_pattern(pattern) {
+                account.share_pattern(pattern);
+                account.subscribe_here(pattern, None, slot);
+            }
+        } else {
+            account.subscribe(pattern, None, slot);
+        }
+        slot
+    }
+
+    /// Unsubscribes it.
+    fn ignore(&mut self, local: &mut Local, account: AccountNo, pattern: &[u8], (slot, is_told, _): ListeningSlot) {
+        let index = &mut self.accounts[account];
+        if is_told {
+            index.unsubscribe(pattern, None, slot);
+        } else {
+            each_pattern(pattern).for_each(|pattern| index.unsubscribe_here(pattern, None, slot));
+        }
+        local.intake.ignore(slot);
+        local.subs.remove(slot);
+    }
 
     /// Notes that a connection, if it is of this shard, has something in the open batches of the siblings of `mask`.
-    fn feed_for(&mut self, source: Source, mask: SiblingMask) {
-        let is_here = source.shard == self.id();
-        let conn = self.local.conns.get(source.conn).filter(|conn| is_here && conn.cid == source.cid);
-        if conn.is_some() {
-            self.feed(&Publisher { origin: source, here: Some(source.conn), echo: true }, mask);
+    fn feed_for(&mut self, local: &mut Local, source: Source, mask: SiblingMask) {
+        if source.shard == self.siblings.shard() && local.has(source.conn, source.cid) {
+            self.feed(local, &Publisher { origin: source, here: Some(source.conn), echo: true }, mask);
         }
     }
 }

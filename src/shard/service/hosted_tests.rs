@@ -273,7 +273,7 @@ fn deliveries_follow_the_response() {
     rig.told(0);
     while rig.turn(0) == Next::Again {}
     let log = std::mem::take(&mut rig.states[0].borrow_mut().log);
-    assert!(rig.shards[0].0.siblings.is_spilled(), "nobody has made room");
+    assert!(rig.shards[0].0.router.siblings.is_spilled(), "nobody has made room");
     assert_eq!(log.last().map(String::as_str), Some("turn without room"));
     let left = rig.states[0].borrow().deliveries.len();
     assert!(left > 0, "what cannot be delivered stays where it is");
@@ -383,12 +383,12 @@ fn a_stop_is_waited_for() {
     let client = rig.connect(0);
     rig.told(0);
     let (shard, world) = &mut rig.shards[0];
-    assert!(!shard.is_service_stopped());
-    shard.stop_service(world);
-    assert!(!shard.is_service_stopped());
+    assert!(!shard.service.is_stopped());
+    shard.service.stop(world);
+    assert!(!shard.service.is_stopped());
     rig.give(client, "PUB ask.me 1\r\nx\r\n");
     assert_eq!(*rig.states[0].borrow().log, ["turn"]);
-    assert!(rig.shards[0].0.is_service_stopped());
+    assert!(rig.shards[0].0.service.is_stopped());
 }
 
 /// Its subscriptions are nobody's, and what it says of itself is passed on.

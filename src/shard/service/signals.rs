@@ -1,8 +1,10 @@
 //! Flow control between connections and services, which may be on different shards.
 
 use super::LagState;
-use crate::shard::Shard;
+use super::hosted::ServiceHost;
+use crate::shard::Local;
 use crate::shard::connection::stops::Stop;
+use crate::shard::links::siblings::Siblings;
 use crate::shard::slots::ConnSlot;
 
 /// What one shard tells another, or itself. Connections are named by their ids.
@@ -59,45 +61,45 @@ impl Signal {
     }
 }
 
-impl Shard {
+impl ServiceHost {
     /// Sends the signals that have gathered.
     #[inline]
-    pub(crate) fn send_signals(&mut self) {
-        if !self.local.due.signals.is_empty() {
-            std::mem::take(&mut self.local.due.signals)
+    pub(crate) fn send_signals(&mut self, local: &mut Local, siblings: &mut Siblings) {
+        if !local.due.signals.is_empty() {
+            std::mem::take(&mut local.due.signals)
                 .into_iter()
-                .for_each(|(to, signal)| self.send_signal(to, signal));
+                .for_each(|(to, signal)| self.send_signal(local, siblings, to, signal));
         }
     }
 
-    pub(crate) fn send_signal(&mut self, to: u16, signal: Signal) {
-        match self.siblings.find(to) {
-            Some(pos) => self.siblings.open(pos).push_signal(signal),
-            None => self.take_signal(signal),
+    pub(crate) fn send_signal(&mut self, local: &mut Local, siblings: &mut Siblings, to: u16, signal: Signal) {
+        match siblings.find(to) {
+            Some(pos) => siblings.open(pos).push_signal(signal),
+            None => self.take_signal(local, signal),
         }
     }
 
     /// Acts on a signal for this shard.
-    pub(crate) fn take_signal(&mut self, signal: Signal) {
+    pub(crate) fn take_signal(&mut self, local: &mut Local, signal: Signal) {
         match signal {
             Signal::Suspend(slot, cid) | Signal::Resume(slot, cid) => {
-                let conn = self.local.conns.get_mut(slot).filter(|conn| conn.cid == cid && conn.neighbour.is_none());
+                let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == cid && conn.neighbour.is_none());
                 let Some(conn) = conn else { return };
                 if matches!(signal, Signal::Suspend(..)) {
                     conn.stops.add(Stop::Service);
-                    self.local.counters.stalled_clients += 1;
+                    local.counters.stalled_clients += 1;
                 } else {
-                    self.local.resume(slot, Stop::Service);
+                    local.resume(slot, Stop::Service);
                 }
             }
-            Signal::Removed => self.count_removal(),
+            Signal::Removed => self.count_removal(local),
             // The system account replies too, and is not paced.
-            _ if !self.local.intake.has_service => {}
-            Signal::Behind(cid) => self.local.intake.push_lag(cid, LagState::Behind),
-            Signal::Receives { cid, flow } => self.local.intake.push_lag(cid, LagState::Receives(flow)),
-            Signal::CaughtUp(cid) => self.local.intake.push_lag(cid, LagState::CaughtUp),
-            Signal::Closed(cid) => self.local.intake.push_lag(cid, LagState::Closed),
-            Signal::Pressure => self.local.intake.push_turn(),
+            _ if !local.intake.has_service => {}
+            Signal::Behind(cid) => local.intake.push_lag(cid, LagState::Behind),
+            Signal::Receives { cid, flow } => local.intake.push_lag(cid, LagState::Receives(flow)),
+            Signal::CaughtUp(cid) => local.intake.push_lag(cid, LagState::CaughtUp),
+            Signal::Closed(cid) => local.intake.push_lag(cid, LagState::Closed),
+            Signal::Pressure => local.intake.push_turn(),
         }
     }
 }

@@ -352,7 +352,7 @@ impl Server {
     /// Ends the process, and gives its stores as they are.
     pub(super) fn take_stores(&mut self) -> Vec<Store> {
         let cores = self.process.take().into_iter().flat_map(|process| process.cores);
-        cores.flat_map(|mut core| core.shard.take_stores()).map(|(_, store)| store).collect()
+        cores.flat_map(|mut core| core.shard.service.take_stores()).map(|(_, store)| store).collect()
     }
 }
 

@@ -241,7 +241,7 @@ impl World {
             (|shard, host| shard.hand_over_service(host), |shard, _| !shard.is_service_handing_over()),
             (|shard, _| shard.drain_input(), |shard, _| shard.has_drained_input()),
             (|shard, host| shard.close_some(host, usize::MAX), |shard, host| shard.leave_neighbours(host) == 0),
-            (|shard, host| shard.stop_service(host), |shard, _| shard.is_service_stopped()),
+            (|shard, host| shard.service.stop(host), |shard, _| shard.service.is_stopped()),
         ];
         self.note(format_args!("stop n{server}"));
         for (phase, (order, is_done)) in phases.into_iter().enumerate() {

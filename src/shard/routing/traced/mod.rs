@@ -30,7 +30,7 @@ use crate::shard::io::Io;
 use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::service::{Purpose, ServiceMessage, ShownSubject, Source};
 use crate::shard::slots::{ConnSlot, SubSlot};
-use crate::shard::{Local, Shard};
+use crate::shard::{Local, Router, Shard};
 use crate::wire::errors::Violation;
 use crate::wire::message::Message;
 use crate::wire::parser::head_of_oversized;
@@ -68,7 +68,7 @@ pub(crate) struct Tracer {
     scope: Option<Scope>,
     /// The ends of the open batches when the scope began.
     marks: Vec<usize>,
-    /// What `Tracer::observes` and `Shard::withholds` were before the trace.
+    /// What `Tracer::observes` and `Router::withholds` were before the trace.
     before: (bool, bool),
     visits: Vec<Visit>,
 }
@@ -228,233 +228,63 @@ impl Local {
         self.tracer.visits.push(Visit { scope, account, tag, source, subject, shown, reply, body, header_bytes });
         true
     }
+
+    /// Whether a connection could publish to the destination of a trace itself.
+    fn may_trace_to(&mut self, slot: ConnSlot, account: AccountNo, destination: &[u8]) -> bool {
+        let (conn, looks) = (&mut self.conns[slot], &mut self.looks);
+        let is_allowed = match &conn.neighbour {
+            Some(neighbour) => neighbour.may_send(destination) || destination.starts_with(ANSWER_PREFIX),
+            None => conn.permits.as_mut().is_none_or(|permits| permits.may_publish(destination, looks)),
+        };
+        is_allowed && !self.config.is_reserved_subject(account, destination)
+    }
 }
 
 impl Shard {
-    /// What a block of headers asks for in an account.
-    #[inline]
-    pub(crate) fn trace_options<'a>(&self, account: AccountNo, headers: &'a [u8]) -> Option<TraceOptions<'a>> {
-        headers::options(headers, self.accounts[account].samples)
-    }
-
-    /// Decides about a message with a `options` that a client or another server has sent. `body` has `header_bytes`.
-    #[cold]
-    pub(crate) fn begin_trace(
-        &mut self,
-        sender: (ConnSlot, AccountNo),
-        options: TraceOptions<'_>,
-        subject: &[u8],
-        (body, header_bytes): (&[u8], usize),
-    ) -> Verdict {
-        self.begin_trace_of_size(sender, options, subject, (body, header_bytes), body.len() - 2)
-    }
-
     /// Publishes the event of a client's message whose `size` is above `max_payload`, if the part of the `command` that has come
     /// asks for one.
     #[cold]
     pub(crate) fn trace_oversized<I: Io>(&mut self, io: &mut I, slot: ConnSlot, command: &[u8], size: usize) {
         let account = self.local.conns[slot].account;
         let Some((subject, block)) = head_of_oversized(command) else { return };
-        let Some(options) = self.trace_options(account, block) else { return };
+        let Some(options) = self.router.trace_options(account, block) else { return };
         let body = [block, b"\r\n"].concat();
-        if let Verdict::Traced = self.begin_trace_of_size((slot, account), options, subject, (&body, block.len()), size)
-        {
+        if let Verdict::Traced = self.router.begin_trace_of_size(
+            &mut self.local,
+            (slot, account),
+            options,
+            subject,
+            (&body, block.len()),
+            size,
+        ) {
             self.local.tracer.note_violation(&TOO_LARGE);
             self.end_trace(io);
         }
     }
 
-    fn begin_trace_of_size(
-        &mut self,
-        (slot, account): (ConnSlot, AccountNo),
-        options: TraceOptions<'_>,
-        subject: &[u8],
-        (body, header_bytes): (&[u8], usize),
-        size: usize,
-    ) -> Verdict {
-        let access = Arc::clone(&self.config.access);
-        let facts = access.account(account);
-        let max_payload = self.config.max_payload_of(account);
-        let link = self.local.conns[slot].neighbour.as_ref();
-        let is_client = link.is_none();
-        let (destination, is_only) = match options {
-            // A server that cannot trace has checked no destination, and leaves it on what crosses accounts.
-            TraceOptions::To { .. } if link.is_some_and(|link| !link.descriptor.settings.traces) => (None, false),
-            TraceOptions::To { destination, is_only } => (destination, is_only),
-            TraceOptions::Sampled => {
-                let settings = facts.crossings.as_ref().and_then(|crossings| crossings.trace.as_ref());
-                // The first server draws for all.
-                let drawn = settings.filter(|settings| !is_client || self.rng.u8(..100) < settings.sampling);
-                (drawn.map(|settings| settings.destination.as_bytes()), false)
-            }
-        };
-        let destination =
-            destination.filter(|to| to.len() <= self.config.max_control_line && subject::is_valid_literal(to));
-        let Some(destination) = destination.filter(|to| self.may_trace_to(slot, account, to)) else {
-            // A client that has chosen a subject which it may not publish to is told, as if it had published there.
-            if let Some(denied) = destination.filter(|_| is_client && options != TraceOptions::Sampled) {
-                self.violation(slot, &Violation::Publish(denied));
-                return Verdict::Dropped;
-            }
-            let (body, header_bytes) = headers::disabled(body, header_bytes, max_payload);
-            return if is_only { Verdict::Dropped } else { Verdict::Untraced(body, header_bytes) };
-        };
-        let block = &body[..header_bytes];
-        let hop = headers::values(block, HOP).next().filter(|_| !is_client).unwrap_or_default();
-        let ingress = Ingress {
-            ts: timestamp(SystemTime::now()),
-            from: Party::of(&self.local.conns[slot]),
-            acc: facts.name.to_string(),
-            subj: text(subject).into_owned(),
-        };
-        let trace = Arc::new(Trace {
-            account,
-            destination: destination.into(),
-            is_only,
-            headers: block.into(),
-            size,
-            hop: text(hop).into_owned(),
-            ingress,
-            max_payload,
-            progress: Mutex::default(),
-        });
-        self.enter_trace(Scope {
-            trace,
-            account: None,
-            is_exported: false,
-            import: None,
-            destination: destination.into(),
-        });
-        Verdict::Traced
-    }
-
-    /// Whether a connection could publish to the destination of a trace itself.
-    fn may_trace_to(&mut self, slot: ConnSlot, account: AccountNo, destination: &[u8]) -> bool {
-        let (conn, looks) = (&mut self.local.conns[slot], &mut self.local.looks);
-        let is_allowed = match &conn.neighbour {
-            Some(neighbour) => neighbour.may_send(destination) || destination.starts_with(ANSWER_PREFIX),
-            None => conn.permits.as_mut().is_none_or(|permits| permits.may_publish(destination, looks)),
-        };
-        is_allowed && !self.is_reserved_subject(account, destination)
-    }
-
-    /// What is routed from now on is the message of a trace, until [`Shard::end_trace`].
-    #[cold]
-    pub(super) fn enter_trace(&mut self, scope: Scope) {
-        let before =
-            (std::mem::replace(&mut self.local.tracer.observes, true), std::mem::replace(&mut self.withholds, true));
-        self.local.tracer.before = before;
-        self.change_scope(Some(scope));
-    }
-
     /// This shard has routed a traced message.
     #[cold]
     pub(crate) fn end_trace<I: Io>(&mut self, io: &mut I) {
-        let Scope { trace, .. } = self.change_scope(None).expect("a trace ends where it has begun");
-        (self.local.tracer.observes, self.withholds) = self.local.tracer.before;
+        let Scope { trace, .. } =
+            self.router.change_scope(&mut self.local, None).expect("a trace ends where it has begun");
+        (self.local.tracer.observes, self.router.withholds) = self.local.tracer.before;
         for visit in std::mem::take(&mut self.local.tracer.visits) {
             self.visit_service(io, &visit);
         }
         if trace.finish() {
-            match trace.event(&self.config, self.cluster.name.as_deref()) {
+            match trace.event(&self.config, self.local.cluster.name.as_deref()) {
                 Some((headers, payload)) => {
                     self.publish_event(io, (trace.account, &trace.destination), headers.as_bytes(), &payload);
                 }
                 None => tracing::debug!("The trace of a message is not published: it exceeds max_payload"),
             }
         }
-        self.commit_large(io, self.siblings.all());
-    }
-
-    /// Hands the scope that ends to the shards that have got something within it, and gives it.
-    fn change_scope(&mut self, next: Option<Scope>) -> Option<Scope> {
-        let Tracer { scope, marks, .. } = &mut self.local.tracer;
-        if let Some(scope) = scope {
-            self.siblings.enclose(marks, || {
-                scope.trace.hand_on();
-                scope.clone()
-            });
-        }
-        self.siblings.mark(marks);
-        std::mem::replace(scope, next)
-    }
-
-    fn within<R>(&mut self, scope: Option<Scope>, route: impl FnOnce(&mut Self) -> R) -> R {
-        let outer = self.change_scope(scope);
-        let outcome = route(self);
-        self.change_scope(outer);
-        outcome
-    }
-
-    /// Routes a traced message to where its trace may not follow.
-    #[cold]
-    pub(super) fn leave_trace<R: Default>(
-        &mut self,
-        message: &Message<'_>,
-        route: impl FnOnce(&mut Self, &Message<'_>) -> R,
-    ) -> R {
-        let Some(scope) = self.local.tracer.scope.as_ref().filter(|scope| !scope.trace.is_only) else {
-            return R::default();
-        };
-        let untraced = scope.trace.disabled(message);
-        self.within(None, |shard| route(shard, &untraced.message(message.subject, message.to)))
-    }
-
-    /// Routes a traced message in an account that imports it as a stream, and that `allows` traces or not.
-    #[cold]
-    pub(super) fn trace_export(
-        &mut self,
-        (importer, allows): (AccountNo, bool),
-        message: &Message<'_>,
-        route: impl FnOnce(&mut Self, &Message<'_>) -> Spread,
-    ) -> Spread {
-        let Some(outer) = self.local.tracer.scope.clone().filter(|_| allows) else {
-            return self.leave_trace(message, route);
-        };
-        let facts = self.config.access.account(importer);
-        let mut imports = facts.crossings.iter().flat_map(|crossings| &crossings.stream_imports);
-        let import = imports.find(|import| import.from == outer.trace.account && import.brings(message.destination()));
-        let (account, import) = (Some(facts.name.clone()), import.cloned().map(Arc::new));
-        self.within(Some(Scope { account, is_exported: true, import, ..outer }), |shard| route(shard, message))
-    }
-
-    /// Routes a traced `request` in the account of a service, which account `asking` has under the subject `from`.
-    #[cold]
-    pub(super) fn trace_import(
-        &mut self,
-        (asking, from): (AccountNo, &[u8]),
-        service: &ServiceCrossing,
-        request: &Message<'_>,
-        route: impl FnOnce(&mut Self, &Message<'_>) -> Spread,
-    ) -> Spread {
-        let outer = self.local.tracer.scope.clone().expect("asked within a scope");
-        let name = self.config.access.account(service.to).name.clone();
-        // The importer knows the exported subject, but not what the exporter maps it to.
-        let to = if service.allows_trace { request.destination().to_vec() } else { service.carry(from) };
-        outer.trace.note(&Record::ServiceImport { acc: &name, from: text(from), to: text(&to) });
-        if !service.allows_trace {
-            return self.leave_trace(request, route);
-        }
-        let destination = self.await_events(asking, service, &outer.destination);
-        let (mut body, mut header_bytes) =
-            headers::with_field(request.body(), request.header_bytes, DESTINATION, &destination);
-        if !outer.trace.is_only {
-            // That field had no effect without a destination, and must not gain one.
-            (body, header_bytes) = headers::with_field(&body, header_bytes, ONLY, b"");
-        }
-        if body.len() - 2 > outer.trace.max_payload {
-            return self.leave_trace(request, route);
-        }
-        let redirected = Owned::with_body(body, header_bytes, request.reply());
-        let account = Some(name).filter(|_| service.to != outer.trace.account);
-        let scope = Scope { account, destination: destination.into(), ..outer };
-        self.within(Some(scope), |shard| route(shard, &redirected.message(request.subject, request.to)))
+        self.commit_large(io, self.router.siblings.all());
     }
 
     /// Gives the service a traced message, behind what waits for it, and notes what a stream makes of it.
     fn visit_service<I: Io>(&mut self, io: &mut I, visit: &Visit) {
         self.attend_service(io);
-        let Some(hosted) = &mut self.service else { return };
         let (headers, payload) = visit.body[..visit.body.len() - 2].split_at(visit.header_bytes);
         let mail = ServiceMessage {
             account: visit.account,
@@ -465,11 +295,11 @@ impl Shard {
             reply: &visit.reply,
             headers,
             payload,
-            awaited: Some(&self.awaited),
-            replies: Some(&self.neighbours.replies),
+            awaited: Some(&self.router.awaited),
+            replies: Some(&self.router.neighbours.replies),
         };
         let scope = &visit.scope;
-        hosted.call(|service, now, out| {
+        self.service.call(|service, now, out| {
             if let Some(outcome) = service.traced(now, &mail, scope.trace.is_only, out) {
                 scope.note_export(mail.subject);
                 scope.trace.note(&Record::Stream(outcome));
@@ -493,6 +323,195 @@ impl Shard {
             let publisher = Publisher { origin, here: None, echo: true };
             self.publish_for(io, account, &publisher, &event.message(subject, b""), &Provenance::OWN);
         }
+    }
+}
+
+impl Router {
+    /// What a block of headers asks for in an account.
+    #[inline]
+    pub(crate) fn trace_options<'a>(&self, account: AccountNo, headers: &'a [u8]) -> Option<TraceOptions<'a>> {
+        headers::options(headers, self.accounts[account].samples)
+    }
+
+    /// Decides about a message with a `options` that a client or another server has sent. `body` has `header_bytes`.
+    #[cold]
+    pub(crate) fn begin_trace(
+        &mut self,
+        local: &mut Local,
+        sender: (ConnSlot, AccountNo),
+        options: TraceOptions<'_>,
+        subject: &[u8],
+        (body, header_bytes): (&[u8], usize),
+    ) -> Verdict {
+        self.begin_trace_of_size(local, sender, options, subject, (body, header_bytes), body.len() - 2)
+    }
+
+    fn begin_trace_of_size(
+        &mut self,
+        local: &mut Local,
+        (slot, account): (ConnSlot, AccountNo),
+        options: TraceOptions<'_>,
+        subject: &[u8],
+        (body, header_bytes): (&[u8], usize),
+        size: usize,
+    ) -> Verdict {
+        let access = Arc::clone(&self.config.access);
+        let facts = access.account(account);
+        let max_payload = self.config.max_payload_of(account);
+        let link = local.conns[slot].neighbour.as_ref();
+        let is_client = link.is_none();
+        let (destination, is_only) = match options {
+            // A server that cannot trace has checked no destination, and leaves it on what crosses accounts.
+            TraceOptions::To { .. } if link.is_some_and(|link| !link.descriptor.settings.traces) => (None, false),
+            TraceOptions::To { destination, is_only } => (destination, is_only),
+            TraceOptions::Sampled => {
+                let settings = facts.crossings.as_ref().and_then(|crossings| crossings.trace.as_ref());
+                // The first server draws for all.
+                let drawn = settings.filter(|settings| !is_client || self.rng.u8(..100) < settings.sampling);
+                (drawn.map(|settings| settings.destination.as_bytes()), false)
+            }
+        };
+        let destination =
+            destination.filter(|to| to.len() <= self.config.max_control_line && subject::is_valid_literal(to));
+        let Some(destination) = destination.filter(|to| local.may_trace_to(slot, account, to)) else {
+            // A client that has chosen a subject which it may not publish to is told, as if it had published there.
+            if let Some(denied) = destination.filter(|_| is_client && options != TraceOptions::Sampled) {
+                local.violation(slot, &Violation::Publish(denied));
+                return Verdict::Dropped;
+            }
+            let (body, header_bytes) = headers::disabled(body, header_bytes, max_payload);
+            return if is_only { Verdict::Dropped } else { Verdict::Untraced(body, header_bytes) };
+        };
+        let block = &body[..header_bytes];
+        let hop = headers::values(block, HOP).next().filter(|_| !is_client).unwrap_or_default();
+        let ingress = Ingress {
+            ts: timestamp(SystemTime::now()),
+            from: Party::of(&local.conns[slot]),
+            acc: facts.name.to_string(),
+            subj: text(subject).into_owned(),
+        };
+        let trace = Arc::new(Trace {
+            account,
+            destination: destination.into(),
+            is_only,
+            headers: block.into(),
+            size,
+            hop: text(hop).into_owned(),
+            ingress,
+            max_payload,
+            progress: Mutex::default(),
+        });
+        self.enter_trace(
+            local,
+            Scope { trace, account: None, is_exported: false, import: None, destination: destination.into() },
+        );
+        Verdict::Traced
+    }
+
+    /// What is routed from now on is the message of a trace, until [`Shard::end_trace`].
+    #[cold]
+    pub(super) fn enter_trace(&mut self, local: &mut Local, scope: Scope) {
+        let before =
+            (std::mem::replace(&mut local.tracer.observes, true), std::mem::replace(&mut self.withholds, true));
+        local.tracer.before = before;
+        self.change_scope(local, Some(scope));
+    }
+
+    /// Hands the scope that ends to the shards that have got something within it, and gives it.
+    fn change_scope(&mut self, local: &mut Local, next: Option<Scope>) -> Option<Scope> {
+        let Tracer { scope, marks, .. } = &mut local.tracer;
+        if let Some(scope) = scope {
+            self.siblings.enclose(marks, || {
+                scope.trace.hand_on();
+                scope.clone()
+            });
+        }
+        self.siblings.mark(marks);
+        std::mem::replace(scope, next)
+    }
+
+    fn within<R>(
+        &mut self,
+        local: &mut Local,
+        scope: Option<Scope>,
+        route: impl FnOnce(&mut Self, &mut Local) -> R,
+    ) -> R {
+        let outer = self.change_scope(local, scope);
+        let outcome = route(self, local);
+        self.change_scope(local, outer);
+        outcome
+    }
+
+    /// Routes a traced message to where its trace may not follow.
+    #[cold]
+    pub(super) fn leave_trace<R: Default>(
+        &mut self,
+        local: &mut Local,
+        message: &Message<'_>,
+        route: impl FnOnce(&mut Self, &mut Local, &Message<'_>) -> R,
+    ) -> R {
+        let Some(scope) = local.tracer.scope.as_ref().filter(|scope| !scope.trace.is_only) else {
+            return R::default();
+        };
+        let untraced = scope.trace.disabled(message);
+        self.within(local, None, |router, local| route(router, local, &untraced.message(message.subject, message.to)))
+    }
+
+    /// Routes a traced message in an account that imports it as a stream, and that `allows` traces or not.
+    #[cold]
+    pub(super) fn trace_export(
+        &mut self,
+        local: &mut Local,
+        (importer, allows): (AccountNo, bool),
+        message: &Message<'_>,
+        route: impl FnOnce(&mut Self, &mut Local, &Message<'_>) -> Spread,
+    ) -> Spread {
+        let Some(outer) = local.tracer.scope.clone().filter(|_| allows) else {
+            return self.leave_trace(local, message, route);
+        };
+        let facts = self.config.access.account(importer);
+        let mut imports = facts.crossings.iter().flat_map(|crossings| &crossings.stream_imports);
+        let import = imports.find(|import| import.from == outer.trace.account && import.brings(message.destination()));
+        let (account, import) = (Some(facts.name.clone()), import.cloned().map(Arc::new));
+        self.within(local, Some(Scope { account, is_exported: true, import, ..outer }), |router, local| {
+            route(router, local, message)
+        })
+    }
+
+    /// Routes a traced `request` in the account of a service, which account `asking` has under the subject `from`.
+    #[cold]
+    pub(super) fn trace_import(
+        &mut self,
+        local: &mut Local,
+        (asking, from): (AccountNo, &[u8]),
+        service: &ServiceCrossing,
+        request: &Message<'_>,
+        route: impl FnOnce(&mut Self, &mut Local, &Message<'_>) -> Spread,
+    ) -> Spread {
+        let outer = local.tracer.scope.clone().expect("asked within a scope");
+        let name = self.config.access.account(service.to).name.clone();
+        // The importer knows the exported subject, but not what the exporter maps it to.
+        let to = if service.allows_trace { request.destination().to_vec() } else { service.carry(from) };
+        outer.trace.note(&Record::ServiceImport { acc: &name, from: text(from), to: text(&to) });
+        if !service.allows_trace {
+            return self.leave_trace(local, request, route);
+        }
+        let destination = self.await_events(local.now, asking, service, &outer.destination);
+        let (mut body, mut header_bytes) =
+            headers::with_field(request.body(), request.header_bytes, DESTINATION, &destination);
+        if !outer.trace.is_only {
+            // That field had no effect without a destination, and must not gain one.
+            (body, header_bytes) = headers::with_field(&body, header_bytes, ONLY, b"");
+        }
+        if body.len() - 2 > outer.trace.max_payload {
+            return self.leave_trace(local, request, route);
+        }
+        let redirected = Owned::with_body(body, header_bytes, request.reply());
+        let account = Some(name).filter(|_| service.to != outer.trace.account);
+        let scope = Scope { account, destination: destination.into(), ..outer };
+        self.within(local, Some(scope), |router, local| {
+            route(router, local, &redirected.message(request.subject, request.to))
+        })
     }
 }
 
