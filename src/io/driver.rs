@@ -14,7 +14,7 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::net::acceptor::Acceptor;
 use super::net::logins::Logins;
-use super::net::sockets::{Link, ListenerNumber, Sockets};
+use super::net::sockets::{Carrier, ListenerNumber, Sockets};
 use super::net::tls::handshakes::{Handshakes, Opening, Outcome, Place};
 use super::net::upgrades::{Upgraded, Upgrades};
 use crate::auth::Decision;
@@ -58,13 +58,13 @@ pub(crate) enum Order {
         outcome: Outcome,
     },
     /// Take over a connection to another server.
-    AdoptNeighbour(Link, Box<Established>),
+    AdoptNeighbour(Carrier, Box<Established>),
     /// Do something with the connection to another server that has this id.
     Instruct(u64, Instruction),
     /// Tell clients of the cluster.
     SetCluster(Arc<ClusterNotice>),
     /// Take over this shard's connections of a replication link.
-    AdoptLink(Vec<Link>, Box<EstablishedLink>),
+    AdoptLink(Vec<Carrier>, Box<EstablishedLink>),
     /// Close the replication link that has this id.
     CloseLink(u64),
     /// Take a service in; answered when it is subscribed.
@@ -472,8 +472,8 @@ impl Driver {
 fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, stream: TcpStream, peer: SocketAddr) {
     prepare(&stream, peer);
     let link = match opening {
-        None => Link::Plain(stream),
-        Some(opening) => Link::Greeting(stream, opening),
+        None => Carrier::Plain(stream),
+        Some(opening) => Carrier::Greeting(stream, opening),
     };
     if let Err(error) = sockets.insert(shard.next_slot(), link) {
         tracing::error!("Error watching a connection from {peer}: {error}");
@@ -501,7 +501,7 @@ fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, mut upgraded: Upgra
     shard.accept_websocket(sockets, peer, facts, tls);
 }
 
-fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Link, established: Established) {
+fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Carrier, established: Established) {
     let peer = established.peer;
     if let Some(stream) = link.stream() {
         prepare(stream, peer);
@@ -512,7 +512,7 @@ fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Link, establi
     }
 }
 
-fn adopt_link(shard: &mut Shard, sockets: &mut Sockets, connections: Vec<Link>, established: EstablishedLink) {
+fn adopt_link(shard: &mut Shard, sockets: &mut Sockets, connections: Vec<Carrier>, established: EstablishedLink) {
     for (slot, connection) in shard.next_link_slots().zip(connections) {
         if let Some(stream) = connection.stream()
             && let Ok(peer) = stream.peer_addr()
@@ -553,19 +553,19 @@ fn go_on(
     }
     match outcome {
         Outcome::Secured(stream, session, facts) => {
-            sockets.come_back(slot, Link::tls(stream, *session))?;
+            sockets.come_back(slot, Carrier::tls(stream, *session))?;
             shard.secured(sockets, slot, Some(facts));
         }
         Outcome::Clear(stream) => {
-            sockets.come_back(slot, Link::Plain(stream))?;
+            sockets.come_back(slot, Carrier::Plain(stream))?;
             shard.secured(sockets, slot, None);
         }
         Outcome::Silent(stream, opening) => {
-            sockets.come_back(slot, Link::Greeting(stream, opening))?;
+            sockets.come_back(slot, Carrier::Greeting(stream, opening))?;
             shard.greet_before_handshake(sockets, slot);
         }
         Outcome::Throttled(stream) => {
-            sockets.come_back(slot, Link::Plain(stream))?;
+            sockets.come_back(slot, Carrier::Plain(stream))?;
             shard.throttled(sockets, slot);
         }
         Outcome::BadHeader(text) => shard.proxy_header_failed(sockets, slot, &text),

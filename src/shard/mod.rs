@@ -101,7 +101,7 @@ pub use turn::Next;
 use self::connection::conn::Conn;
 use self::connection::input::Reader;
 use self::connection::rates::Buckets;
-use self::links::siblings::Links;
+use self::links::siblings::MeshEnds;
 use self::local::Local;
 use self::memory::Budget;
 use self::neighbours::delivery::PENDING_FACTOR;
@@ -375,7 +375,7 @@ pub struct Shard {
 impl Shard {
     /// A shard with its ends of the rings. `cpu` is shown by monitoring; `seed` feeds the choice of queue members.
     #[must_use]
-    pub fn new(config: Config, shared: Arc<ServerState>, links: Links, cpu: usize, seed: u64) -> Self {
+    pub fn new(config: Config, shared: Arc<ServerState>, links: MeshEnds, cpu: usize, seed: u64) -> Self {
         let config = Rc::new(config);
         let mut local = Local::new(config.clone(), shared);
         Self {

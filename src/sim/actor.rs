@@ -9,7 +9,7 @@ use generator::{Generator, Gn};
 use super::world::{Audit, enter, give_way, point, with};
 use crate::auth::Check;
 use crate::shard::io::{Io, Recv, Sent};
-use crate::shard::links::siblings::Links;
+use crate::shard::links::siblings::MeshEnds;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Config, Next, ServerState, Shard};
 
@@ -22,7 +22,7 @@ pub(super) struct Actor {
 }
 
 impl Actor {
-    pub(super) fn new(config: Config, shared: Arc<ServerState>, links: Links, seed: u64) -> Self {
+    pub(super) fn new(config: Config, shared: Arc<ServerState>, links: MeshEnds, seed: u64) -> Self {
         let run = move || {
             let shard = Shard::new(config, shared, links, 0, seed);
             drive(shard);

@@ -37,7 +37,7 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::base::server_id::ServerId;
 use crate::config::links::ServerUrl;
-use crate::io::net::sockets::Link as Socket;
+use crate::io::net::sockets::Carrier;
 use crate::shard::service::{Peer, Roster};
 
 const LINK: Kind = Kind { id: "rid", title: "Replication link", name: "replication link" };
@@ -356,7 +356,7 @@ impl Links {
         self: &Rc<Self>,
         server_id: String,
         name: String,
-        sockets: Vec<Socket>,
+        sockets: Vec<Carrier>,
     ) -> JoinHandle<()> {
         let link = Link { id: self.node.next_id(), server_id, name, is_tunnel: true };
         self.adopt(link, sockets.into_iter().map(|socket| (socket, Vec::new())).collect(), std::future::pending())
@@ -366,7 +366,7 @@ impl Links {
     fn adopt(
         self: &Rc<Self>,
         link: Link,
-        connections: Vec<(Socket, Vec<u8>)>,
+        connections: Vec<(Carrier, Vec<u8>)>,
         until: impl Future<Output = &'static str> + 'static,
     ) -> JoinHandle<()> {
         let (this, id, name) = (self.clone(), link.id, link.name.clone());

@@ -14,7 +14,7 @@ use super::transport::Finished;
 use crate::auth::Refusal;
 use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
-use crate::io::net::sockets::Link;
+use crate::io::net::sockets::Carrier;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
@@ -146,7 +146,7 @@ impl Node {
         &self,
         id: u64,
         peer: ServerId,
-        connections: Vec<(Link, Vec<u8>)>,
+        connections: Vec<(Carrier, Vec<u8>)>,
     ) -> mpsc::Receiver<&'static str> {
         let mut shares: Vec<_> = self.shards.orders.iter().map(|_| (Vec::new(), Vec::new())).collect();
         for (number, connection) in connections.into_iter().enumerate() {

@@ -1,6 +1,6 @@
 //! A connection to another server during its handshake.
 //!
-//! It reads and writes through the same [`Link`] that a shard gets afterwards, so whatever TLS, WebSocket or
+//! It reads and writes through the same [`Carrier`] that a shard gets afterwards, so whatever TLS, WebSocket or
 //! compression have buffered goes to the shard with them. Only waiting for the socket is added here.
 
 use std::io::{self, IoSlice};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::config::compression::Agreement;
 use crate::io::net::compressed::Compressed;
-use crate::io::net::sockets::Link;
+use crate::io::net::sockets::Carrier;
 use crate::io::net::tls::handshakes::{describe, not_pinned};
 use crate::io::net::tls::ocsp::check_peer;
 use crate::io::net::websocket::{Scratch, WebSocket};
@@ -39,7 +39,7 @@ const HAS_LINK: &str = "the link is put back as soon as a layer has been added";
 pub(crate) struct Connection {
     /// A second descriptor of the link's socket, to wait on.
     socket: AsyncStream,
-    link: Option<Link>,
+    link: Option<Carrier>,
     scratch: Box<Scratch>,
     unread: Vec<u8>,
     /// Something has been written or read.
@@ -51,7 +51,7 @@ pub(crate) struct Connection {
 /// A connection as a shard takes it.
 #[derive(Debug)]
 pub(crate) struct Finished {
-    pub(crate) link: Link,
+    pub(crate) link: Carrier,
     /// Protocol text behind the last line that was read.
     pub(crate) unread: Vec<u8>,
     /// A PING of the handshake is yet to be answered.
@@ -62,11 +62,11 @@ pub(crate) struct Finished {
 
 impl Connection {
     pub(crate) fn new(stream: AsyncStream) -> io::Result<Self> {
-        Self::over(Link::Plain(stream.into_std()?), None)
+        Self::over(Carrier::Plain(stream.into_std()?), None)
     }
 
     /// Goes on with a link that was made elsewhere, whose socket does not block.
-    pub(crate) fn over(link: Link, tls: Option<Arc<TlsFacts>>) -> io::Result<Self> {
+    pub(crate) fn over(link: Carrier, tls: Option<Arc<TlsFacts>>) -> io::Result<Self> {
         let socket = link.stream().ok_or(io::ErrorKind::NotConnected)?.try_clone()?;
         socket.set_nodelay(true)?;
         let peer = socket.peer_addr()?;
@@ -147,7 +147,7 @@ impl Connection {
 
     /// With TLS 1.3 a client learns only after its handshake that its certificate is refused.
     fn broken(&mut self) -> io::Error {
-        if let Some(Link::Tls(_, session)) = &mut self.link
+        if let Some(Carrier::Tls(_, session)) = &mut self.link
             && let Some(error) = session.failure()
         {
             return io::Error::other(describe(&io::Error::other(error)).text);
@@ -180,7 +180,7 @@ impl Connection {
         facts_of: impl FnOnce(&rustls::CommonState, bool) -> TlsFacts,
     ) -> io::Result<()> {
         // Such bytes would pass for ones that TLS has protected.
-        let (Some(Link::Plain(stream)), []) = (&self.link, &self.unread[..]) else {
+        let (Some(Carrier::Plain(stream)), []) = (&self.link, &self.unread[..]) else {
             return Err(io::Error::other("tls: unexpected data before the handshake"));
         };
         let stream = stream.try_clone()?;
@@ -194,7 +194,7 @@ impl Connection {
             return Err(io::Error::other(failure.text));
         }
         check_peer(checks, session.peer_certificates()).await?;
-        self.link = Some(Link::tls(stream, *session));
+        self.link = Some(Carrier::tls(stream, *session));
         self.tls = Some(Arc::new(facts));
         Ok(())
     }
@@ -236,12 +236,12 @@ impl Connection {
         let head = self.ask_http(&request.head(host, path), "101").await?;
         let granted = request.granted(&head).map_err(io::Error::other)?;
         let (stream, session) = match self.link.take().expect(HAS_LINK) {
-            Link::Plain(stream) => (stream, None),
-            Link::Tls(stream, session) => (stream, Some(session)),
+            Carrier::Plain(stream) => (stream, None),
+            Carrier::Tls(stream, session) => (stream, Some(session)),
             _ => unreachable!("only TLS comes before the upgrade"),
         };
         let socket = WebSocket::of_client(self.peer, session, granted, inflated_bytes_max);
-        self.link = Some(Link::WebSocket(stream, Box::new(socket)));
+        self.link = Some(Carrier::WebSocket(stream, Box::new(socket)));
         Ok(granted)
     }
 
@@ -249,7 +249,7 @@ impl Connection {
     pub(crate) fn compress(&mut self, agreement: &Agreement) {
         if agreement.compresses() {
             let (below, received) = (self.link.take().expect(HAS_LINK), std::mem::take(&mut self.unread));
-            self.link = Some(Link::Compressed(Box::new(Compressed::new(below, agreement.clone(), received))));
+            self.link = Some(Carrier::Compressed(Box::new(Compressed::new(below, agreement.clone(), received))));
         }
     }
 

@@ -10,7 +10,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::time::Duration;
 
-use super::sockets::Link;
+use super::sockets::Carrier;
 use super::tls::session::Wire;
 use super::websocket::{Scratch, WebSocket, part};
 use crate::config::compression::Agreement;
@@ -38,7 +38,7 @@ pub(super) struct Buffers {
 /// One connection's compression, over the link that carries its frames.
 #[derive(Debug)]
 pub(crate) struct Compressed {
-    pub(super) below: Link,
+    pub(super) below: Carrier,
     inside: Option<Box<WebSocket>>,
     agreement: Agreement,
     input: Input,
@@ -72,12 +72,12 @@ struct Data<'a> {
 
 impl Compressed {
     /// `received` are frames that have been read from `link` already.
-    pub(crate) fn new(link: Link, agreement: Agreement, received: Vec<u8>) -> Self {
+    pub(crate) fn new(link: Carrier, agreement: Agreement, received: Vec<u8>) -> Self {
         let input = Input { frames: received, ..Input::default() };
         let (below, inside) = match link {
-            Link::WebSocket(stream, mut socket) => match socket.tls.take() {
-                Some(session) => (Link::Tls(stream, session), Some(socket)),
-                None => (Link::Plain(stream), Some(socket)),
+            Carrier::WebSocket(stream, mut socket) => match socket.tls.take() {
+                Some(session) => (Carrier::Tls(stream, session), Some(socket)),
+                None => (Carrier::Plain(stream), Some(socket)),
             },
             other => (other, None),
         };
@@ -94,7 +94,7 @@ impl Compressed {
         self.yields
     }
 
-    /// As [`Link::recv`].
+    /// As [`Carrier::recv`].
     pub(super) fn recv(&mut self, read_on: bool, buf: &mut [u8], scratch: &mut Scratch) -> Recv {
         let framed =
             self.with_websocket(scratch, |socket, data, scratch| match socket.recv(data, read_on, buf, scratch) {
@@ -105,7 +105,7 @@ impl Compressed {
         framed.unwrap_or_else(|| self.recv_data(read_on, buf, scratch))
     }
 
-    /// As [`Link::send`].
+    /// As [`Carrier::send`].
     pub(super) fn send(&mut self, bufs: &[IoSlice<'_>], scratch: &mut Scratch) -> Sent {
         let framed = self.with_websocket(scratch, |socket, data, scratch| socket.send(data, bufs, scratch));
         framed.unwrap_or_else(|| self.send_data(bufs, scratch))
@@ -268,7 +268,8 @@ mod tests {
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         socket2::SockRef::from(&near).set_send_buffer_size(32 << 10).unwrap();
         let agreement = Compression::new(Mode::Auto).agree("accept", Duration::ZERO).unwrap();
-        [near, listener.accept().unwrap().0].map(|end| Compressed::new(Link::Plain(end), agreement.clone(), Vec::new()))
+        [near, listener.accept().unwrap().0]
+            .map(|end| Compressed::new(Carrier::Plain(end), agreement.clone(), Vec::new()))
     }
 
     /// The reader is slower than the writer, and the level changes on the way. Nothing is sent once all has been taken.

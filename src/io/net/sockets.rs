@@ -26,7 +26,7 @@ use crate::wire::errors::CloseReason;
 
 /// What carries a connection.
 #[derive(Debug)]
-pub(crate) enum Link {
+pub(crate) enum Carrier {
     /// Bytes as they are.
     Plain(TcpStream),
     /// INFO is written without TLS, and the socket then handed over for the handshake. Nothing is read.
@@ -41,7 +41,7 @@ pub(crate) enum Link {
     Compressed(Box<Compressed>),
 }
 
-impl Link {
+impl Carrier {
     /// A socket whose handshake is complete.
     pub(crate) fn tls(stream: TcpStream, session: impl Into<rustls::Connection>) -> Self {
         Self::Tls(stream, Box::new(Session::new(session)))
@@ -111,7 +111,7 @@ impl Link {
 /// A connection's socket.
 #[derive(Debug)]
 struct Socket {
-    link: Link,
+    link: Carrier,
     /// Tells the connections apart that have had the slot.
     generation: u32,
     /// A short read does not mean that nothing is left, see [`Event::read_on`].
@@ -271,16 +271,16 @@ impl Sockets {
     }
 
     /// Puts an accepted connection, in non-blocking mode, into `slot`.
-    pub(crate) fn insert(&mut self, slot: ConnSlot, link: Link) -> io::Result<()> {
+    pub(crate) fn insert(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
         debug_assert!(self.slots.get(slot).is_none_or(Option::is_none), "a slot is closed before it is used again");
-        if !matches!(link, Link::Plain(_) | Link::Greeting(..)) {
+        if !matches!(link, Carrier::Plain(_) | Carrier::Greeting(..)) {
             // Its layers may hold input of which the socket knows nothing.
             self.yielded.push(slot);
         }
         self.put(slot, link)
     }
 
-    fn put(&mut self, slot: ConnSlot, link: Link) -> io::Result<()> {
+    fn put(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
         let generation = self.next_generation();
         if let Some(stream) = link.stream() {
             self.poller.watch(stream.as_raw_fd(), token(slot, generation))?;
@@ -306,11 +306,11 @@ impl Sockets {
         {
             self.poller.forget(stream.as_raw_fd(), token(slot, watched.generation))?;
         }
-        let Some(Socket { link: Link::Greeting(stream, opening), .. }) = socket.take() else {
+        let Some(Socket { link: Carrier::Greeting(stream, opening), .. }) = socket.take() else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         let place = Place { shard: self.shard, slot, generation };
-        let link = Link::Away(handshakes.begin(stream, place, opening));
+        let link = Carrier::Away(handshakes.begin(stream, place, opening));
         *socket = Some(Socket { link, generation, read_on: false });
         Ok(())
     }
@@ -318,11 +318,11 @@ impl Sockets {
     /// Whether the connection that was handed over under these names still waits for its handshake.
     pub(crate) fn is_away(&self, slot: ConnSlot, generation: u32) -> bool {
         let socket = self.slots.get(slot).and_then(Option::as_ref);
-        socket.is_some_and(|socket| socket.generation == generation && matches!(socket.link, Link::Away(_)))
+        socket.is_some_and(|socket| socket.generation == generation && matches!(socket.link, Carrier::Away(_)))
     }
 
     /// Takes a socket back from the handshake.
-    pub(crate) fn come_back(&mut self, slot: ConnSlot, link: Link) -> io::Result<()> {
+    pub(crate) fn come_back(&mut self, slot: ConnSlot, link: Carrier) -> io::Result<()> {
         self.put(slot, link)
     }
 
@@ -393,8 +393,8 @@ impl Io for Sockets {
             return Sent::Failed;
         };
         match link {
-            Link::Plain(stream) => stream.send_some(bufs),
-            Link::Greeting(stream, _) => {
+            Carrier::Plain(stream) => stream.send_some(bufs),
+            Carrier::Greeting(stream, _) => {
                 let outcome = stream.send_some(bufs);
                 let offered = bufs.iter().map(|buf| buf.len()).sum();
                 if outcome == Sent::Bytes(offered)
@@ -436,7 +436,7 @@ impl Io for Sockets {
 
     fn measured(&mut self, slot: ConnSlot, rtt: Duration) -> Option<&'static str> {
         match &mut self.slots.get_mut(slot)?.as_mut()?.link {
-            Link::Compressed(layer) => Some(layer.measured(rtt)),
+            Carrier::Compressed(layer) => Some(layer.measured(rtt)),
             _ => None,
         }
     }

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::admission::ConnectionLimit;
-use super::sockets::Link;
+use super::sockets::Carrier;
 use super::tls::handshakes;
 use super::tls::ocsp::check_peer;
 use super::tls::session::Session;
@@ -53,11 +53,11 @@ pub(crate) struct Upgraded {
 
 impl Upgraded {
     /// A compressed message may inflate to `inflated_bytes_max`.
-    pub(crate) fn into_link(self, inflated_bytes_max: usize) -> Link {
+    pub(crate) fn into_link(self, inflated_bytes_max: usize) -> Carrier {
         let session = self.session.map(|session| Box::new(Session::new(*session)));
         let inflated_bytes_max = self.deflates.then_some(inflated_bytes_max as u64);
         let socket = WebSocket::new(self.peer, session, self.unmasked, inflated_bytes_max, self.frame_limits);
-        Link::WebSocket(self.stream, Box::new(socket))
+        Carrier::WebSocket(self.stream, Box::new(socket))
     }
 }
 

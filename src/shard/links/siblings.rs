@@ -49,7 +49,7 @@ const SPARE_BATCHES: usize = 32;
 
 /// One shard's ends of the mesh.
 #[derive(Debug)]
-pub struct Links {
+pub struct MeshEnds {
     pub(crate) shard: u16,
     /// By shard.
     posts: Arc<[Post]>,
@@ -84,11 +84,11 @@ struct Link {
 /// # Panics
 /// If `shards` is 0 or above [`SHARDS_MAX`].
 #[must_use]
-pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<Links> {
+pub fn mesh(shards: usize, ring_slots: usize, ring_bytes: usize) -> Vec<MeshEnds> {
     assert!((1..=SHARDS_MAX).contains(&shards), "between 1 and {SHARDS_MAX} shards, not {shards}");
     let posts: Arc<[Post]> = (0..shards).map(|_| Post::default()).collect();
-    let links = |shard| Links { shard, posts: posts.clone(), ring_slots, siblings: Vec::new() };
-    let mut all: Vec<Links> = (0..shards).map(|n| links(n as u16)).collect();
+    let links = |shard| MeshEnds { shard, posts: posts.clone(), ring_slots, siblings: Vec::new() };
+    let mut all: Vec<MeshEnds> = (0..shards).map(|n| links(n as u16)).collect();
     for a in 0..shards {
         for b in a + 1..shards {
             let (a_to_b, b_from_a) = ring_with_budget(ring_slots, ring_bytes as u64);
@@ -180,7 +180,7 @@ pub(crate) struct Siblings {
 }
 
 impl Siblings {
-    pub(crate) fn new(links: Links) -> Self {
+    pub(crate) fn new(links: MeshEnds) -> Self {
         let sibling = |link| Sibling {
             link,
             open: None,

@@ -91,7 +91,7 @@ use self::accounts::Accounts;
 use self::crossing::Awaited;
 use self::inquiries::Inquiries;
 use super::ledger::Ledger;
-use super::links::siblings::{Links, Siblings};
+use super::links::siblings::{MeshEnds, Siblings};
 use super::neighbours::Neighbours;
 use super::{Config, Local};
 
@@ -113,7 +113,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    pub(super) fn new(local: &mut Local, links: Links, seed: u64) -> Self {
+    pub(super) fn new(local: &mut Local, links: MeshEnds, seed: u64) -> Self {
         let siblings = Siblings::new(links);
         let mut router = Self {
             config: local.config.clone(),

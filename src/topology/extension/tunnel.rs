@@ -15,7 +15,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
-use crate::io::net::sockets::Link;
+use crate::io::net::sockets::Carrier;
 use crate::shard::system::PACKET_BYTES_MAX;
 use crate::topology::node::Node;
 
@@ -94,7 +94,7 @@ impl Tunnel {
         (id, peer): (u64, String),
         connections: usize,
         max_payload: usize,
-    ) -> io::Result<(Self, Vec<Link>)> {
+    ) -> io::Result<(Self, Vec<Carrier>)> {
         let window = Semaphore::new(WINDOW_BYTES);
         let shared = Rc::new(Shared { node, id, peer, next_seq: Cell::new(0), window, uncredited: Cell::new(0) });
         let data_bytes_max = max_payload.clamp(2 * OVERHEAD_BYTES, PACKET_BYTES_MAX) - OVERHEAD_BYTES;
@@ -102,7 +102,7 @@ impl Tunnel {
         for connection in (0..).take(connections) {
             let (ours, theirs) = UnixStream::pair()?;
             // A shard only reads and writes the descriptor.
-            sockets.push(Link::Plain(OwnedFd::from(theirs.into_std()?).into()));
+            sockets.push(Carrier::Plain(OwnedFd::from(theirs.into_std()?).into()));
             let (reader, writer) = ours.into_split();
             tasks.spawn_local(shared.clone().read(connection, reader, data_bytes_max));
             writers.push(writer);

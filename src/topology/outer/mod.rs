@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::{Shards, dial};
 use crate::config::{DEFAULT_ACCOUNT, Options};
 use crate::io::driver::Order;
-use crate::io::net::sockets::Link;
+use crate::io::net::sockets::Carrier;
 use crate::shard::neighbours::handover::{Established, Event, LinkSettings, Role, RouteAccounts, RouteSettings};
 use login::{Login, Session};
 use translate::News;
@@ -196,7 +196,7 @@ impl Bridge {
         };
         let (ours, theirs) = UnixStream::pair()?;
         // A shard only reads and writes the descriptor.
-        let link = Link::Plain(OwnedFd::from(theirs.into_std()?).into());
+        let link = Carrier::Plain(OwnedFd::from(theirs.into_std()?).into());
         // The only event is the end.
         let (events, heard) = mpsc::channel(1);
         let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
