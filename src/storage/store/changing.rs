@@ -43,7 +43,9 @@ impl Store {
         let durability = if slot.replica.is_some() { slot.stream.config().durability } else { config.durability };
         let config = stream::Config { durability, ..config };
         let has_other_retention = config.retention != slot.draft.config().retention;
-        self.writer().prepare_retention(now, of, config.retention);
+        if has_other_retention && config.retention == stream::Retention::Interest {
+            self.writer().sweep(now, of, 0..u64::MAX);
+        }
         let pending = self.writer().append_meta(now, of, &config, meta);
         let slot = self.streams.slot_mut(of).ok_or(NotFound)?;
         slot.meta = meta.into();
@@ -260,7 +262,7 @@ impl Streams {
         self.slot_mut(of).is_some_and(|slot| slot.draft.on(&slot.stream).grows_indexes(now, message))
     }
 
-    /// Such a publish has been decided.
+    /// A publish that has waited for a [search](Store::advance_searches) has been decided.
     pub(crate) fn forget_old_searches(&mut self, of: StreamId) {
         self.slot_mut(of).into_iter().for_each(|slot| slot.draft.on(&slot.stream).forget_old_searches());
     }

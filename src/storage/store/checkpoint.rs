@@ -99,6 +99,38 @@ impl Stopping {
     }
 }
 
+impl Checkpoints {
+    pub(super) fn new(step_bytes: usize) -> Self {
+        Self { current: None, step_bytes: step_bytes.max(1), next_measurement: Tick::MIN, stopping: Stopping::No }
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping != Stopping::No
+    }
+
+    /// Takes a stream that was deleted, in case its snapshot still needs it.
+    pub(super) fn keep_for_snapshot(&mut self, stream: Stream) {
+        let current = self.current.as_mut().and_then(|snapshots| snapshots.current.as_mut());
+        if let Some(current) = current.filter(|current| current.of == stream.stream_id() && current.behind.is_some()) {
+            current.deleted = Some(stream);
+        }
+    }
+
+    /// The stream whose subjects are being encoded.
+    #[cfg(test)]
+    pub(crate) fn snapshot_under_way(&self) -> Option<StreamId> {
+        let current = self.current.as_ref()?.current.as_ref()?;
+        current.behind.is_some().then_some(current.of)
+    }
+
+    /// Whether a checkpoint has something to append now.
+    pub(super) fn goes_on(&self, log: &Log, commits: &Commits) -> bool {
+        let Some(snapshots) = &self.current else { return false };
+        let is_taken = commits.proof().is_some_and(|proof| proof.covers(snapshots.after));
+        snapshots.slice_bytes < SNAPSHOT_SLICE || is_taken || self.stopping.hurries_checkpoint(log)
+    }
+}
+
 impl Store {
     pub(super) fn checkpointer(&mut self) -> Checkpointer<'_> {
         let is_reclaiming = self.cleaner.is_reclaiming(&self.reads, &self.checkpoints);
@@ -132,10 +164,8 @@ impl Store {
     /// Whether a stop that was begun is complete.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.checkpoints.stopping == Stopping::Done
-            && !self.log.is_checkpointing()
-            && self.log.is_at_rest()
-            && self.log.is_noted()
+        let Self { checkpoints, log, .. } = self;
+        checkpoints.stopping == Stopping::Done && !log.is_checkpointing() && log.is_at_rest() && log.is_noted()
     }
 }
 
@@ -145,25 +175,21 @@ impl Checkpointer<'_> {
         self.watch_size();
         self.mark_stop(now);
         if self.checkpoints.current.is_none() {
-            let wanted = match self.checkpoints.stopping {
-                Stopping::No => {
-                    self.writer.log.checkpoint_due() && !(self.is_reclaiming && self.writer.log.wants_more_retired())
-                }
-                stopping => stopping == Stopping::Checkpoint,
-            };
+            let (stopping, log) = (self.checkpoints.stopping, &*self.writer.log);
+            let is_last = stopping == Stopping::Checkpoint;
+            let is_due = || log.checkpoint_due() && !(self.is_reclaiming && log.wants_more_retired());
+            let wanted = is_last || stopping == Stopping::No && is_due();
             // Where the beginning of a transaction lies is not told to its stream before its end.
             let between = self.writer.commits.is_within_transaction();
-            if !wanted || between || self.writer.log.is_checkpointing() || self.writer.log.fault().is_some() {
+            if !wanted || between || log.is_checkpointing() || log.fault().is_some() {
                 return;
             }
-            let is_last = self.checkpoints.stopping == Stopping::Checkpoint;
             // Whoever stops a damaged store may be about to put a file back. A new checkpoint would give up those of its
             // messages that no stream counts now.
-            let is_skipped =
-                is_last && (self.was_damaged || !self.writer.log.has_space_for(SpaceClass::OptionalCheckpoint));
+            let is_skipped = is_last && (self.was_damaged || !log.has_space_for(SpaceClass::OptionalCheckpoint));
             if is_skipped || !self.has_space(now) {
                 // The next start reads more of the log.
-                self.checkpoints.stopping = if is_last { Stopping::Mark } else { self.checkpoints.stopping };
+                self.checkpoints.stopping = if is_last { Stopping::Mark } else { stopping };
                 return self.mark_stop(now);
             }
             self.writer.log.begin_checkpoint();
@@ -174,16 +200,12 @@ impl Checkpointer<'_> {
         if !self.checkpoints.goes_on(self.writer.log, self.writer.commits) {
             return self.expedite_slice();
         }
-        if let Some(snapshots) =
-            self.checkpoints.current.as_mut().filter(|snapshots| snapshots.slice_bytes >= SNAPSHOT_SLICE)
-        {
+        if let Some(snapshots) = self.checkpoints.current.as_mut().filter(|it| it.slice_bytes >= SNAPSHOT_SLICE) {
             snapshots.slice_bytes = 0;
             let own = snapshots.current.as_ref().map_or(0, |current| current.cutter.bytes_left());
             let left = self.writer.log.snapshot_bytes_left().max(own as u64);
             if !self.writer.log.has_space_for(SpaceClass::Snapshots(left)) {
-                if let Some(slot) =
-                    snapshots.current.as_ref().and_then(|current| self.writer.streams.slot_mut(current.of))
-                {
+                if let Some(slot) = snapshots.current.as_ref().and_then(|it| self.writer.streams.slot_mut(it.of)) {
                     slot.stream.abandon_snapshot();
                 }
                 self.writer.log.abandon_checkpoint(left);
@@ -207,13 +229,14 @@ impl Checkpointer<'_> {
 
     /// Does a turn's share of the snapshots. Returns whether all are appended.
     fn append_snapshots(&mut self, now: &Clock) -> bool {
-        let mut budget = self.checkpoints.step_bytes;
+        let Checkpoints { step_bytes, stopping, .. } = *self.checkpoints;
+        let mut budget = step_bytes;
         loop {
             if budget == 0 {
-                if !self.checkpoints.stopping.hurries_checkpoint(self.writer.log) {
+                if !stopping.hurries_checkpoint(self.writer.log) {
                     return false;
                 }
-                budget = self.checkpoints.step_bytes;
+                budget = step_bytes;
             }
             let snapshots = self.checkpoints.current.as_mut().expect("a checkpoint is under way");
             let Some(current) = &mut snapshots.current else {
@@ -242,9 +265,7 @@ impl Checkpointer<'_> {
                     snapshots.after = pending;
                 }
                 snapshots.slice_bytes += chunk.len();
-                if snapshots.slice_bytes >= SNAPSHOT_SLICE
-                    && !self.checkpoints.stopping.hurries_checkpoint(self.writer.log)
-                {
+                if snapshots.slice_bytes >= SNAPSHOT_SLICE && !stopping.hurries_checkpoint(self.writer.log) {
                     return false;
                 }
             }
@@ -322,7 +343,7 @@ impl Checkpointer<'_> {
         let (mut before, mut part, mut behind) = (vec![OF_STREAM], Vec::new(), Vec::new());
         match replica {
             Some(replica) => before = replica.snapshot(stream),
-            None => put_part(&mut before, &encode_meta(stream.config(), meta)),
+            None => varint::put_bytes(&mut before, &encode_meta(stream.config(), meta)),
         }
         if stream.config().is_memory() {
             return Some((Snapshot { of, cutter: Cutter::new(before, 0), behind: None, deleted: None }, None));
@@ -338,49 +359,12 @@ impl Checkpointer<'_> {
                 continue;
             }
             varint::put(&mut behind, (*number).into());
-            put_part(&mut behind, &entry.meta);
+            varint::put_bytes(&mut behind, &entry.meta);
             part.clear();
             entry.consumer.snapshot(&mut part);
-            put_part(&mut behind, &part);
+            varint::put_bytes(&mut behind, &part);
         }
         let cutter = Cutter::new(before, remainder.bytes + behind.len());
         Some((Snapshot { of, cutter, behind: Some(behind), deleted: None }, Some(remainder)))
     }
-}
-
-impl Checkpoints {
-    pub(super) fn new(step_bytes: usize) -> Self {
-        Self { current: None, step_bytes: step_bytes.max(1), next_measurement: Tick::MIN, stopping: Stopping::No }
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.stopping != Stopping::No
-    }
-
-    /// Takes a stream that was deleted, in case its snapshot still needs it.
-    pub(super) fn keep_for_snapshot(&mut self, stream: Stream) {
-        let current = self.current.as_mut().and_then(|snapshots| snapshots.current.as_mut());
-        if let Some(current) = current.filter(|current| current.of == stream.stream_id() && current.behind.is_some()) {
-            current.deleted = Some(stream);
-        }
-    }
-
-    /// The stream whose subjects are being encoded.
-    #[cfg(test)]
-    pub(crate) fn snapshot_under_way(&self) -> Option<StreamId> {
-        let current = self.current.as_ref()?.current.as_ref()?;
-        current.behind.is_some().then_some(current.of)
-    }
-
-    /// Whether a checkpoint has something to append now.
-    pub(super) fn goes_on(&self, log: &Log, commits: &Commits) -> bool {
-        let Some(snapshots) = &self.current else { return false };
-        let is_taken = commits.proof().is_some_and(|proof| proof.covers(snapshots.after));
-        snapshots.slice_bytes < SNAPSHOT_SLICE || is_taken || self.stopping.hurries_checkpoint(log)
-    }
-}
-
-fn put_part(out: &mut Vec<u8>, part: &[u8]) {
-    varint::put(out, part.len() as u64);
-    out.extend_from_slice(part);
 }

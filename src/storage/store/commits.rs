@@ -211,8 +211,7 @@ impl Store {
 impl Streams {
     /// Something is committed that a consumer has waited for.
     pub(super) fn consumer_proven(&mut self, key: ConsumerKey, proof: &Durable) {
-        let slot = self.entry_mut(key);
-        let Some(entry) = slot else { return };
+        let Some(entry) = self.entry_mut(key) else { return };
         let mut waited = !entry.begins_after.is_none() && proof.covers(entry.begins_after);
         if waited {
             entry.begins_after = Pending::NONE;

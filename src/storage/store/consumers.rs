@@ -53,9 +53,8 @@ impl Store {
     /// How far the consumers of a stream are, by their numbers. Each state that [`Store::state_after`] tells from now on
     /// lacks the messages that have gone for their acknowledgements.
     pub(crate) fn progress_of_consumers(&mut self, now: &Clock, of: StreamId) -> BTreeMap<u32, Progress> {
-        let keys = self.streams.consumers(of).collect::<Vec<_>>();
-        keys.iter().for_each(|key| self.writer().apply_acks(now, *key));
-        keys.iter().filter_map(|key| Some((key.number, self.streams.consumer(*key)?.how_far()))).collect()
+        self.writer().apply_all_acks(now, of);
+        self.consumers(of).filter_map(|key| Some((key.number, self.consumer(key)?.how_far()))).collect()
     }
 
     /// Ends a consumer. Its pull requests are told.
@@ -86,8 +85,7 @@ impl Store {
     /// What an answer that a consumer is there, as it is configured, waits for.
     #[must_use]
     pub(crate) fn consumer_made(&self, key: ConsumerKey) -> Pending {
-        let slot = self.streams.entry(key);
-        slot.map_or(Pending::NONE, |entry| entry.made)
+        self.streams.entry(key).map_or(Pending::NONE, |entry| entry.made)
     }
 
     /// What the protocol has stored with the consumer.
@@ -164,8 +162,7 @@ impl Store {
         } else {
             // The same record as that of a new consumer: what it had done is in it.
             let mut content = head(key.number, CREATE);
-            varint::put(&mut content, meta.len() as u64);
-            content.extend_from_slice(meta);
+            varint::put_bytes(&mut content, meta);
             let mark = entry.consumer.first_record(&mut content);
             self.log.expect_growth(growth);
             self.writer().record_with_mark(now, key, &content, mark, Urgency::Now)
@@ -290,8 +287,7 @@ impl Writer<'_> {
             Pending::NONE
         } else {
             let mut content = head(number, CREATE);
-            varint::put(&mut content, meta.len() as u64);
-            content.extend_from_slice(meta);
+            varint::put_bytes(&mut content, meta);
             let mark = entry.consumer.first_record(&mut content);
             self.log.expect_growth(content.len());
             let pending = self.record_control(now, of, Kind::Consumer, &content, Urgency::Now);
@@ -330,8 +326,7 @@ impl Writer<'_> {
         urgency: Urgency,
     ) -> Pending {
         let pending = self.record_control(now, key.stream, Kind::Consumer, content, urgency);
-        let slot = self.streams.entry_mut(key);
-        let marks = &mut slot.expect("the consumer has just made the record").marks;
+        let marks = &mut self.streams.entry_mut(key).expect("the consumer has just made the record").marks;
         debug_assert!(marks.back().is_none_or(|(last, _)| *last <= pending), "records are committed in order");
         marks.push_back((pending, mark));
         self.await_for_consumer(key, pending);

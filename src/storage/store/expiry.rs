@@ -1,7 +1,7 @@
 //! Messages that expire while nobody serves their stream. They are removed in slices, and readers wait for that.
 
 use super::streams::Streams;
-use super::{Barrier, ConsumerKey, Store, StreamSlot, Wake};
+use super::{Barrier, Store, StreamSlot, Wake};
 use crate::base::clock::{Clock, Tick, Time};
 use crate::storage::log::StreamId;
 
@@ -45,12 +45,8 @@ impl Store {
             || wait.barrier.as_mut().is_some_and(|barrier| self.has_passed(of, barrier, pending));
         if is_over {
             self.agenda.has_found = true;
-            return self
-                .streams
-                .consumers(of)
-                .collect::<Vec<ConsumerKey>>()
-                .into_iter()
-                .for_each(|key| self.streams.wake_consumer(key));
+            let consumers = Vec::from_iter(self.streams.consumers(of));
+            return consumers.into_iter().for_each(|key| self.streams.wake_consumer(key));
         }
         self.streams.arm(Wake::Stream(of), Some(armed.map_or(wait.deadline, |armed| armed.min(wait.deadline))));
         self.streams.slot_mut(of).expect("it was there a moment ago").expiry_wait = Some(wait);

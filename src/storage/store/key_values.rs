@@ -167,23 +167,16 @@ impl KeyValues {
 
     pub(super) fn snapshot(&self, of: StreamId, out: &mut Vec<u8>) {
         for (key, value) in self.sets.get(&of).into_iter().flatten() {
-            varint::put(out, key.len() as u64);
-            out.extend_from_slice(key);
-            varint::put(out, value.len() as u64);
-            out.extend_from_slice(value);
+            varint::put_bytes(out, key);
+            varint::put_bytes(out, value);
         }
     }
 
-    pub(super) fn restore(&mut self, of: StreamId, mut snapshot: &[u8]) -> Option<()> {
+    pub(super) fn restore(&mut self, of: StreamId, snapshot: &[u8]) -> Option<()> {
         let set = self.sets.entry(of).or_default();
-        let mut take = || {
-            let length = usize::try_from(varint::take(&mut snapshot)?).ok()?;
-            let (part, rest) = snapshot.split_at_checked(length)?;
-            snapshot = rest;
-            Some(part)
-        };
-        while let Some(key) = take() {
-            set.insert(key.to_vec(), take()?.to_vec());
+        let mut reader = varint::Reader::new(snapshot);
+        while let Ok(key) = reader.bytes() {
+            set.insert(key.to_vec(), reader.bytes().ok()?.to_vec());
         }
         Some(())
     }

@@ -325,7 +325,7 @@ pub struct Store {
     key_values: KeyValues,
     pub(crate) replicas: Replicas,
     pub(crate) repairs: Repairs,
-    scrub: Scrub,
+    pub(crate) scrub: Scrub,
     pub(crate) cleaner: Cleaner,
     pub(crate) checkpoints: Checkpoints,
     agenda: Agenda,
@@ -547,17 +547,15 @@ fn head(number: u32, form: u8) -> Vec<u8> {
 fn encode_meta(config: &stream::Config, meta: &[u8]) -> Vec<u8> {
     let config = serde_json::to_vec(config).unwrap_or_default();
     let mut content = Vec::new();
-    varint::put(&mut content, config.len() as u64);
-    content.extend_from_slice(&config);
+    varint::put_bytes(&mut content, &config);
     content.extend_from_slice(meta);
     content
 }
 
 /// The reverse of [`encode_meta`].
-fn decode_meta(mut content: &[u8]) -> Option<(stream::Config, &[u8])> {
-    let length = usize::try_from(varint::take(&mut content)?).ok()?;
-    let (config, meta) = content.split_at_checked(length)?;
-    Some((serde_json::from_slice(config).ok()?, meta))
+fn decode_meta(content: &[u8]) -> Option<(stream::Config, &[u8])> {
+    let mut reader = varint::Reader::new(content);
+    Some((serde_json::from_slice(reader.bytes().ok()?).ok()?, reader.rest()))
 }
 
 impl StreamSlot {

@@ -327,7 +327,7 @@ impl Opening {
 
     /// Returns the pieces of the snapshot that are ids.
     fn restore_but_ids<'a>(&mut self, of: StreamId, snapshot: &'a [u8]) -> Option<Vec<&'a [u8]>> {
-        let (&what, mut rest) = snapshot.split_first()?;
+        let (&what, rest) = snapshot.split_first()?;
         match what {
             OF_SET => return self.key_values.restore(of, rest).map(|()| Vec::new()),
             OF_REPLICA | OF_REPLICA_IN_MEMORY => {
@@ -339,15 +339,15 @@ impl Opening {
             OF_STREAM => {}
             _ => return None,
         }
-        let rest = &mut rest;
-        let (_, meta) = decode_meta(take_part(rest)?)?;
-        let (stream, ids) = Stream::restore(take_part(rest)?, of).ok()?;
+        let mut reader = varint::Reader::new(rest);
+        let (_, meta) = decode_meta(reader.bytes().ok()?)?;
+        let (stream, ids) = Stream::restore(reader.bytes().ok()?, of).ok()?;
         let mut slot = StreamSlot::new(stream, meta);
-        slot.next_consumer = u32::try_from(varint::take(rest)?).ok()?;
-        while !rest.is_empty() {
-            let number = u32::try_from(varint::take(rest)?).ok()?;
-            let meta = take_part(rest)?;
-            let consumer = Consumer::restore(take_part(rest)?).ok()?;
+        slot.next_consumer = reader.small().ok()?;
+        while !reader.rest().is_empty() {
+            let number = reader.small().ok()?;
+            let meta = reader.bytes().ok()?;
+            let consumer = Consumer::restore(reader.bytes().ok()?).ok()?;
             slot.consumers.insert(number, ConsumerSlot::new(consumer, meta));
         }
         self.streams.insert(of, slot);
@@ -479,13 +479,6 @@ impl Visitor for Opening {
             slot.stream.replay_update(slot.stream.config().fallback(), &mut Unobserved);
         }
     }
-}
-
-fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = usize::try_from(varint::take(rest)?).ok()?;
-    let (part, behind) = rest.split_at_checked(length)?;
-    *rest = behind;
-    Some(part)
 }
 
 /// What streams need of each segment, and which messages consumers lack, is looked at when all is read.

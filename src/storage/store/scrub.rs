@@ -48,7 +48,7 @@ impl Default for Scrubbing {
 }
 
 #[derive(Debug)]
-pub(super) struct Scrub {
+pub(crate) struct Scrub {
     pace: Scrubbing,
     /// When a pass begins or goes on. `None` in a store without replicas.
     due: Option<Tick>,
@@ -57,7 +57,7 @@ pub(super) struct Scrub {
     examined: Option<(SegmentNo, StreamId, u64)>,
     /// Segments that are examined and damaged.
     damaged: BTreeSet<SegmentNo>,
-    verifier: Verifier,
+    pub(crate) verifier: Verifier,
 }
 
 /// Segments to be examined, and whether each is known to have damage. Only a store with replicas has any.

@@ -80,6 +80,11 @@ impl Streams {
         self.slots.values().map(Box::as_ref)
     }
 
+    #[inline]
+    pub(super) fn slot(&self, of: StreamId) -> Option<&StreamSlot> {
+        self.slots.get(&of).map(Box::as_ref)
+    }
+
     /// The slot of a stream that is known to be there.
     #[inline]
     pub(super) fn existing(&self, of: StreamId) -> &StreamSlot {
@@ -105,11 +110,6 @@ impl Streams {
     #[inline]
     pub(super) fn entry_mut(&mut self, key: ConsumerKey) -> Option<&mut ConsumerSlot> {
         self.slot_mut(key.stream)?.consumers.get_mut(&key.number).map(Box::as_mut)
-    }
-
-    #[inline]
-    pub(super) fn slot(&self, of: StreamId) -> Option<&StreamSlot> {
-        self.slots.get(&of).map(Box::as_ref)
     }
 
     /// The committed state of a stream.

@@ -137,9 +137,9 @@ impl Group {
             Move::Verify => {
                 let goal = leading.goal.as_mut().expect("each move is for a goal");
                 if goal.verification == Verification::Unrequested {
-                    cx.store.verify(self.of);
+                    cx.store.scrub.verifier.request(self.of);
                     goal.verification = Verification::UnderWay;
-                } else if cx.store.poll_verification(self.of).is_ready() {
+                } else if cx.store.scrub.verifier.poll(&cx.store.streams, self.of).is_ready() {
                     (goal.verification, wants.again) = (Verification::Done, true);
                 }
                 wants.wake_at(cx.now + HEARTBEAT_NS);

@@ -206,8 +206,7 @@ impl Reader<'_> {
 impl Streams {
     /// So many of the messages before `next` match; `None` if those are damaged.
     fn count_on(&mut self, key: ConsumerKey, matching: Option<u64>, next: u64) {
-        let slot = self.entry_mut(key);
-        let Some(count) = slot.and_then(|entry| entry.count.as_mut()) else { return };
+        let Some(count) = self.entry_mut(key).and_then(|entry| entry.count.as_mut()) else { return };
         let matching = match count.side {
             Side::Behind => matching.and_then(|passed| count.matching.checked_sub(passed)),
             Side::Ahead | Side::Shorter => Some(count.matching + matching.unwrap_or(0)),

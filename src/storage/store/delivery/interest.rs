@@ -122,7 +122,11 @@ impl Store {
             return;
         }
         let was_sweeping = !slot.doubtful.sweep.is_empty();
-        self.review_slice(now, of);
+        let mut consumed = Vec::new();
+        if self.reader().find_consumed(of, &mut consumed).is_some() {
+            self.streams.wake(of);
+        }
+        self.writer().remove_consumed(now, of, consumed);
         if let Some(slot) = self.streams.slot_mut(of) {
             slot.doubtful.note_time(now.tick());
         }
@@ -130,14 +134,6 @@ impl Store {
             // Recovery must not repeat the sweep: consumers in memory, for which it kept messages, are gone by then.
             self.writer().record_sweep(now, of);
         }
-    }
-
-    fn review_slice(&mut self, now: &Clock, of: StreamId) {
-        let mut consumed = Vec::new();
-        if self.reader().find_consumed(of, &mut consumed).is_some() {
-            self.streams.wake(of);
-        }
-        self.writer().remove_consumed(now, of, consumed);
     }
 }
 
@@ -189,6 +185,11 @@ impl Writer<'_> {
         self.streams.wake(of);
     }
 
+    /// The same for all consumers of a stream.
+    pub(in crate::storage::store) fn apply_all_acks(&mut self, now: &Clock, of: StreamId) {
+        Vec::from_iter(self.streams.consumers(of)).into_iter().for_each(|key| self.apply_acks(now, key));
+    }
+
     fn remove_consumed(&mut self, now: &Clock, of: StreamId, seqs: Vec<u64>) {
         let Some((stream, draft, mut recorder)) = self.reborrow().decide(now, of).filter(|_| !seqs.is_empty()) else {
             return;
@@ -223,13 +224,6 @@ impl Writer<'_> {
         self.streams.wake(of);
     }
 
-    /// A stream is about to get this retention.
-    pub(in crate::storage::store) fn prepare_retention(&mut self, now: &Clock, of: StreamId, retention: Retention) {
-        if retention == Retention::Interest && self.streams.retention(of) != retention {
-            self.sweep(now, of, 0..u64::MAX);
-        }
-    }
-
     /// Records that the messages which the stream now has in `range` are to be reviewed.
     pub(in crate::storage::store) fn sweep(&mut self, now: &Clock, of: StreamId, range: Range<u64>) {
         let Some(slot) = self.streams.slot_mut(of) else { return };
@@ -252,9 +246,7 @@ impl Writer<'_> {
             return;
         }
         // The snapshot may contain acknowledgements that no turn has applied yet.
-        for key in self.streams.consumers(of).collect::<Vec<_>>() {
-            self.apply_acks(now, key);
-        }
+        self.apply_all_acks(now, of);
         if let Some(record) = self.streams.slot(of).and_then(|slot| slot.doubtful.full_record()) {
             self.log.control(now, Some(of), Kind::Consumer, &record, Urgency::RideAlong);
         }

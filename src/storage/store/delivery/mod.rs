@@ -5,9 +5,12 @@ pub(super) mod candidates;
 mod counting;
 pub(super) mod interest;
 
+use std::sync::Arc;
+
 use self::audience::{Audience, Crowds, Numbers, Removed};
 pub(super) use self::counting::Count;
 use super::commits::Writer;
+use super::reads::cache::DecodedRun;
 use super::reads::indexed::{Indexed, Selected};
 use super::reads::{Fetched, Pattern, Reader, UPCOMING};
 use super::streams::Streams;
@@ -49,7 +52,7 @@ type Upcoming = smallvec::SmallVec<[u64; UPCOMING]>;
 
 /// What a look for the next message has found.
 enum NextMessage {
-    Found(std::sync::Arc<super::reads::cache::DecodedRun>, u64),
+    Found(Arc<DecodedRun>, u64),
     /// Nothing matches from the number on.
     Dry,
     /// It has to be read. Nothing matches up to the number: what was read for that need not stay in memory.
@@ -83,15 +86,12 @@ impl Store {
     pub(super) fn serve(&mut self, now: &Clock, key: ConsumerKey, outlet: &mut impl Outlet) {
         let before = self.streams.consumer(key).and_then(Consumer::next_to_commit);
         self.pump(now, key, outlet);
-        let entry = before.and_then(|_| self.streams.slot(key.stream)?.consumers.get(&key.number));
+        let entry = before.and_then(|_| self.streams.entry(key));
         let record = entry.filter(|it| it.consumer.next_to_commit() != before).and_then(|it| it.marks.back());
         let pending = record.map(|(pending, _)| *pending);
         pending.into_iter().for_each(|pending| self.writer().expedite_commit(key.stream, pending));
-        outlet.served(
-            key,
-            pending.unwrap_or(Pending::NONE),
-            self.streams.consumer(key).map_or(0, Consumer::ledger_bytes),
-        );
+        let ledger_bytes = self.streams.consumer(key).map_or(0, Consumer::ledger_bytes);
+        outlet.served(key, pending.unwrap_or(Pending::NONE), ledger_bytes);
     }
 
     /// Delivers to one consumer what it may get now.
@@ -284,7 +284,7 @@ impl Streams {
         now: &Clock,
         key: ConsumerKey,
         to: Target,
-        run: &super::reads::cache::DecodedRun,
+        run: &DecodedRun,
         seq: u64,
         outlet: &mut impl Outlet,
     ) -> u32 {
@@ -303,7 +303,7 @@ impl Streams {
         &mut self,
         now: &Clock,
         key: ConsumerKey,
-        run: &super::reads::cache::DecodedRun,
+        run: &DecodedRun,
         budget: &mut u32,
         outlet: &mut impl Outlet,
     ) {
@@ -448,9 +448,8 @@ impl Streams {
         self.wake_these(of, &waiting);
     }
 
-    fn keep_current(&mut self, key: ConsumerKey, run: std::sync::Arc<super::reads::cache::DecodedRun>) {
-        let slot = self.entry_mut(key);
-        if let Some(entry) = slot {
+    fn keep_current(&mut self, key: ConsumerKey, run: Arc<DecodedRun>) {
+        if let Some(entry) = self.entry_mut(key) {
             entry.current = Some(run);
         }
     }

@@ -145,6 +145,29 @@ impl Wanted {
     }
 }
 
+impl Reads {
+    pub(super) fn new(indexes: Indexes) -> Self {
+        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, get_reads) = Default::default();
+        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, get_reads }
+    }
+
+    /// The read that is going to bring the byte at `position`.
+    fn under_way(&mut self, position: Position) -> Option<&mut (Position, Vec<Wake>)> {
+        self.waiters.range_mut(..=position).next_back().map(|(_, read)| read).filter(|(end, _)| *end > position)
+    }
+
+    /// How the read at this place has failed, if it is not yet time to try again.
+    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
+        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
+        Some(ReadError::Device(failed.fault))
+    }
+
+    /// When the oldest failed read may be tried again.
+    pub(super) fn next_retry(&self) -> Option<Tick> {
+        self.failed_reads.front().map(|failed| failed.retry_at)
+    }
+}
+
 impl Store {
     #[inline]
     pub(crate) fn reader(&mut self) -> Reader<'_> {
@@ -597,29 +620,6 @@ impl Streams {
     /// Whether a copy from another replica could take the place of a message. One that is only held has no place.
     fn is_repairable(&self, of: StreamId, seq: u64) -> bool {
         self.slot(of).is_some_and(|slot| slot.has_group() && slot.stream.place_of(seq).is_some())
-    }
-}
-
-impl Reads {
-    pub(super) fn new(indexes: Indexes) -> Self {
-        let (in_flight, waiters, searches, salvages, failed_reads, missed, leases, get_reads) = Default::default();
-        Self { in_flight, waiters, searches, salvages, failed_reads, missed, indexes, leases, get_reads }
-    }
-
-    /// The read that is going to bring the byte at `position`.
-    fn under_way(&mut self, position: Position) -> Option<&mut (Position, Vec<Wake>)> {
-        self.waiters.range_mut(..=position).next_back().map(|(_, read)| read).filter(|(end, _)| *end > position)
-    }
-
-    /// How the read at this place has failed, if it is not yet time to try again.
-    pub(super) fn failed_read(&self, position: Position) -> Option<ReadError> {
-        let failed = self.failed_reads.iter().find(|failed| (failed.position..failed.end).contains(&position))?;
-        Some(ReadError::Device(failed.fault))
-    }
-
-    /// When the oldest failed read may be tried again.
-    pub(super) fn next_retry(&self) -> Option<Tick> {
-        self.failed_reads.front().map(|failed| failed.retry_at)
     }
 }
 

@@ -34,7 +34,7 @@ impl Store {
             let (config, meta) = (slot.draft.config().clone(), slot.meta.clone());
             self.update_stream(now, of, Config { durability: Durability::Flushed, ..config }, &meta).ok()?;
         }
-        Vec::from_iter(self.streams.consumers(of)).into_iter().for_each(|key| self.writer().apply_acks(now, key));
+        self.writer().apply_all_acks(now, of);
         let draft = &self.streams.existing(of).draft;
         if !draft.pending().is_none() || !draft.is_accounted_for() {
             self.wake_stream(of);

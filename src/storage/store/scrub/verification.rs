@@ -14,12 +14,11 @@ use std::task::Poll;
 use super::check::{SegmentCheck, Verdict};
 use crate::base::clock::Clock;
 use crate::storage::log::{Log, SegmentNo, StreamId};
-use crate::storage::store::Store;
 use crate::storage::store::reads::Reader;
 use crate::storage::store::streams::Streams;
 
 #[derive(Debug, Default)]
-pub(super) struct Verifier {
+pub(crate) struct Verifier {
     /// For the next round.
     requested: BTreeSet<StreamId>,
     round: Option<Round>,
@@ -40,6 +39,24 @@ struct Round {
 }
 
 impl Verifier {
+    /// Begins to read all that a replica needs of the disk.
+    pub(crate) fn request(&mut self, of: StreamId) {
+        self.awaiting_cleaning.remove(&of);
+        self.requested.insert(of);
+    }
+
+    /// Whether that is done. What it has found may still [await its repair](super::Repairs::awaits_repair).
+    pub(crate) fn poll(&mut self, streams: &Streams, of: StreamId) -> Poll<()> {
+        let Self { requested, round, awaiting_cleaning, .. } = &*self;
+        match awaiting_cleaning.get(&of) {
+            Some(segments) if segments.iter().any(|segment| streams.existing(of).stream.occupies(*segment)) => {}
+            Some(_) => self.request(of),
+            None if requested.contains(&of) || round.iter().any(|round| round.replicas.contains(&of)) => {}
+            None => return Poll::Ready(()),
+        }
+        Poll::Pending
+    }
+
     pub(super) fn check_mut(&mut self) -> Option<&mut SegmentCheck> {
         self.round.as_mut()?.check.as_mut()
     }
@@ -94,25 +111,5 @@ impl Verifier {
             let occupied = unrecognisable.iter().copied().filter(|segment| slot.stream.occupies(*segment));
             self.awaiting_cleaning.insert(of, occupied.collect());
         }
-    }
-}
-
-impl Store {
-    /// Begins to read all that a replica needs of the disk.
-    pub fn verify(&mut self, of: StreamId) {
-        self.scrub.verifier.awaiting_cleaning.remove(&of);
-        self.scrub.verifier.requested.insert(of);
-    }
-
-    /// Whether that is done. What it has found may still [await its repair](super::Repairs::awaits_repair).
-    pub fn poll_verification(&mut self, of: StreamId) -> Poll<()> {
-        let Verifier { requested, round, awaiting_cleaning, .. } = &self.scrub.verifier;
-        match awaiting_cleaning.get(&of) {
-            Some(segments) if segments.iter().any(|segment| self.streams.existing(of).stream.occupies(*segment)) => {}
-            Some(_) => self.verify(of),
-            None if requested.contains(&of) || round.iter().any(|round| round.replicas.contains(&of)) => {}
-            None => return Poll::Ready(()),
-        }
-        Poll::Pending
     }
 }
