@@ -73,6 +73,7 @@ mod reads;
 mod recording;
 mod replica;
 mod scrub;
+mod settling;
 mod streams;
 mod turn;
 
@@ -270,7 +271,7 @@ struct StreamSlot {
     /// How far its consumers have been moved because of that.
     passed_below: u64,
     /// What was read of a block that it wants details of.
-    gathering: Option<Box<reads::Gathering>>,
+    gathering: Option<Box<settling::Gathering>>,
     /// What an index has found for it, and it has not taken yet.
     matches: Option<Box<Matches>>,
     expiry_wait: Option<Box<expiry::ExpiryWait>>,

@@ -6,7 +6,6 @@ pub(super) mod search;
 pub(super) mod views;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -18,12 +17,7 @@ use super::replica::repair::Repairs;
 use super::streams::Streams;
 use super::{FileOf, Notice, ReadError, Store, Wake};
 use crate::base::clock::{Clock, Tick};
-use crate::base::work::WorkMeter;
-use crate::storage::branches::{Branch, reach};
-use crate::storage::log::{
-    BLOCK_BYTES, Defect, Detail, DiskFault, Flaw, Log, Position, RequestId, SegmentNo, StreamId,
-};
-use crate::storage::stream::{Block, Settled};
+use crate::storage::log::{BLOCK_BYTES, Defect, DiskFault, Flaw, Log, Position, RequestId, SegmentNo, StreamId};
 
 /// After a read that failed it is tried again so much later.
 const READ_RETRY_NS: i64 = 1_000_000_000;
@@ -173,66 +167,6 @@ impl Store {
     pub(crate) fn reader(&mut self) -> Reader<'_> {
         let Self { reads, cache, repairs, log, streams, agenda, .. } = self;
         Reader { reads, cache, repairs, log, streams, agenda }
-    }
-
-    /// Lets a stream do what its limits demand.
-    pub(super) fn settle(&mut self, now: &Clock, of: StreamId) {
-        if let Some(slot) = self.streams.slot_mut(of) {
-            slot.dirty = false;
-            slot.draft.set_memory_supply(self.memory_supply);
-            if slot.is_follower() {
-                return self.streams.forget_ids_of_follower(now, of);
-            }
-        }
-        if self.writer().pause_for_room(of) {
-            return;
-        }
-        let was_delayed = self.streams.slot(of).is_some_and(|slot| slot.doubtful.delays_state());
-        self.review(now, of);
-        self.agenda.has_found |= was_delayed && self.streams.slot(of).is_some_and(|slot| !slot.doubtful.delays_state());
-        // Each round has read one block; what is not in memory ends it.
-        let meter = WorkMeter::start();
-        for _ in (0..SETTLE_ROUNDS).take_while(|_| !meter.is_step_done()) {
-            if self.writer().pause_for_room(of) {
-                return;
-            }
-            let Some(settled) =
-                self.writer().decide_unasked(now, of, |stream, draft, recorder| draft.settle(stream, now, recorder))
-            else {
-                return;
-            };
-            let slot = self.streams.slot_mut(of).expect("it has just settled");
-            self.agenda.has_found |= slot.draft.is_settled();
-            match settled {
-                Settled::Done => {
-                    slot.matches.take_if(|_| !slot.draft.is_gathering());
-                    let due = slot.draft.on(&slot.stream).next_deadline(now);
-                    return self.streams.arm(Wake::Stream(of), due);
-                }
-                // It was committed at once.
-                Settled::AfterCommit if slot.draft.pending().is_none() => {}
-                Settled::AfterCommit => {
-                    self.writer().expedite(of);
-                    return self.streams.arm(Wake::Stream(of), None);
-                }
-                Settled::Again => break,
-                Settled::Needs(block) => {
-                    match self.supply_matches(now, of, &block) {
-                        Indexed::Known(()) => {}
-                        Indexed::Wait => return,
-                        Indexed::Unknown => {
-                            let Some(gathering) = self.reader().gather(of, &block) else { return };
-                            let details = gathering.details();
-                            self.writer().decide_unasked(now, of, |stream, draft, recorder| {
-                                draft.supply(stream, now, details, recorder)
-                            });
-                        }
-                    }
-                    self.agenda.has_found = true;
-                }
-            }
-        }
-        self.streams.wake(of);
     }
 }
 
@@ -582,38 +516,6 @@ impl Reader<'_> {
             self.agenda.has_found = true;
         }
     }
-
-    /// The runs with the needed messages of a block; `None` if they are being read. What was read before that is kept.
-    fn gather(&mut self, of: StreamId, block: &Block) -> Option<Box<Gathering>> {
-        let kept = self.streams.slot_mut(of)?.gathering.take();
-        let kept = kept.filter(|kept| kept.block == *block);
-        let anew = || Box::new(Gathering { block: *block, from: block.from, runs: Vec::new() });
-        let mut gathering = kept.unwrap_or_else(anew);
-        loop {
-            let needed = self.streams.slot(of)?.stream.next_needed(gathering.from);
-            let Some(seq) = needed.filter(|seq| *seq <= block.upto) else { return Some(gathering) };
-            let near = gathering.runs.last().map(|(_, run)| run);
-            let pattern = if block.from == block.upto { Pattern::Point } else { Pattern::InOrder };
-            match self.fetch_as(pattern, of, seq, block.position, near, Wake::Stream(of)) {
-                Fetched::Wait(_) => {
-                    self.streams.slot_mut(of)?.gathering = Some(gathering);
-                    return None;
-                }
-                Fetched::Lost(upto) => gathering.from = upto.unwrap_or(seq).max(seq) + 1,
-                Fetched::Run(run) => {
-                    let stream = &self.streams.slot(of)?.stream;
-                    // A replica that damage has put back needs messages which cleaning had left out of this run. Each
-                    // has to be looked for, so that it is repaired or given up with a record.
-                    let lacking = run
-                        .gaps_after(seq)
-                        .find_map(|gap| stream.next_needed(*gap.start()).filter(|needed| gap.contains(needed)));
-                    lacking.into_iter().for_each(|_| reach(Branch::MessageLeftOutOfRun));
-                    gathering.from = lacking.unwrap_or(run.last_seq.max(seq) + 1);
-                    gathering.runs.push((seq..gathering.from, run));
-                }
-            }
-        }
-    }
 }
 
 impl Streams {
@@ -623,39 +525,7 @@ impl Streams {
     }
 }
 
-/// Blocks that one settle looks at.
-const SETTLE_ROUNDS: usize = 8;
-
 /// Where the batches of a segment begin.
 pub(super) fn first_batch(segment: SegmentNo) -> Position {
     Position::new(segment, BLOCK_BYTES as u32)
-}
-
-/// A block that is read for details of its messages.
-#[derive(Debug)]
-pub(super) struct Gathering {
-    block: Block,
-    /// The next message to be looked at.
-    from: u64,
-    /// Runs that hold messages of the block, each with the numbers that count.
-    runs: Vec<(Range<u64>, Arc<DecodedRun>)>,
-}
-
-impl Gathering {
-    /// Details of the messages of the block. A run may go on far beyond it.
-    fn details(&self) -> impl Iterator<Item = Detail<'_>> {
-        self.runs.iter().flat_map(|(seqs, run)| {
-            let end = seqs.end.min(self.block.upto + 1);
-            let messages = (run.index_of(seqs.start)..run.index_of(end)).map_while(|index| run.get(index));
-            messages.map(|(message, record_bytes)| Detail {
-                seq: message.seq,
-                time: message.time,
-                subject: message.subject,
-                reply_bytes: message.reply.len() as u32,
-                headers_bytes: message.headers.len() as u32,
-                payload_bytes: message.payload.len() as u32,
-                record_bytes,
-            })
-        })
-    }
 }
