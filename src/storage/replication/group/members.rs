@@ -5,7 +5,7 @@
 //! unless a majority of the new voters keeps up.
 //!
 //! Fewer than three voters may all be of the minority whose disks are damaged. So for such a goal, each leader has its own
-//! replica [verified](crate::storage::store::Store::verify) and repaired before it removes a voter. That holds in memory
+//! replica verified and repaired before it removes a voter. That holds in memory
 //! too, as terms and votes are on disk.
 //!
 //! A change counts from its append on. It is proposed only when all earlier entries are committed: otherwise those could be
