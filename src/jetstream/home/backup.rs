@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::consumers::pull::status;
 use super::messages::status_of;
 use super::positions::ArchivedPositions;
+use super::requests::{Request, Served};
 use super::{Context, Home, Requester, Task, Timer, Timers};
 use crate::auth::AccountNo;
 use crate::base::clock::{Tick, Time};
@@ -20,7 +21,6 @@ use crate::jetstream::advisories;
 use crate::jetstream::api::answers::StreamState;
 use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STATE};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
-use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
 use crate::jetstream::api::requests::{self, SnapshotRequest};
@@ -134,39 +134,25 @@ impl Backup {
 
 impl Home {
     /// A request for a copy of a stream.
-    pub(super) fn asked_for_snapshot(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        stream: &str,
-        body: &[u8],
-    ) {
-        let is_strict = !context.server.options.is_lenient;
-        let request = document::read::<SnapshotRequest>(body, &requests::SNAPSHOT, is_strict).map_err(ApiError::json);
-        let found = request.and_then(|request| {
-            if document::is_empty(body) {
-                return Err(errors::BAD_REQUEST);
-            }
-            let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-            if !is_valid_literal(request.deliver_subject.as_bytes()) {
-                return Err(errors::SNAPSHOT_SUBJECT);
-            }
-            limits::check_subjects([("deliver subject", &request.deliver_subject)])
-                .map_err(|text| ApiError::snapshot(&text))?;
-            if self.agenda.tasks.iter().filter(|task| matches!(task, Task::Snapshot(..))).count() >= BACKUPS_MAX {
-                return Err(ApiError::snapshot(TOO_MANY));
-            }
-            Ok((of, request))
-        });
-        match found {
-            Ok((of, request)) => {
-                let progress = context.store.progress_of_consumers(context.now, of);
-                let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
-                let options = BackupOptions { request, barrier: Barrier::default(), progress, positions };
-                self.begin_backup(context, requester, of, Box::new(options));
-            }
-            Err(error) => self.agenda.answers.refuse(context, &requester, &error),
+    pub(super) fn asked_for_snapshot(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let request: SnapshotRequest = raw.read(context.server, &requests::SNAPSHOT)?;
+        if !raw.has_body() {
+            return Err(errors::BAD_REQUEST);
         }
+        let of = raw.stream(&self.streams)?;
+        if !is_valid_literal(request.deliver_subject.as_bytes()) {
+            return Err(errors::SNAPSHOT_SUBJECT);
+        }
+        limits::check_subjects([("deliver subject", &request.deliver_subject)])
+            .map_err(|text| ApiError::snapshot(&text))?;
+        if self.agenda.tasks.iter().filter(|task| matches!(task, Task::Snapshot(..))).count() >= BACKUPS_MAX {
+            return Err(ApiError::snapshot(TOO_MANY));
+        }
+        let progress = context.store.progress_of_consumers(context.now, of);
+        let positions = self.streams[of].intake.sourcers.positions(context.draft(of).last_seq());
+        let options = BackupOptions { request, barrier: Barrier::default(), progress, positions };
+        self.begin_backup(context, raw.requester(), of, Box::new(options));
+        Ok(())
     }
 
     /// Answers, and begins to send, when all that came before the request is committed.

@@ -5,11 +5,11 @@
 //! still commit their messages.
 
 use super::consumers::pull::status;
+use super::requests::{Request, Served};
 use super::table::Streams;
-use super::{Context, Home, Requester, Task, post};
+use super::{Context, Home, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
-use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
 use crate::jetstream::catalog;
@@ -22,47 +22,21 @@ use crate::storage::store::CONSUMERS_PER_TURN;
 pub(super) const LEADERSHIP_CHANGE: &str = "409 Leadership Change";
 
 impl Streams {
-    fn step_down(
-        &self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        consumer: Option<&str>,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        let server = context.server;
-        if server.membership.mode == Mode::Standalone {
+    /// A request that another replica lead a stream. Its consumers are led with it.
+    pub(super) fn step_down(&self, context: &mut Context<'_>, raw: Request<'_>, consumer: Option<&str>) -> Served {
+        if context.server.membership.mode == Mode::Standalone {
             return Err(errors::CLUSTER_REQUIRED);
         }
-        let of = self.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = raw.stream(self)?;
         if consumer.is_some_and(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
             return Err(errors::CONSUMER_NOT_FOUND);
         }
-        let request: StepDownRequest =
-            document::read(document::optional(body), &requests::STEP_DOWN, !server.options.is_lenient)
-                .map_err(ApiError::json)?;
-        let Some(status) = context.groups.status(context.now, &context.store, of) else { return Ok(()) };
-        let placement = request.placement.unwrap_or_default();
-        if !placement.cluster.is_empty() && placement.cluster != server.membership.cluster_name {
-            return Err(ApiError::no_successor("no replacement peer connected"));
-        }
-        let preferred = Some(&placement.preferred).filter(|name| !name.is_empty()).map(|name| {
-            match status.members.iter().find(|member| member.id == ServerId::of(name)) {
-                _ if *name == server.name => Err(format!("preferred server {name:?} is already leader")),
-                Some(member) => Ok(member.id),
-                None => Err(format!("preferred server {name:?} not known")),
-            }
-        });
-        let mut preferred = preferred.transpose().map_err(|why| ApiError::no_successor(&why))?;
-        if preferred.is_none() && !placement.tags.is_empty() {
-            let tagged = status
-                .others()
-                .filter(|it| it.is_voter && !it.is_offline && server.membership.has_tags(it.id, &placement.tags));
-            let best = tagged.max_by_key(|member| member.is_current);
-            preferred = Some(best.ok_or_else(|| ApiError::no_successor("no replacement peer connected"))?.id);
-        }
-        let stepped = context.groups.step_down(context.now, of, preferred);
-        stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))
+        let request = raw.read_optional(context.server, &requests::STEP_DOWN)?;
+        context.step_down(of, request)?;
+        // At once: no confirmation of this leadership may come any more.
+        let answer = answers::success(raw.call.answer_type(), &Done { success: true });
+        post(context.out, raw.passed.account, raw.passed.reply, 0, &answer);
+        Ok(())
     }
 }
 
@@ -227,28 +201,36 @@ impl Home {
         let has_tasks = self.streams.get(of).is_some_and(|entry| tasks.any(|task| task.is_about(of, entry)));
         has_tasks || self.backlogs.has(of) || self.consumers.held.has(of) || self.forwarding.is_taking_over(of)
     }
-
-    /// A request that another replica lead a stream. Its consumers are led with it.
-    pub(super) fn asked_to_step_down(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        consumer: Option<&str>,
-        body: &[u8],
-    ) {
-        match self.streams.step_down(context, requester, stream, consumer, body) {
-            // At once: no confirmation of this leadership may come any more.
-            Ok(()) => {
-                let answer = answers::success(&requester.answer_type, &Done { success: true });
-                post(context.out, requester.account, &requester.reply, 0, &answer);
-            }
-            Err(error) => self.agenda.answers.refuse(context, requester, &error),
-        }
-    }
 }
 
 impl<'a> Context<'a> {
+    /// Chooses the successor that a request asks for, and hands over to it.
+    fn step_down(&mut self, of: StreamId, request: StepDownRequest) -> Result<(), ApiError> {
+        let server = self.server;
+        let Some(status) = self.groups.status(self.now, &self.store, of) else { return Ok(()) };
+        let placement = request.placement.unwrap_or_default();
+        if !placement.cluster.is_empty() && placement.cluster != server.membership.cluster_name {
+            return Err(ApiError::no_successor("no replacement peer connected"));
+        }
+        let preferred = Some(&placement.preferred).filter(|name| !name.is_empty()).map(|name| {
+            match status.members.iter().find(|member| member.id == ServerId::of(name)) {
+                _ if *name == server.name => Err(format!("preferred server {name:?} is already leader")),
+                Some(member) => Ok(member.id),
+                None => Err(format!("preferred server {name:?} not known")),
+            }
+        });
+        let mut preferred = preferred.transpose().map_err(|why| ApiError::no_successor(&why))?;
+        if preferred.is_none() && !placement.tags.is_empty() {
+            let tagged = status
+                .others()
+                .filter(|it| it.is_voter && !it.is_offline && server.membership.has_tags(it.id, &placement.tags));
+            let best = tagged.max_by_key(|member| member.is_current);
+            preferred = Some(best.ok_or_else(|| ApiError::no_successor("no replacement peer connected"))?.id);
+        }
+        let stepped = self.groups.step_down(self.now, of, preferred);
+        stepped.map_err(|_| ApiError::no_successor("no replacement peer connected"))
+    }
+
     /// What infos say of the servers that have a stream; nothing on a standalone server.
     pub(super) fn cluster_info(&self, of: StreamId) -> Option<ClusterInfo<'a>> {
         let (server, membership) = (self.server, &self.server.membership);

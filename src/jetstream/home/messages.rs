@@ -9,6 +9,7 @@ use super::batches::Batch;
 use super::consumers::pull::status;
 use super::operations::{Denied, Operation};
 use super::pacing::Pacing;
+use super::requests::{Request, Served};
 use super::scans::Lane;
 use super::table::Streams;
 use super::{Agenda, Context, Home, Requester, Task};
@@ -185,34 +186,16 @@ impl Which {
 
 impl Home {
     /// A request for a message as JSON.
-    pub(super) fn asked_for_message(
-        &mut self,
-        context: &mut Context<'_>,
-        source: Source,
-        requester: Requester,
-        stream: &str,
-        body: &[u8],
-    ) {
-        let is_strict = !context.server.options.is_lenient;
-        let error = match document::read::<GetRequest>(body, &requests::GET, is_strict) {
-            Err(text) => ApiError::json(text),
-            Ok(_) if document::is_empty(body) => errors::BAD_REQUEST,
-            Ok(request) => {
-                let is_single = request.batch == 0 && request.max_bytes == 0 && request.multi_last.is_empty();
-                match (
-                    self.streams.find(requester.account, stream.as_bytes()),
-                    Which::of(&request).filter(|_| is_single),
-                ) {
-                    (None, _) => errors::STREAM_NOT_FOUND,
-                    (Some(_), None) => errors::BAD_REQUEST,
-                    (Some(of), Some(which)) => {
-                        let form = Form::Json { without_headers: request.no_hdr };
-                        return self.begin_get(context, source, requester, of, which, form);
-                    }
-                }
-            }
-        };
-        self.agenda.answers.refuse(context, &requester, &error);
+    pub(super) fn asked_for_message(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let request: GetRequest = raw.read(context.server, &requests::GET)?;
+        if !raw.has_body() {
+            return Err(errors::BAD_REQUEST);
+        }
+        let of = raw.stream(&self.streams)?;
+        let is_single = request.batch == 0 && request.max_bytes == 0 && request.multi_last.is_empty();
+        let which = Which::of(&request).filter(|_| is_single).ok_or(errors::BAD_REQUEST)?;
+        self.begin_get(context, raw.source, raw.requester(), of, which, Form::Json { without_headers: request.no_hdr });
+        Ok(())
     }
 
     /// A request for a message as it is.
@@ -298,33 +281,12 @@ impl Home {
     }
 
     /// A request to remove a message.
-    pub(super) fn asked_to_delete(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        body: &[u8],
-    ) {
-        if let Err(error) = self.delete(context, requester, stream, body) {
-            self.agenda.answers.refuse(context, requester, &error);
-        }
-    }
-
-    fn delete(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        if document::is_empty(body) {
+    pub(super) fn asked_to_delete(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        if !raw.has_body() {
             return Err(errors::BAD_REQUEST);
         }
-        let is_strict = !context.server.options.is_lenient;
-        let request: DeleteMessageRequest =
-            document::read(body, &requests::DELETE_MESSAGE, is_strict).map_err(ApiError::json)?;
-        let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        self.remove_message(context, requester, of, request.seq, !request.no_erase);
+        let request: DeleteMessageRequest = raw.read(context.server, &requests::DELETE_MESSAGE)?;
+        self.remove_message(context, &raw.requester(), raw.stream(&self.streams)?, request.seq, !request.no_erase);
         Ok(())
     }
 

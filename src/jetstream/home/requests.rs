@@ -1,11 +1,16 @@
 //! Gives a request about a stream to its handler: at once, or when its turn in the [backlog](super::backlog) has come.
 
+use serde::de::DeserializeOwned;
+
 use super::backlog::Waiting;
 use super::consumers::pull::{Asked, status};
 use super::leadership::LEADERSHIP_CHANGE;
 use super::table::Streams;
 use super::{Context, Home, Requester, refuse};
 use crate::base::work::{self, WorkMeter};
+use crate::jetstream::Server;
+use crate::jetstream::api::document;
+use crate::jetstream::api::document::Members;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::CATALOG;
@@ -13,7 +18,7 @@ use crate::jetstream::relay::{Passed, RelayMessage};
 use crate::jetstream::request_queue::{REQUEST_BYTES, work_of};
 use crate::shard::service::Source;
 use crate::storage::log::StreamId;
-use crate::storage::store::{Barrier, Store};
+use crate::storage::store::{ConsumerKey, Store};
 
 /// A request of the API, with what its subject says.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +34,42 @@ pub(in crate::jetstream) struct WaitingRequest {
     pub(super) is_about_consumer: bool,
     /// As it is relayed.
     encoded: Vec<u8>,
+}
+
+/// A handler has answered or will, unless it returns the error that its request is to be refused with.
+pub(super) type Served = Result<(), ApiError>;
+
+impl Request<'_> {
+    pub(super) fn requester(&self) -> Requester {
+        Requester::of(self.passed.account, self.passed.reply, &self.call)
+    }
+
+    /// Its body, read as strictly as the server does.
+    pub(super) fn read<T: DeserializeOwned>(&self, server: &Server, members: &Members) -> Result<T, ApiError> {
+        document::read(self.passed.payload, members, !server.options.is_lenient).map_err(ApiError::json)
+    }
+
+    /// The same for a body that may be left out.
+    pub(super) fn read_optional<T: DeserializeOwned>(&self, server: &Server, members: &Members) -> Result<T, ApiError> {
+        document::read(document::optional(self.passed.payload), members, !server.options.is_lenient)
+            .map_err(ApiError::json)
+    }
+
+    pub(super) fn has_body(&self) -> bool {
+        !document::is_empty(self.passed.payload)
+    }
+
+    pub(super) fn stream(&self, streams: &Streams) -> Result<StreamId, ApiError> {
+        streams.stream_of(self).ok_or(errors::STREAM_NOT_FOUND)
+    }
+
+    pub(super) fn consumer_name(&self) -> &str {
+        self.call.consumer().expect("the handler is for requests that name a consumer")
+    }
+
+    pub(super) fn consumer(&self, streams: &Streams) -> Result<ConsumerKey, ApiError> {
+        streams.find_consumer(self.stream(streams)?, self.consumer_name().as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)
+    }
 }
 
 impl WaitingRequest {
@@ -109,70 +150,41 @@ impl Home {
             return;
         }
         let Request { source, call, passed } = request;
-        let Passed { account, subject, reply, headers, payload, .. } = passed;
-        let requester = Requester::of(account, reply, &call);
-        match call {
-            Call::StreamInfo(stream) => {
-                self.asked_for_info(context, source, requester, stream, passed.cluster, payload)
+        let Passed { account, subject, reply, payload, .. } = passed;
+        let served = match call {
+            Call::StreamInfo(_) => self.asked_for_info(context, request),
+            Call::PurgeStream(_) => self.asked_to_purge(context, request),
+            Call::SnapshotStream(_) => self.asked_for_snapshot(context, request),
+            Call::GetMessage(_) => self.asked_for_message(context, request),
+            Call::DeleteMessage(_) => self.asked_to_delete(context, request),
+            Call::StepDown { consumer, .. } => self.streams.step_down(context, request, consumer),
+            Call::CreateConsumer { .. } | Call::CreateDurable { .. } => self.asked_for_consumer(context, request),
+            Call::ConsumerNames(_) | Call::ConsumerList(_) => {
+                self.consumer_handler().asked_for_consumers(context, request)
             }
-            Call::PurgeStream(stream) => self.asked_to_purge(context, source, requester, stream, payload),
-            Call::SnapshotStream(stream) => self.asked_for_snapshot(context, requester, stream, payload),
-            Call::GetMessage(stream) => self.asked_for_message(context, source, requester, stream, payload),
-            Call::DeleteMessage(stream) => self.asked_to_delete(context, &requester, stream, payload),
-            Call::DirectGet { stream, subject: of } => match self.streams.direct_stream(account, stream, false) {
-                Some(stream) => self.asked_directly(context, source, requester, stream, of, payload),
-                None if self.streams.find(account, stream.as_bytes()).is_some() => {
-                    context.out.refuse(account, source, subject, reply);
-                }
-                None => context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes)),
-            },
-            Call::CreateConsumer { .. } | Call::CreateDurable { .. } => {
-                self.asked_for_consumer(context, &requester, request)
-            }
-            Call::ConsumerNames(stream) => {
-                self.consumer_handler().asked_for_consumers(context, requester, stream, payload, true)
-            }
-            Call::ConsumerList(stream) => {
-                self.consumer_handler().asked_for_consumers(context, requester, stream, payload, false)
-            }
-            Call::ConsumerInfo { stream, name } => {
-                self.consumer_handler().asked_for_consumer_info(context, requester, stream, name, payload);
-            }
-            Call::DeleteConsumer { stream, name } => {
-                self.consumer_handler().asked_to_delete_consumer(context, &requester, stream, name, payload);
-            }
-            Call::ResetConsumer { stream, name } => {
-                self.consumer_handler().asked_to_reset(context, requester, stream, name, headers, payload)
-            }
-            Call::PauseConsumer { stream, name } => {
-                self.consumer_handler().asked_to_pause(context, &requester, stream, name, payload)
-            }
-            Call::UnpinConsumer { stream, name } => {
-                self.consumer_handler().asked_to_unpin(context, &requester, stream, name, payload)
-            }
-            Call::StepDown { stream, consumer } => {
-                self.asked_to_step_down(context, &requester, stream, consumer, payload)
+            Call::ConsumerInfo { .. } => self.consumer_handler().asked_for_consumer_info(context, request),
+            Call::DeleteConsumer { .. } => self.consumer_handler().asked_to_delete_consumer(context, request),
+            Call::ResetConsumer { .. } => self.consumer_handler().asked_to_reset(context, request),
+            Call::PauseConsumer { .. } => self.consumer_handler().asked_to_pause(context, request),
+            Call::UnpinConsumer { .. } => self.consumer_handler().asked_to_unpin(context, request),
+            Call::DirectGet { stream, subject: of } => {
+                return match self.streams.direct_stream(account, stream, false) {
+                    Some(stream) => self.asked_directly(context, source, request.requester(), stream, of, payload),
+                    None if self.streams.stream_of(&request).is_some() => {
+                        context.out.refuse(account, source, subject, reply)
+                    }
+                    None => {
+                        context.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Orphan(passed).encode(bytes))
+                    }
+                };
             }
             Call::Next { stream, name } => {
-                let (subject, reply, body) = (subject.into(), requester.reply, payload.into());
-                let (stream, consumer, path) = (stream.into(), name.into(), passed.return_path());
-                self.consumer_handler().pull(
-                    context,
-                    Asked {
-                        account,
-                        source,
-                        subject,
-                        reply,
-                        path,
-                        stream,
-                        consumer,
-                        body,
-                        has_room: false,
-                        barrier: Barrier::default(),
-                    },
-                );
+                return self.consumer_handler().pull(context, Asked::new(source, passed, stream, name));
             }
             other => unreachable!("{other:?} is for the catalog"),
+        };
+        if let Err(error) = served {
+            self.agenda.answers.refuse(context, &request.requester(), &error);
         }
     }
 }

@@ -8,6 +8,7 @@ use super::publish::Writer;
 use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
 use super::quota::Charge;
+use super::requests::{Request, Served};
 use super::sourcing::Occasion;
 use super::table::Streams;
 use super::update_barriers::Waiter;
@@ -21,14 +22,12 @@ use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::answers::SubjectCounts;
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
-use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, is_channel};
 use crate::jetstream::cluster::Fence;
 use crate::jetstream::records::{KnownStream, StreamRecord};
-use crate::shard::service::Source;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Barrier;
 use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
@@ -282,36 +281,27 @@ impl Home {
     pub(in crate::jetstream) fn hear(&mut self, context: &mut Context<'_>, command: Command) -> Pending {
         let stream = command.stream().map(|(account, name)| (account, name.to_owned()));
         let Some((account, name)) = stream else {
-            return match command {
-                Command::Assign { assignment, birth, requester } => self.assign(context, assignment, birth, requester),
-                Command::Withdraw { number, absent_since, .. } => self.withdraw(context, number, absent_since),
-                Command::Release { number, departure, .. } => self.release(context, number, departure),
-                Command::Unlist { number, .. } => {
-                    self.unlist(context, number);
-                    Pending::NONE
+            match command {
+                Command::Assign { assignment, birth, requester } => {
+                    return self.assign(context, assignment, birth, requester);
                 }
+                Command::Withdraw { number, absent_since, .. } => return self.withdraw(context, number, absent_since),
+                Command::Release { number, departure, .. } => return self.release(context, number, departure),
+                Command::Unlist { number, .. } => self.unlist(context, number),
                 Command::Disown { account, name, salt, is_listed } => {
-                    self.disown(context, (&account, &name), salt, is_listed);
-                    Pending::NONE
+                    self.disown(context, (&account, &name), salt, is_listed)
                 }
-                Command::Definitions { reply, .. } => {
-                    self.take_definitions(context, reply);
-                    Pending::NONE
-                }
+                Command::Definitions { reply, .. } => self.take_definitions(context, reply),
                 Command::HandOver { number, successor, .. } => {
-                    self.streams.assignments.hand_over(context, number, successor);
-                    Pending::NONE
+                    self.streams.assignments.hand_over(context, number, successor)
                 }
                 Command::AdoptPulls { account, number, term, is_late, pulls, .. } => {
-                    self.consumer_handler().adopt_pulls(context, &account, (number, term), is_late, pulls);
-                    Pending::NONE
+                    self.consumer_handler().adopt_pulls(context, &account, (number, term), is_late, pulls)
                 }
-                Command::Yield { number, .. } => {
-                    self.clients_paused(context, number);
-                    Pending::NONE
-                }
+                Command::Yield { number, .. } => self.clients_paused(context, number),
                 other => unreachable!("{other:?} names the number of an account"),
-            };
+            }
+            return Pending::NONE;
         };
         let lacks_jetstream = self.serve_for_catalog(context, account, &name);
         match command {
@@ -655,53 +645,23 @@ impl Home {
     }
 
     /// A request for what there is to know of a stream.
-    pub(super) fn asked_for_info(
-        &mut self,
-        context: &mut Context<'_>,
-        source: Source,
-        requester: Requester,
-        name: &str,
-        client_cluster: &[u8],
-        body: &[u8],
-    ) {
-        let is_strict = !context.server.options.is_lenient;
-        let request = match document::read(document::optional(body), &requests::STREAM_INFO, is_strict) {
-            Ok(request) => request,
-            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
-        };
-        match self.streams.find(requester.account, name.as_bytes()) {
-            Some(of) => {
-                let options =
-                    Box::new(InfoOptions { request, client_cluster: client_cluster.into(), ..InfoOptions::default() });
-                self.begin_task(context, source, body.len(), Task::StreamInfo(requester, of, options));
-            }
-            None => self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND),
-        }
+    pub(super) fn asked_for_info(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let request = raw.read_optional(context.server, &requests::STREAM_INFO)?;
+        let of = raw.stream(&self.streams)?;
+        let options =
+            Box::new(InfoOptions { request, client_cluster: raw.passed.cluster.into(), ..Default::default() });
+        self.begin_task(context, raw.source, raw.passed.payload.len(), Task::StreamInfo(raw.requester(), of, options));
+        Ok(())
     }
 
     /// A request to remove messages.
-    pub(super) fn asked_to_purge(
-        &mut self,
-        context: &mut Context<'_>,
-        source: Source,
-        requester: Requester,
-        name: &str,
-        body: &[u8],
-    ) {
-        let is_strict = !context.server.options.is_lenient;
-        let request: PurgeRequest = match document::read(document::optional(body), &requests::PURGE, is_strict) {
-            Ok(request) => request,
-            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
-        };
+    pub(super) fn asked_to_purge(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let request: PurgeRequest = raw.read_optional(context.server, &requests::PURGE)?;
         if request.seq > 0 && request.keep > 0 {
-            return self.agenda.answers.refuse(context, &requester, &errors::BAD_REQUEST);
+            return Err(errors::BAD_REQUEST);
         }
-        let Some(of) = self.streams.find(requester.account, name.as_bytes()) else {
-            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
-        };
-        if let Err(error) = self.streams.check_purge(of) {
-            return self.agenda.answers.refuse(context, &requester, &error);
-        }
+        let of = raw.stream(&self.streams)?;
+        self.streams.check_purge(of)?;
         let last = context.draft(of).last_seq();
         if last == 0 && request.seq == 0 && request.keep == 0 && matches!(&*request.filter, "" | ">") {
             context.begin_at_one(of);
@@ -714,7 +674,9 @@ impl Home {
         let next_seq = Some(request.seq).filter(|seq| may_skip && (last + 2..=NEXT_SEQ_MAX).contains(seq));
         let options =
             PurgeOptions { filter: request.filter.into_bytes(), below, keep: request.keep, next_seq, running };
-        self.begin_task(context, source, body.len(), Task::Purge(requester, of, Box::new(options)));
+        let task = Task::Purge(raw.requester(), of, Box::new(options));
+        self.begin_task(context, raw.source, raw.passed.payload.len(), task);
+        Ok(())
     }
 }
 

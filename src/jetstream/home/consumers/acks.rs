@@ -1,7 +1,5 @@
 //! Acknowledgements of all kinds.
 
-use std::sync::Arc;
-
 use super::pull::Asked;
 use super::{ConsumerEntry, ConsumerHandler, Consumers};
 use crate::auth::AccountNo;
@@ -15,7 +13,7 @@ use crate::jetstream::home::table::Streams;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::Source;
 use crate::storage::consumer::{Consumer, Reply};
-use crate::storage::store::{Barrier, ConsumerKey};
+use crate::storage::store::ConsumerKey;
 
 /// What a client says of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +140,13 @@ impl ConsumerHandler<'_> {
         }
         let is_removed = || context.store.stream(key.stream).is_some_and(|it| seq <= it.last_seq() && !it.is_live(seq));
         match verdict {
-            Verdict::Next(body) => self.next_after(context, account, source, ack, passed, body),
+            Verdict::Next(payload) => {
+                let [stream, consumer] = [ack.stream, ack.consumer].map(String::from_utf8_lossy);
+                self.pull(
+                    context,
+                    Asked::new(source, Passed { account, subject: b"", payload, ..passed }, &stream, &consumer),
+                );
+            }
             _ if reply.is_empty() => {}
             // Such a message may still come, so that a confirmation would promise too much.
             Verdict::Ack | Verdict::Term(_) if outcome == Reply::Ignored && !is_removed() => {}
@@ -157,36 +161,6 @@ impl ConsumerHandler<'_> {
         if let Some(pending) = context.store.sync_consumer(context.now, key) {
             self.agenda.answers.push(context, key.stream, pending, account, reply, b"");
         }
-    }
-
-    /// Behind an acknowledgement: a request for the next messages.
-    fn next_after(
-        &mut self,
-        context: &mut Context<'_>,
-        account: AccountNo,
-        source: Source,
-        ack: &AckSubject<'_>,
-        passed: Passed<'_>,
-        body: &[u8],
-    ) {
-        let name = |name: &[u8]| Arc::<str>::from(String::from_utf8_lossy(name));
-        let (stream, consumer) = (name(ack.stream), name(ack.consumer));
-        let (subject, reply, path, body) = (Box::default(), passed.reply.into(), passed.return_path(), body.into());
-        self.pull(
-            context,
-            Asked {
-                account,
-                source,
-                subject,
-                reply,
-                path,
-                stream,
-                consumer,
-                body,
-                has_room: false,
-                barrier: Barrier::default(),
-            },
-        );
     }
 }
 

@@ -32,7 +32,7 @@ use self::start::StartSearch;
 use self::tenures::Tenures;
 use super::definitions::Answer;
 use super::quota::memory_of_record;
-use super::requests::{Request, WaitingRequest};
+use super::requests::{Request, Served, WaitingRequest};
 use super::scans::Lane;
 use super::table::Streams;
 use super::{Agenda, Context, Home, Requester, Task, Timer, Timers};
@@ -46,7 +46,6 @@ use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, 
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
-use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageRequest};
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
@@ -362,30 +361,26 @@ impl Consumers {
         &self,
         context: &mut Context<'_>,
         streams: &Streams,
-        requester: &Requester,
         raw: Request<'_>,
     ) -> Result<Creation, ApiError> {
-        let (call, headers, body) = (&raw.call, raw.passed.headers, raw.passed.payload);
-        let stream = call.at_home_of().unwrap_or_default();
-        let is_strict = !context.server.options.is_lenient;
-        let request: CreateConsumerRequest =
-            document::read(body, &requests::CREATE_CONSUMER, is_strict).map_err(ApiError::json)?;
-        if request.stream_name != stream {
+        let requester = raw.requester();
+        let request: CreateConsumerRequest = raw.read(context.server, &requests::CREATE_CONSUMER)?;
+        if request.stream_name != raw.call.at_home_of().unwrap_or_default() {
             return Err(errors::STREAM_MISMATCH);
         }
         let mut config = request.config;
-        take_name(call, &mut config)?;
+        take_name(&raw.call, &mut config)?;
         if config.num_replicas > 1 && context.server.membership.mode == Mode::Standalone {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
-        let of = streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
+        let of = raw.stream(streams)?;
         let entry = streams.get(of).ok_or(errors::STREAM_NOT_FOUND)?;
         if config.num_replicas > entry.config.num_replicas.max(1) {
             return Err(errors::REPLICAS_EXCEED_STREAM);
         }
         context.server.accounts.limits_for(requester.account, entry.config.replicas()).ok_or(errors::NO_TIER)?;
         if config.copies() {
-            copiers::adapt(&mut config, entry, headers, context.random)?;
+            copiers::adapt(&mut config, entry, raw.passed.headers, context.random)?;
         }
         let ceilings = ceilings(context.server, requester.account, &streams[of].config);
         let known = streams.find_consumer(of, config.name.as_bytes());
@@ -393,7 +388,7 @@ impl Consumers {
         let config = config.checked(&entry.config, before, &ceilings, request.pedantic)?;
         let name = if config.name.is_empty() { random_name(context.random) } else { config.name.clone() };
         Ok(Creation {
-            requester: requester.clone(),
+            requester,
             of,
             name,
             config,
@@ -750,25 +745,17 @@ impl ConsumerHandler<'_> {
     }
 
     /// Ends a consumer that a client wants to be gone.
-    pub(super) fn asked_to_delete_consumer(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        name: &str,
-        body: &[u8],
-    ) {
-        if !document::is_empty(body) {
-            return self.agenda.answers.refuse(context, requester, &errors::NOT_EMPTY);
+    pub(super) fn asked_to_delete_consumer(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        if raw.has_body() {
+            return Err(errors::NOT_EMPTY);
         }
-        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
-            return self.agenda.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
+        let (of, name, requester) = (raw.stream(self.streams)?, raw.consumer_name(), raw.requester());
+        let (pending, answer) = match self.streams.find_consumer(of, name.as_bytes()) {
+            Some(key) => (self.end_consumer(context, key), Answer::Deleted),
+            None => (Pending::NONE, Answer::NotFound),
         };
-        let Some(key) = self.streams.find_consumer(of, name.as_bytes()) else {
-            return self.answer_change(context, (of, name), requester.clone(), Pending::NONE, Answer::NotFound);
-        };
-        let pending = self.end_consumer(context, key);
-        self.answer_change(context, (of, name), requester.clone(), pending, Answer::Deleted);
+        self.answer_change(context, (of, name), requester, pending, answer);
+        Ok(())
     }
 
     /// Ends a consumer of a stream that stays. For nats-server the end of an interest stream's last one is a purge.
@@ -854,20 +841,11 @@ impl ConsumerHandler<'_> {
     }
 
     /// A request for what there is to know of a consumer.
-    pub(super) fn asked_for_consumer_info(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        stream: &str,
-        name: &str,
-        body: &[u8],
-    ) {
-        if !document::is_empty(body) {
-            return self.agenda.answers.refuse(context, &requester, &errors::NOT_EMPTY);
+    pub(super) fn asked_for_consumer_info(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        if raw.has_body() {
+            return Err(errors::NOT_EMPTY);
         }
-        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
-            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
-        };
+        let (of, name, requester) = (raw.stream(self.streams)?, raw.consumer_name(), raw.requester());
         let is_crowded = |key| self.consumers.entries.get(&key).is_some_and(|entry| !entry.requests.is_empty());
         match self.streams.find_consumer(of, name.as_bytes()) {
             Some(key) if is_crowded(key) && !self.streams[of].is_writing_definition(name) => {
@@ -880,32 +858,22 @@ impl ConsumerHandler<'_> {
             }
             _ => self.answer_read(context, (of, name), requester),
         }
+        Ok(())
     }
 
     /// The names of a stream's consumers, or all that there is to know of them.
-    pub(super) fn asked_for_consumers(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        stream: &str,
-        body: &[u8],
-        only_names: bool,
-    ) {
-        let is_strict = !context.server.options.is_lenient;
-        let request: PageRequest = match document::read(document::optional(body), &requests::CONSUMER_PAGE, is_strict) {
-            Ok(request) => request,
-            Err(text) => return self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
-        };
-        let Some(of) = self.streams.find(requester.account, stream.as_bytes()) else {
-            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
-        };
-        if !only_names {
-            return self.consumer_list(context, requester, of, request.offset);
+    pub(super) fn asked_for_consumers(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let request: PageRequest = raw.read_optional(context.server, &requests::CONSUMER_PAGE)?;
+        let (of, requester) = (raw.stream(self.streams)?, raw.requester());
+        if matches!(raw.call, Call::ConsumerList(_)) {
+            self.consumer_list(context, requester, of, request.offset);
+            return Ok(());
         }
         let (page, listed) = self.consumers.page(self.streams, of, request.offset, NAMES_PER_PAGE);
         let consumers = listed.into_iter().map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect();
         let pending = self.agenda.answers.consumers_pending(requester.account, &requester.stream);
         self.agenda.answers.answer(context, of, pending, &requester, &ConsumerNames { page, consumers });
+        Ok(())
     }
 
     pub(super) fn consumer_list(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, offset: i64) {
@@ -927,27 +895,13 @@ impl Home {
     }
 
     /// A request to make or change a consumer.
-    pub(super) fn asked_for_consumer(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        request: Request<'_>,
-    ) {
-        match self.consumers.read_creation(context, &self.streams, requester, request) {
-            Ok(mut creation) => {
-                let scans =
-                    matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
-                        && self.streams.find_consumer(creation.of, creation.name.as_bytes()).is_none();
-                creation.scanning = scans.then(|| self.scans.begin_creation(creation.of, &creation.name));
-                self.begin_task(
-                    context,
-                    request.source,
-                    request.passed.payload.len(),
-                    Task::CreateConsumer(Box::new(creation)),
-                );
-            }
-            Err(error) => self.agenda.answers.refuse(context, requester, &error),
-        }
+    pub(super) fn asked_for_consumer(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let mut creation = self.consumers.read_creation(context, &self.streams, raw)?;
+        let scans = matches!(creation.config.deliver_policy, DeliverPolicy::Last | DeliverPolicy::LastPerSubject)
+            && self.streams.find_consumer(creation.of, creation.name.as_bytes()).is_none();
+        creation.scanning = scans.then(|| self.scans.begin_creation(creation.of, &creation.name));
+        self.begin_task(context, raw.source, raw.passed.payload.len(), Task::CreateConsumer(Box::new(creation)));
+        Ok(())
     }
 }
 

@@ -7,13 +7,13 @@ use super::{ConsumerEntry, ConsumerHandler, Consumers, admit_update, await_first
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
-use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::definitions::Answer;
 use crate::jetstream::home::operations::Operation;
-use crate::jetstream::home::{Agenda, Context, Requester, Timer, Timers};
+use crate::jetstream::home::requests::{Request, Served};
+use crate::jetstream::home::{Agenda, Context, Timer, Timers};
 use crate::storage::store::ConsumerKey;
 
 /// How long a pause still lasts, nanoseconds; zero if there is none.
@@ -69,32 +69,9 @@ impl Consumers {
 
 impl ConsumerHandler<'_> {
     /// A request to let a consumer rest, or to end that.
-    pub(in crate::jetstream::home) fn asked_to_pause(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        name: &str,
-        body: &[u8],
-    ) {
-        if let Err(error) = self.pause(context, requester, stream, name, body) {
-            self.agenda.answers.refuse(context, requester, &error);
-        }
-    }
-
-    fn pause(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        name: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        let is_strict = !context.server.options.is_lenient;
-        let PauseRequest { pause_until } =
-            document::read(document::optional(body), &requests::PAUSE, is_strict).map_err(ApiError::json)?;
-        let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-        let key = self.streams.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
+    pub(in crate::jetstream::home) fn asked_to_pause(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let PauseRequest { pause_until } = raw.read_optional(context.server, &requests::PAUSE)?;
+        let (key, name) = (raw.consumer(self.streams)?, raw.consumer_name());
         let entry = self.consumers.entries.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut config = (*entry.config).clone();
         config.set_pause(pause_until);
@@ -116,7 +93,7 @@ impl ConsumerHandler<'_> {
         let pause_remaining = remaining(pause_until, context.now.time());
         let answer = PauseAnswer { paused: pause_remaining > 0, pause_until, pause_remaining };
         self.note_definition(context, key, true);
-        self.answer_change(context, (of, name), requester.clone(), pending, Answer::Paused(answer));
+        self.answer_change(context, (key.stream, name), raw.requester(), pending, Answer::Paused(answer));
         Ok(())
     }
 }

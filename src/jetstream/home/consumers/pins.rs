@@ -9,7 +9,8 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, UnpinRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::{Context, Requester, Timer};
+use crate::jetstream::home::requests::{Request, Served};
+use crate::jetstream::home::{Context, Timer};
 use crate::shard::service::Outbox;
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
@@ -76,34 +77,20 @@ impl ConsumerEntry {
 
 impl ConsumerHandler<'_> {
     /// A request to let a client go.
-    pub(in crate::jetstream::home) fn asked_to_unpin(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: &Requester,
-        stream: &str,
-        name: &str,
-        body: &[u8],
-    ) {
-        let unpinned = document::read(body, &requests::UNPIN, false).map_err(ApiError::json).and_then(|request| {
-            let UnpinRequest { group } = request;
-            let of = self.streams.find(requester.account, stream.as_bytes()).ok_or(errors::STREAM_NOT_FOUND)?;
-            let key = self.streams.find_consumer(of, name.as_bytes()).ok_or(errors::CONSUMER_NOT_FOUND)?;
-            let entry = self.consumers.entries.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
-            if group.is_empty() {
-                return Err(ApiError::json("consumer group not specified"));
-            }
-            if !entry.config.priority_groups.contains(&group) {
-                return Err(errors::NO_PRIORITY_GROUP);
-            }
-            Ok(key)
-        });
-        match unpinned {
-            Ok(key) => {
-                self.unpin(context, key, "admin");
-                self.agenda.answers.answer(context, key.stream, Pending::NONE, requester, &Nothing {});
-            }
-            Err(error) => self.agenda.answers.refuse(context, requester, &error),
+    pub(in crate::jetstream::home) fn asked_to_unpin(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let UnpinRequest { group } =
+            document::read(raw.passed.payload, &requests::UNPIN, false).map_err(ApiError::json)?;
+        let key = raw.consumer(self.streams)?;
+        let entry = self.consumers.entries.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
+        if group.is_empty() {
+            return Err(ApiError::json("consumer group not specified"));
         }
+        if !entry.config.priority_groups.contains(&group) {
+            return Err(errors::NO_PRIORITY_GROUP);
+        }
+        self.unpin(context, key, "admin");
+        self.agenda.answers.answer(context, key.stream, Pending::NONE, &raw.requester(), &Nothing {});
+        Ok(())
     }
 
     fn unpin(&mut self, context: &mut Context<'_>, key: ConsumerKey, reason: &str) {

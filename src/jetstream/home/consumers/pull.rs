@@ -13,6 +13,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::requests::{self, NextRequest};
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Agenda, Context, Task, Timer, Timers};
+use crate::jetstream::relay::Passed;
 use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::service::{Interest, Letter, Outbox, PullRemainder, ReturnPath, Source, Surroundings};
 use crate::storage::consumer::{Ended, NotAccepted, PullRequest, RequestId};
@@ -43,6 +44,25 @@ pub(in crate::jetstream) struct Asked {
     /// Requests that nobody waits for have been dropped for it.
     pub(in crate::jetstream) has_room: bool,
     pub(in crate::jetstream) barrier: Barrier,
+}
+
+impl Asked {
+    pub(in crate::jetstream::home) fn new(source: Source, passed: Passed<'_>, stream: &str, consumer: &str) -> Self {
+        let (subject, reply, body) = (passed.subject.into(), passed.reply.into(), passed.payload.into());
+        let (account, path, stream, consumer) = (passed.account, passed.return_path(), stream.into(), consumer.into());
+        Self {
+            account,
+            source,
+            subject,
+            reply,
+            path,
+            stream,
+            consumer,
+            body,
+            has_room: false,
+            barrier: Barrier::default(),
+        }
+    }
 }
 
 /// Where the messages of a request go.

@@ -9,6 +9,7 @@ use crate::jetstream::api::config::origins::IDENTITY_HEADER;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::requests::{self, ResetRequest};
+use crate::jetstream::home::requests::{Request, Served};
 use crate::jetstream::home::{Context, Requester, Task};
 use crate::storage::log::Pending;
 use crate::storage::store::ConsumerKey;
@@ -36,24 +37,14 @@ struct ResetAnswer<'a> {
 
 impl ConsumerHandler<'_> {
     /// A request to let a consumer begin again. Nobody answers for one that does not exist.
-    pub(in crate::jetstream::home) fn asked_to_reset(
-        &mut self,
-        context: &mut Context<'_>,
-        requester: Requester,
-        stream: &str,
-        name: &str,
-        headers: &[u8],
-        body: &[u8],
-    ) {
-        let of = self.streams.find(requester.account, stream.as_bytes());
-        let Some(key) = of.and_then(|of| self.streams.find_consumer(of, name.as_bytes())) else { return };
-        match document::read::<ResetRequest>(body, &requests::RESET, false) {
-            Ok(ResetRequest { seq }) => {
-                let names_identity = header_value(headers, IDENTITY_HEADER).is_some();
-                self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
-            }
-            Err(text) => self.agenda.answers.refuse(context, &requester, &ApiError::json(text)),
-        }
+    pub(in crate::jetstream::home) fn asked_to_reset(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
+        let Ok(key) = raw.consumer(self.streams) else { return Ok(()) };
+        let ResetRequest { seq } =
+            document::read(raw.passed.payload, &requests::RESET, false).map_err(ApiError::json)?;
+        let (requester, names_identity) =
+            (raw.requester(), header_value(raw.passed.headers, IDENTITY_HEADER).is_some());
+        self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
+        Ok(())
     }
 
     /// Resets a consumer if it is known whether it may be, and answers when its messages are counted.
