@@ -45,7 +45,7 @@ impl Streams {
 
     fn newer_config(&self, of: StreamId) -> Option<(&StreamConfig, u64)> {
         let (entry, assignment) = (&self[of], self.assignments.get(of)?.assignment.as_ref()?);
-        let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.revision;
+        let is_newer = entry.account.is_some() && Some(assignment.config_revision()) > entry.recorded.revision;
         is_newer.then_some((&assignment.config, assignment.config_revision()))
     }
 }
@@ -115,10 +115,10 @@ impl Home {
         let (&of, _) = self.streams.iter().find(|(_, entry)| {
             let is_named = *entry.account_name == *assignment.account && entry.config.name == assignment.config.name;
             is_named
-                && entry.created == assignment.created
-                && entry.number.is_none()
+                && entry.recorded.created == assignment.created
+                && entry.recorded.number.is_none()
                 && !entry.is_channel
-                && !entry.is_candidate
+                && !entry.recorded.is_candidate
         })?;
         if assignment.voters() != [ServerId::of(&context.server.name)] {
             // The volume was set back to a time before the cluster.
@@ -127,7 +127,7 @@ impl Home {
             return None;
         }
         let entry = &mut self.streams[of];
-        (entry.number, entry.revision) = (Some(assignment.number), Some(0));
+        (entry.recorded.number, entry.recorded.revision) = (Some(assignment.number), Some(0));
         Some((of, save_record(context, of, entry)))
     }
 
@@ -168,7 +168,7 @@ impl Home {
         let mut entry = StreamEntry::found(known, context.server.options.domain.as_deref());
         entry.is_replica = context.is_replica(of);
         entry.schedules = super::Schedules::from_notes(self.schedule_notes.of_stream(&context.store, of));
-        if entry.is_restoring {
+        if entry.recorded.is_restoring {
             self.agenda.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
         }
         self.streams.insert(of, entry);
@@ -184,8 +184,8 @@ impl Home {
         match origin {
             // A stream begins as it was created on an empty store, and in memory when all its servers have started again.
             // That is no failed restore: deleting it would also take it from a store that was only not mounted.
-            Some(Origin::Restored) if entry.is_restoring && !self.restores.has(of) => {
-                entry.is_restoring = false;
+            Some(Origin::Restored) if entry.recorded.is_restoring && !self.restores.has(of) => {
+                entry.recorded.is_restoring = false;
                 let (config, meta) = (entry.config.engine(None), &entry.record().encode());
                 context.store.force(context.now, Operation::UpdateStream { of, config, meta });
             }
@@ -195,7 +195,7 @@ impl Home {
                 }
             }
             // An earlier leader has committed the end of the restore.
-            Some(Origin::Restoring) if !entry.is_restoring && entry.intake.restorer.is_none() => {
+            Some(Origin::Restoring) if !entry.recorded.is_restoring && entry.intake.restorer.is_none() => {
                 cluster::restored(context.out, number);
             }
             _ => {}
@@ -209,7 +209,7 @@ impl Home {
     pub(super) fn report_restore(&mut self, context: &mut Context<'_>, of: StreamId, pending: Pending) {
         let entry = self.streams.get(of).filter(|entry| entry.intake.restorer.is_some());
         let is_written = entry.is_some_and(|entry| entry.has_written_definitions());
-        match entry.and_then(|entry| entry.number) {
+        match entry.and_then(|entry| entry.recorded.number) {
             Some(number) if is_written && context.is_committed(of, pending) => cluster::restored(context.out, number),
             Some(_) => self.agenda.tasks.push(Task::ReportRestore(of, pending)),
             None => {}
@@ -221,11 +221,11 @@ impl Home {
         let entry = &mut self.streams[of];
         let is_first = entry.fence == Fence::default();
         (entry.fence, entry.widenings) = (context.server.fences.raise(context.out), Widenings::default());
-        if entry.revision.is_some() {
+        if entry.recorded.revision.is_some() {
             entry.interrupted_until = Some(context.now.tick());
             self.serve(context, of, account, Occasion::Found(Pending::NONE));
         } else {
-            entry.revision = Some(0);
+            entry.recorded.revision = Some(0);
             let (config, pending) = (entry.config.clone(), save_record(context, of, entry));
             self.serve(context, of, account, Occasion::Configured(pending));
             self.agenda.answers.announce_stream(context, of, pending, account, &config.name, StreamEvent::Created);
@@ -248,7 +248,7 @@ impl Home {
     /// Answers whoever has created or updated a stream that is led here, or wants to restore it.
     fn answer_assigned(&mut self, context: &mut Context<'_>, requester: Requester, of: StreamId, number: u64) {
         let entry = &self.streams[of];
-        let is_unclaimed = entry.is_restoring && !self.restores.has(of) && context.draft(of).messages() == 0;
+        let is_unclaimed = entry.recorded.is_restoring && !self.restores.has(of) && context.draft(of).messages() == 0;
         let error = match &*requester.answer_type {
             "stream_restore_response" if is_unclaimed => {
                 return self.receive_archive(context, requester, of, Owner::Cluster { number }, Pending::NONE);
@@ -256,7 +256,7 @@ impl Home {
             "stream_restore_response" => errors::NAME_IN_USE_FOR_RESTORE,
             _ if entry.account.is_some() => return self.show(context, requester, of),
             // This server lacks the account. The change is recorded, so it must not be refused: the next leader is asked.
-            _ if !entry.is_restoring => return,
+            _ if !entry.recorded.is_restoring => return,
             "stream_create_response" => errors::STREAM_NAME_IN_USE,
             _ => errors::STREAM_NOT_FOUND,
         };
@@ -265,8 +265,8 @@ impl Home {
 
     /// Has a stream deleted whose restore has not begun, or has ended with an earlier leader.
     pub(super) fn abandon_if_unclaimed(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let entry = self.streams.get(of).filter(|entry| entry.is_restoring);
-        let Some(number) = entry.and_then(|entry| entry.number) else { return };
+        let entry = self.streams.get(of).filter(|entry| entry.recorded.is_restoring);
+        let Some(number) = entry.and_then(|entry| entry.recorded.number) else { return };
         if !self.restores.has(of) {
             cluster::abandon(context.out, number);
         }

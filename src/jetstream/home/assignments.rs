@@ -60,8 +60,10 @@ impl Assigned {
     /// The configuration of its stream, if that is later than the one of the assignment.
     pub(super) fn lost_update(&self, entry: &StreamEntry) -> Option<LostUpdate> {
         let assignment = self.assignment.as_ref()?;
-        let revision =
-            entry.revision.filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
+        let revision = entry
+            .recorded
+            .revision
+            .filter(|it| *it > assignment.config_revision() && *entry.config != assignment.config)?;
         Some(LostUpdate { number: assignment.number, revision, config: StreamConfig::clone(&entry.config) })
     }
 }

@@ -133,7 +133,7 @@ impl StreamEntry {
 
     /// The value for a stream that becomes a replica.
     pub(super) fn restoration_note(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let serial = self.definitions.as_ref().filter(|_| self.revision.is_some())?.serial;
+        let serial = self.definitions.as_ref().filter(|_| self.recorded.revision.is_some())?.serial;
         Some((SERIAL.into(), serial.to_string().into()))
     }
 
@@ -152,7 +152,7 @@ impl StreamEntry {
         let membership = &context.server.membership;
         let room = || membership.shares.room_of(&self.account_name).min(membership.room_to_grow.unwrap_or(u64::MAX));
         let backlog_bytes = || self.usage(context).unwritten_definitions.load(Relaxed);
-        let has_definitions = self.number.is_some() && self.config.storage == StorageType::Memory;
+        let has_definitions = self.recorded.number.is_some() && self.config.storage == StorageType::Memory;
         !has_definitions || bytes == 0 || (backlog_bytes() + bytes) as u64 <= room()
     }
 
@@ -161,7 +161,7 @@ impl StreamEntry {
     }
 
     fn ask_meta_leader(&mut self, context: &mut Context<'_>, action: Action) {
-        let (number, definitions) = self.number.zip(self.definitions.as_mut()).expect("it has definitions");
+        let (number, definitions) = self.recorded.number.zip(self.definitions.as_mut()).expect("it has definitions");
         definitions.ticket = context.random.u64(..);
         let stream = (self.account_name.to_string(), self.config.name.clone());
         let request = Request { number, ticket: definitions.ticket, writer: definitions.writer, action };
@@ -181,7 +181,7 @@ impl Streams {
         });
         let own = BTreeMap::from_iter(own);
         let serial = entry.is_replica.then(|| context.store.value(of, SERIAL.as_bytes()).and_then(subjects::number));
-        let has_begun_anew = serial.map_or(entry.revision.is_none(), |serial| serial.is_none());
+        let has_begun_anew = serial.map_or(entry.recorded.revision.is_none(), |serial| serial.is_none());
         let serial = serial.flatten().unwrap_or(0);
         let phase = if has_begun_anew && entry.account.is_none() { Phase::Restoring } else { Phase::Comparing };
         let (unread, (unwritten, writing), writer) =
@@ -247,8 +247,8 @@ impl ConsumerHandler<'_> {
         if is_renumbered && context.store.has_stored(of) {
             return;
         }
-        entry.began = is_renumbered.then(|| context.now.time()).or(entry.began);
-        definitions.numbering = Some(MirrorOrigin { origin, began: entry.began });
+        entry.recorded.began = is_renumbered.then(|| context.now.time()).or(entry.recorded.began);
+        definitions.numbering = Some(MirrorOrigin { origin, began: entry.recorded.began });
         definitions.unwritten.insert(NUMBERING.to_owned());
         self.agenda.redefined.insert(of);
         if is_renumbered {
@@ -359,7 +359,7 @@ impl Home {
         let is_known_to_all = context.server.membership.version >= ClusterVersion::DEFINITIONS;
         if was_restoring && is_known_to_all && !context.store.has_stored(of) {
             let of_mirror = definitions.numbering.as_ref().and_then(|numbering| numbering.began);
-            entry.began = if entry.config.mirror.is_some() { of_mirror } else { Some(context.now.time()) };
+            entry.recorded.began = if entry.config.mirror.is_some() { of_mirror } else { Some(context.now.time()) };
             save_record(context, of, entry);
         }
         self.consumer_handler().review_numbering(context, of);

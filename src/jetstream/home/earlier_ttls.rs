@@ -31,7 +31,7 @@ impl Streams {
     /// A stream is served, or has just begun to allow TTLs.
     pub(super) fn begin_ttl_scan(&mut self, context: &Context<'_>, timers: &mut Timers, of: StreamId) {
         let entry = &mut self[of];
-        if let Some(unread) = entry.earlier_ttls.clone() {
+        if let Some(unread) = entry.recorded.earlier_ttls.clone() {
             entry.intake.ttl_scan = Some(Box::new(TtlScan { unread, found: None }));
             timers.insert((context.now.tick(), Timer::ScanTtls(of)));
         }
@@ -53,8 +53,8 @@ impl Streams {
             let (seq, mut deadline) = (stream.next_live(*scan.unread.start()), None);
             if seq > stream.last_seq().min(*scan.unread.end()) {
                 let found = entry.intake.ttl_scan.take().and_then(|scan| scan.found);
-                if entry.earlier_ttls != found {
-                    entry.earlier_ttls = found;
+                if entry.recorded.earlier_ttls != found {
+                    entry.recorded.earlier_ttls = found;
                     save_record(context, of, entry);
                 }
                 return self.note_growth(of);

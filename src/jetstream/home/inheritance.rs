@@ -165,8 +165,8 @@ impl Home {
             }
         }
         let record = StreamRecord {
-            salt: entry.salt,
-            restored: entry.restored,
+            salt: entry.recorded.salt,
+            restored: entry.recorded.restored,
             began: (engine.is_memory() && config.mirror.is_none()).then(|| context.now.time()),
             number: Some(number),
             revision: Some(revision),

@@ -90,10 +90,10 @@ pub(super) use self::answers::{post, refuse};
 use self::backlog::{Backlog, Backlogs};
 use self::backup::{ACKS, Backups};
 pub(super) use self::channels::channel_config;
-use self::consumers::Consumers;
 pub(crate) use self::consumers::delivery::Outlet;
 use self::consumers::pull::Asked;
 pub(super) use self::consumers::pull::status;
+use self::consumers::{ConsumerIndex, Consumers};
 use self::definitions::{Definitions, HeldAnswer};
 use self::forwarding::Forwarding;
 pub(super) use self::forwarding::{HandoverFrame, Kept, Released};
@@ -209,19 +209,9 @@ pub(super) struct StreamEntry {
     account: Option<AccountNo>,
     account_name: Arc<str>,
     config: Arc<StreamConfig>,
-    created: Time,
-    /// Tells it from other streams that were restored from the same backup.
-    salt: Option<u64>,
-    /// When it was restored.
-    restored: Option<Time>,
+    recorded: Recorded,
     /// It is a channel of NATS Streaming.
     is_channel: bool,
-    /// As in its record.
-    began: Option<Time>,
-    is_restoring: bool,
-    is_candidate: bool,
-    number: Option<u64>,
-    revision: Option<u64>,
     /// It is the leading replica of a group.
     is_replica: bool,
     /// Raised when this server of a cluster began to serve it.
@@ -232,25 +222,32 @@ pub(super) struct StreamEntry {
     served_since: Tick,
     /// In a cluster: until when requests may have been lost or refused, unless it is new or was handed over whole.
     interrupted_until: Option<Tick>,
-    barrier_token: Option<u64>,
     widenings: Widenings,
     /// What acknowledgements of publishes begin with.
     ack_head: Box<[u8]>,
-    /// Numbers of the consumers, by name.
-    consumers: HashMap<Box<[u8]>, u32, RandomState>,
-    /// How many of them make copies: no limit counts them.
-    copiers: usize,
-    /// How many of them clients see.
-    listed: usize,
+    consumers: ConsumerIndex,
     charge: Charge,
     /// What becomes of the subjects of messages; `None` if they stay.
     mappings: Option<Box<Mappings>>,
     republisher: Option<Box<Republisher>>,
-    /// See [`earlier_ttls`].
-    earlier_ttls: Option<RangeInclusive<u64>>,
     schedules: Schedules,
     definitions: Option<Box<Definitions>>,
     intake: Intake,
+}
+
+/// What the [record](super::records::StreamRecord) of a stream has beside account and configuration. A change lasts once that is stored.
+#[derive(Debug, Default)]
+struct Recorded {
+    created: Time,
+    salt: Option<u64>,
+    restored: Option<Time>,
+    began: Option<Time>,
+    is_restoring: bool,
+    is_candidate: bool,
+    number: Option<u64>,
+    revision: Option<u64>,
+    earlier_ttls: Option<RangeInclusive<u64>>,
+    barrier_token: Option<u64>,
 }
 
 /// What is on its way into a stream, and what is remembered of that to save reads.

@@ -86,14 +86,14 @@ impl Home {
             self.streams.iter().filter(|(_, it)| it.account.is_none_or(|it| changed.binary_search(&it).is_ok()));
         let mut all = Vec::from_iter(concerned.map(|(of, _)| *of));
         // A stream of the cluster may take the name of an older one.
-        all.sort_unstable_by_key(|of| (self.streams[*of].number, *of));
+        all.sort_unstable_by_key(|of| (self.streams[*of].recorded.number, *of));
         all.into_iter().for_each(|of| self.review(context, of));
     }
 
     /// Begins or ceases to serve a stream, as the accounts and the server's mode have it.
     pub(super) fn review(&mut self, context: &mut Context<'_>, of: StreamId) {
         let entry = &self.streams[of];
-        let mode = if entry.number.is_some() { Mode::Clustered } else { Mode::Standalone };
+        let mode = if entry.recorded.number.is_some() { Mode::Clustered } else { Mode::Standalone };
         let unconfirmed = self.streams.assignments.get(of).filter(|assigned| assigned.assignment.is_none());
         // Damage may have taken the record by which it has got a group, and the volume may be from before that.
         let has_one_voter = context.groups.members(of).is_none_or(|members| members.voters.len() == 1);
@@ -106,7 +106,8 @@ impl Home {
         let is_ahead = !context.server.membership.is_unconfirmed
             && self.streams.assignments.is_ahead(context, of)
             && has_one_voter;
-        let may_serve = context.server.membership.mode == mode && !entry.is_restoring && !is_in_doubt && !is_ahead;
+        let may_serve =
+            context.server.membership.mode == mode && !entry.recorded.is_restoring && !is_in_doubt && !is_ahead;
         let mut account = context.server.accounts.with_streams(&entry.account_name).filter(|_| may_serve);
         if account.is_some() && mode == Mode::Clustered && entry.definitions.is_none() {
             self.streams.read_definitions(context, of);
@@ -119,7 +120,7 @@ impl Home {
         // Its deletion is yet to be heard of.
         let namesake = account.and_then(|account| self.streams.find(account, entry.config.name.as_bytes()));
         match namesake {
-            Some(other) if self.streams[other].number > entry.number => account = None,
+            Some(other) if self.streams[other].recorded.number > entry.recorded.number => account = None,
             Some(other) => self.withhold(context, other),
             None => {}
         }
@@ -140,8 +141,9 @@ impl Home {
         let Some(known) = context.server.accounts.get(account).filter(|known| known.limits.is_none()) else {
             return false;
         };
-        let is_withheld =
-            |entry: &StreamEntry| entry.account.is_none() && entry.number.is_none() && !entry.is_restoring;
+        let is_withheld = |entry: &StreamEntry| {
+            entry.account.is_none() && entry.recorded.number.is_none() && !entry.recorded.is_restoring
+        };
         let mut named = self.streams.iter().filter(|(_, it)| it.account_name == known.name && it.config.name == name);
         if let Some((&of, _)) = named.find(|(_, entry)| is_withheld(entry)) {
             self.serve(context, of, account, Occasion::Found(Pending::NONE));

@@ -148,7 +148,8 @@ impl Inspector<'_> {
             context.store.wake_stream(of);
         }
         let stream = context.store.stream(of)?;
-        let state = exact.map(|state| entry.state(state)).unwrap_or_else(|| rough_state(stream, entry.listed));
+        let state =
+            exact.map(|state| entry.state(state)).unwrap_or_else(|| rough_state(stream, entry.consumers.listed()));
         Some(StreamSnapshot {
             log: self.log,
             of,
@@ -157,7 +158,7 @@ impl Inspector<'_> {
             created: WireTime(Some(entry.shown_created())),
             state,
             origins: if wants_state { self.report_origins(context, of) } else { Origins::default() },
-            number: entry.number,
+            number: entry.recorded.number,
             status: context.groups.status(context.now, &context.store, of),
             is_exact,
         })

@@ -1,6 +1,5 @@
 //! Streams come, change and go, and say what they hold. Whether they may is for the catalog to decide.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::operations::{Applied, Denied, Operation, Outcome};
@@ -12,7 +11,7 @@ use super::requests::{Request, Served};
 use super::sourcing::Occasion;
 use super::table::Streams;
 use super::update_barriers::Waiter;
-use super::{Context, Home, Requester, StreamEntry, Task, Widenings};
+use super::{Context, Home, Recorded, Requester, StreamEntry, Task, Widenings};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
@@ -122,26 +121,15 @@ impl StreamEntry {
             account_name,
             charge: Charge::new(account, &config),
             config: Arc::new(config),
-            created,
-            salt: None,
-            restored: None,
+            recorded: Recorded { created, ..Recorded::default() },
             is_channel: false,
-            began: None,
-            is_restoring: false,
-            is_candidate: false,
-            number: None,
-            revision: None,
-            earlier_ttls: None,
-            barrier_token: None,
             is_replica: false,
             fence: Fence::default(),
             has_yielded: false,
             interrupted_until: None,
             widenings: Widenings::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
-            consumers: HashMap::default(),
-            copiers: 0,
-            listed: 0,
+            consumers: Default::default(),
             mappings: None,
             republisher: None,
             schedules: Default::default(),
@@ -155,41 +143,35 @@ impl StreamEntry {
 
     /// A stream that the store has. It is not served yet.
     pub(super) fn found(known: KnownStream, domain: Option<&str>) -> Box<Self> {
-        let KnownStream {
-            account,
-            created,
-            config,
-            salt,
-            restored,
-            began,
-            is_restoring,
-            is_candidate,
-            number,
-            revision,
-            ..
-        } = known;
-        let mut entry = Self::new(None, account.into(), config, created, domain);
-        (entry.salt, entry.restored, entry.began, entry.is_candidate) = (salt, restored, began, is_candidate);
-        (entry.is_restoring, entry.number, entry.revision) = (is_restoring, number, revision);
-        (entry.earlier_ttls, entry.barrier_token) = (known.earlier_ttls, known.barrier_token);
+        let mut entry = Self::new(None, known.account.into(), known.config, known.created, domain);
+        entry.recorded = Recorded {
+            created: known.created,
+            salt: known.salt,
+            restored: known.restored,
+            began: known.began,
+            is_restoring: known.is_restoring,
+            is_candidate: known.is_candidate,
+            number: known.number,
+            revision: known.revision,
+            barrier_token: known.barrier_token,
+            earlier_ttls: known.earlier_ttls,
+        };
         entry
     }
 
     /// The time of its creation, for clients and copiers.
     pub(super) fn shown_created(&self) -> Time {
-        self.began.unwrap_or(self.created)
+        self.recorded.began.unwrap_or(self.recorded.created)
     }
 
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
-        let Self {
-            ref account_name, created, ref config, salt, restored, began, is_restoring, number, revision, ..
-        } = *self;
-        let is_candidate = self.is_candidate;
+        let Recorded { created, salt, restored, began, is_restoring, is_candidate, number, revision, .. } =
+            self.recorded;
         StreamRecord {
-            account: account_name,
+            account: &self.account_name,
             created,
-            config,
+            config: &self.config,
             salt,
             restored,
             began,
@@ -197,8 +179,8 @@ impl StreamEntry {
             is_candidate,
             number,
             revision,
-            earlier_ttls: self.earlier_ttls.clone(),
-            barrier_token: self.barrier_token,
+            earlier_ttls: self.recorded.earlier_ttls.clone(),
+            barrier_token: self.recorded.barrier_token,
         }
     }
 
@@ -409,10 +391,10 @@ impl Home {
         }
         let mut entry = self.streams.remove(of).expect("a name stands for a stream");
         let first_seq = Some(context.draft(of).config().first_seq);
-        entry.revision = revision;
+        entry.recorded.revision = revision;
         let gets_ttls = config.allow_msg_ttl && !entry.config.allow_msg_ttl && context.draft(of).messages() > 0;
         if gets_ttls {
-            entry.earlier_ttls = Some(1..=context.draft(of).last_seq());
+            entry.recorded.earlier_ttls = Some(1..=context.draft(of).last_seq());
         }
         let record = StreamRecord { config: &config, ..entry.record() };
         let mut engine = config.engine(first_seq);
@@ -431,7 +413,7 @@ impl Home {
         if !entry.config.allow_batched {
             entry.intake.fast_batches.clear();
         }
-        if entry.number.is_some() && entry.config.subjects != old.subjects {
+        if entry.recorded.number.is_some() && entry.config.subjects != old.subjects {
             entry.widenings.add(
                 &context.server.fences,
                 self.streams.patterns(context.server, account, of, &old),
@@ -683,7 +665,7 @@ impl Home {
 impl StreamEntry {
     /// The numbers of the stream as answers show them.
     pub(super) fn state(&self, state: State) -> StreamState {
-        shown_state(state, self.listed)
+        shown_state(state, self.consumers.listed())
     }
 }
 

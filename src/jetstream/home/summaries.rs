@@ -65,7 +65,9 @@ impl Inspector<'_> {
             }
         };
         if let Some(entry) = self.streams.get(of) {
-            return entry.account.map(|_| summary(entry.account_name.clone(), &entry.config, Some(entry.listed)));
+            return entry
+                .account
+                .map(|_| summary(entry.account_name.clone(), &entry.config, Some(entry.consumers.listed())));
         }
         match &self.streams.assignments.get(of)?.assignment {
             Some(assignment) => Some(summary(assignment.account.as_str().into(), &assignment.config, None)),

@@ -125,7 +125,7 @@ impl Streams {
     /// The consumer of that name.
     #[inline]
     pub(in crate::jetstream) fn find_consumer(&self, of: StreamId, name: &[u8]) -> Option<ConsumerKey> {
-        let number = *self.led.get(&of)?.consumers.get(name)?;
+        let number = self.get(of)?.consumers.find(name)?;
         Some(ConsumerKey { stream: of, number })
     }
 
@@ -174,9 +174,9 @@ impl Streams {
 
     /// The one of that name, and its salt.
     pub(super) fn candidate(&self, account: &str, name: &str) -> Option<(StreamId, u64)> {
-        let mut candidates = self.led.iter().filter(|(_, entry)| entry.is_candidate);
+        let mut candidates = self.led.iter().filter(|(_, entry)| entry.recorded.is_candidate);
         let (of, entry) = candidates.find(|(_, entry)| *entry.account_name == *account && entry.config.name == name)?;
-        Some((*of, entry.salt?))
+        Some((*of, entry.recorded.salt?))
     }
 
     /// The stream of that name, if it gives messages out as they are: its own, or as a mirror those of its origin.
@@ -257,8 +257,7 @@ impl Streams {
 
     /// The consumers of a stream that are served.
     pub(super) fn consumers_of(&self, of: StreamId) -> Vec<ConsumerKey> {
-        let numbers = self.led.get(&of).into_iter().flat_map(|entry| entry.consumers.values());
-        numbers.map(|number| ConsumerKey { stream: of, number: *number }).collect()
+        self.get(of).into_iter().flat_map(|entry| entry.consumers.keys(of)).collect()
     }
 
     /// Removes all messages that a stream has, without a word to anybody.

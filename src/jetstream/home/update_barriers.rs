@@ -60,7 +60,7 @@ impl Streams {
     }
 
     fn has_missed_barrier(&self, of: StreamId) -> bool {
-        self[of].barrier_token < self.assignments.get(of).and_then(|it| it.assignment.as_ref()?.barrier_token)
+        self[of].recorded.barrier_token < self.assignments.get(of).and_then(|it| it.assignment.as_ref()?.barrier_token)
     }
 
     /// Whether the consumers that an update may have overtaken are all still to come.
@@ -134,7 +134,7 @@ impl Home {
         let entry = &self.streams[of];
         let barrier =
             UpdateBarrier { waiter, served_since: entry.served_since, deadline: context.now.tick() + TIMEOUT_NS };
-        if entry.number.is_some() {
+        if entry.recorded.number.is_some() {
             self.streams.put_consumers_first(of);
             self.barriers.waits.push((of, Some(FenceWait::raise(context)), barrier));
         } else {
@@ -178,7 +178,7 @@ impl Home {
             _ if self.has_creations(of) => return Err(Undecided),
             Waiter::Catalog(id, token) => {
                 let entry = self.streams.get_mut(of).expect("it is served");
-                entry.barrier_token = *token;
+                entry.recorded.barrier_token = *token;
                 // Its update may yet be refused, and must not use up what a full disk has in reserve.
                 if token.is_some() && context.store.has_room_to_grow() {
                     let pending = save_record(context, of, entry);
@@ -219,7 +219,7 @@ impl StreamEntry {
 }
 
 fn is_without_barriers(context: &Context<'_>, entry: &StreamEntry) -> bool {
-    entry.number.is_some() && context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
+    entry.recorded.number.is_some() && context.server.membership.version < ClusterVersion::UPDATE_BARRIERS
 }
 
 fn warn_of_kept_messages(StreamEntry { account_name, config, .. }: &StreamEntry) {

@@ -67,7 +67,11 @@ impl Consumers {
 
     /// When the stream of a consumer began to number its messages anew, if the consumer is from before that.
     pub(in crate::jetstream) fn renumbered_at(&self, streams: &Streams, key: ConsumerKey) -> Option<Time> {
-        streams.get(key.stream)?.began.filter(|began| self.entries.get(&key).is_some_and(|it| it.created < *began))
+        streams
+            .get(key.stream)?
+            .recorded
+            .began
+            .filter(|began| self.entries.get(&key).is_some_and(|it| it.created < *began))
     }
 
     /// Whether an acknowledgement is of a message that has had its number before that. Its time alone does not tell:

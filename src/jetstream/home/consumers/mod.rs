@@ -103,6 +103,35 @@ pub(in crate::jetstream) struct ConsumerHandler<'a> {
     pub(super) agenda: &'a mut Agenda,
 }
 
+/// The open consumers of one stream. Only the [`ConsumerHandler`] changes it, together with [`Consumers`].
+#[derive(Debug, Default)]
+pub(super) struct ConsumerIndex {
+    numbers: HashMap<Box<[u8]>, u32, RandomState>,
+    /// How many of them make copies: no limit counts them.
+    copiers: usize,
+    listed: usize,
+}
+
+impl ConsumerIndex {
+    #[inline]
+    pub(super) fn find(&self, name: &[u8]) -> Option<u32> {
+        self.numbers.get(name).copied()
+    }
+
+    pub(super) fn keys(&self, stream: StreamId) -> impl Iterator<Item = ConsumerKey> {
+        self.numbers.values().map(move |&number| ConsumerKey { stream, number })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.numbers.is_empty()
+    }
+
+    /// How many of them clients see.
+    pub(super) fn listed(&self) -> usize {
+        self.listed
+    }
+}
+
 /// A consumer.
 #[derive(Debug)]
 pub(in crate::jetstream) struct ConsumerEntry {
@@ -410,7 +439,7 @@ impl Consumers {
         let entry = streams.get(*of).filter(|entry| entry.account.is_some()).ok_or(errors::STREAM_NOT_FOUND)?;
         let known = streams.find_consumer(*of, name.as_bytes());
         let others = || {
-            let keys = entry.consumers.values().map(|number| ConsumerKey { stream: *of, number: *number });
+            let keys = entry.consumers.keys(*of);
             keys.filter(|key| known != Some(*key)).filter_map(|key| Some(&*self.entries.get(&key)?.config))
         };
         if known.is_none() && *action == Action::Update {
@@ -421,14 +450,14 @@ impl Consumers {
             return Ok(known);
         }
         if known.is_none_or(|key| self.entries[&key].replicas != config.replicas(entry.config.replicas())) {
-            let count = (entry.consumers.len() - entry.copiers) as i64 - i64::from(known.is_some());
+            let count = (entry.consumers.numbers.len() - entry.consumers.copiers) as i64 - i64::from(known.is_some());
             if !config.copies() && !admits_consumer(server, requester.account, &entry.config, config, (count, others()))
             {
                 return Err(errors::MAX_CONSUMERS);
             }
         }
         if entry.config.retention == RetentionPolicy::WorkQueue {
-            work::count_undivided(4 * entry.consumers.len() * config.filter_subjects.len().max(1));
+            work::count_undivided(4 * entry.consumers.numbers.len() * config.filter_subjects.len().max(1));
             config.check_work_queue(others())?;
         }
         Ok(known)
@@ -472,8 +501,10 @@ impl Consumers {
     ) -> (Page, Vec<(&'a [u8], ConsumerKey)>) {
         let mut all = Vec::new();
         if let Some(stream) = streams.get(of) {
-            all.extend(stream.consumers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })));
-            if stream.listed < all.len() {
+            all.extend(
+                stream.consumers.numbers.iter().map(|(name, &number)| (&**name, ConsumerKey { stream: of, number })),
+            );
+            if stream.consumers.listed < all.len() {
                 all.retain(|(_, key)| self.entries.get(key).is_some_and(|entry| entry.config.is_listed()));
             }
         }
@@ -618,9 +649,9 @@ impl ConsumerHandler<'_> {
         let account =
             of.account.or(self.consumers.tenures.opening_in(key.stream)).expect("its stream is served, or about to be");
         context.store.set_account(key.stream, account.0);
-        of.consumers.insert(name.as_bytes().into(), key.number);
-        of.copiers += usize::from(config.copies());
-        of.listed += usize::from(config.is_listed());
+        of.consumers.numbers.insert(name.as_bytes().into(), key.number);
+        of.consumers.copiers += usize::from(config.copies());
+        of.consumers.listed += usize::from(config.is_listed());
         if let Some(account) = context.server.accounts.get(account).filter(|_| config.is_listed()) {
             account.usage.add_consumers(config.replicas(of.config.replicas()), 1);
         }
@@ -781,9 +812,9 @@ impl ConsumerHandler<'_> {
         self.consumers.flows.remove(&entry.flow);
         self.consumers.pulls.touch(context.now.tick(), key);
         if let Some(stream) = self.streams.get_mut(key.stream) {
-            stream.consumers.remove(entry.name.as_bytes());
-            stream.copiers -= usize::from(entry.config.copies());
-            stream.listed -= usize::from(entry.config.is_listed());
+            stream.consumers.numbers.remove(entry.name.as_bytes());
+            stream.consumers.copiers -= usize::from(entry.config.copies());
+            stream.consumers.listed -= usize::from(entry.config.is_listed());
         }
         if let Some(account) = context.server.accounts.get(entry.account).filter(|_| entry.config.is_listed()) {
             account.usage.add_consumers(entry.replicas, -1);

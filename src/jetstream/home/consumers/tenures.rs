@@ -85,7 +85,7 @@ impl ConsumerHandler<'_> {
             let count = context.store.consumer_count(of);
             self.consumers.entries.reserve(count);
             self.consumers.flows.reserve(count);
-            self.streams.get_mut(of).expect("a consumer has its stream").consumers.reserve(count);
+            self.streams.get_mut(of).expect("a consumer has its stream").consumers.numbers.reserve(count);
         }
         let opening = Opening { account, from: 0, unbound: Vec::new() };
         self.consumers.tenures.openings.entry(of).or_insert(opening).from = next.number;
@@ -150,7 +150,7 @@ impl ConsumerHandler<'_> {
         entry: StreamEntry,
     ) {
         self.consumers.tenures.openings.remove(&of);
-        self.consumers.tenures.closings.insert(of, entry.consumers.into_values());
+        self.consumers.tenures.closings.insert(of, entry.consumers.numbers.into_values());
         self.close_consumers(context, of, if entry.is_replica { CONSUMERS_PER_TURN } else { usize::MAX });
     }
 

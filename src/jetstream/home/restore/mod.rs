@@ -73,7 +73,7 @@ impl Home {
         let applied =
             context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
-        entry.is_restoring = true;
+        entry.recorded.is_restoring = true;
         self.streams.insert(applied.created(), entry);
         self.receive_archive(context, requester, applied.created(), Owner::Catalog(creation), applied.after);
     }
@@ -157,9 +157,10 @@ impl Home {
             Err(why) => return self.restores.give_up(context, &mut self.agenda.answers, of, &why),
         };
         let entry = self.streams.get_mut(of).expect("a restore ends with its stream");
-        (entry.created, entry.restored) = (created, Some(context.now.time()));
-        (entry.salt, entry.is_candidate) = (Some(context.random.u64(..)), context.server.options.imports_candidates);
-        (entry.is_restoring, entry.revision) = (false, entry.number.map(|_| 0));
+        (entry.recorded.created, entry.recorded.restored) = (created, Some(context.now.time()));
+        (entry.recorded.salt, entry.recorded.is_candidate) =
+            (Some(context.random.u64(..)), context.server.options.imports_candidates);
+        (entry.recorded.is_restoring, entry.recorded.revision) = (false, entry.recorded.number.map(|_| 0));
         let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);
         let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
@@ -169,7 +170,7 @@ impl Home {
         let pending =
             self.agenda.answers.announce_stream(context, of, pending, account, &config.name, StreamEvent::Created);
         let requester = self.restores.finish(context, &mut self.agenda.answers, of, pending);
-        match self.streams.get_mut(of).filter(|entry| entry.number.is_some()) {
+        match self.streams.get_mut(of).filter(|entry| entry.recorded.number.is_some()) {
             Some(entry) => {
                 entry.intake.restorer = Some(requester);
                 self.streams.read_definitions(context, of);

@@ -78,7 +78,7 @@ impl Copier {
             let request = self.requests.reset(&consumer.name).expecting(None, "");
             return self.ask(now, Step::Reset(consumer.deliver_subject), request, out);
         }
-        let needs_description = self.dialect != Dialect::Identity
+        let needs_description = self.profile.dialect != Dialect::Identity
             || is_earlier_identity(&self.position.identity)
             || self.position.is_estimate;
         if needs_description && self.is_described() {
@@ -102,12 +102,13 @@ impl Copier {
         let step = self.end_step(now, out);
         let is_invalid = refusal.error().is_some_and(|error| error.err_code == INVALID_JSON);
         if is_invalid && self.origin().consumer.is_none() {
-            self.dialect = Dialect::Basic;
+            self.profile.dialect = Dialect::Basic;
         }
         if matches!(step, Step::Describe) {
-            self.lost_descriptions += 1;
+            self.profile.lost_descriptions += 1;
         } else {
-            self.error = (self.losses > 0).then(|| self.requests.failure("the origin does not answer for the stream"));
+            self.health.error =
+                (self.losses > 0).then(|| self.requests.failure("the origin does not answer for the stream"));
         }
         self.losses = if matches!(step, Step::Describe) && !self.is_described() { 0 } else { self.losses + 1 };
     }
@@ -125,14 +126,14 @@ impl Copier {
             Step::Create(Kind::Sourcing, _) if !answer.config.sourcing => {
                 // The origin has ignored what it does not know.
                 self.delete_consumer(&answer.name, out);
-                self.dialect = Dialect::FlowAcks;
+                self.profile.dialect = Dialect::FlowAcks;
             }
             Step::Create(Kind::FlowAcks, subject) => {
                 self.ask(now, Step::Reset(subject), self.requests.reset(&answer.name), out);
             }
             Step::Create(_, subject) | Step::Reset(subject) => {
                 let offer = Offer { subject, answer };
-                if self.dialect != Dialect::Identity && self.is_described() {
+                if self.profile.dialect != Dialect::Identity && self.is_described() {
                     self.ask(now, Step::Verify(offer), self.requests.describe(), out);
                 } else {
                     self.accept(now, offer, out);
@@ -146,7 +147,7 @@ impl Copier {
     }
 
     fn is_described(&self) -> bool {
-        self.lost_descriptions < LOST_DESCRIPTIONS_MAX
+        self.profile.lost_descriptions < LOST_DESCRIPTIONS_MAX
     }
 
     fn ask(&mut self, now: Tick, step: Step, request: Request, out: &mut Vec<Action>) {
@@ -178,18 +179,18 @@ impl Copier {
                     self.move_to(Position::default(), out);
                 }
             }
-            Step::Create(Kind::Sourcing, _) if is_too_new && self.dialect == Dialect::Identity => {
-                self.dialect = Dialect::Sourcing;
+            Step::Create(Kind::Sourcing, _) if is_too_new && self.profile.dialect == Dialect::Identity => {
+                self.profile.dialect = Dialect::Sourcing;
             }
-            Step::Create(Kind::Sourcing, _) if is_unknown => self.dialect = Dialect::FlowAcks,
-            Step::Create(Kind::FlowAcks, _) if error.err_code == INVALID_JSON => self.dialect = Dialect::Basic,
+            Step::Create(Kind::Sourcing, _) if is_unknown => self.profile.dialect = Dialect::FlowAcks,
+            Step::Create(Kind::FlowAcks, _) if error.err_code == INVALID_JSON => self.profile.dialect = Dialect::Basic,
             _ => self.fail(now, Some(error), out),
         }
     }
 
     fn take_description(&mut self, now: Tick, answer: &Answer, out: &mut Vec<Action>) {
         let retention = answer.config.retention;
-        (self.retention, self.lost_descriptions) = (Some(retention), 0);
+        (self.profile.retention, self.profile.lost_descriptions) = (Some(retention), 0);
         let identity = reference_hash(&answer.created);
         if self.position.identity == earlier_identity(&answer.created) {
             self.position.identity.clear();
@@ -212,13 +213,13 @@ impl Copier {
     }
 
     fn choose_consumer(&mut self, now: Tick, out: &mut Vec<Action>) {
-        self.settle_estimate(self.retention == Some(RetentionPolicy::Limits));
+        self.settle_estimate(self.profile.retention == Some(RetentionPolicy::Limits));
         if is_earlier_identity(&self.position.identity) && !self.is_described() {
             self.position.identity.clear();
         }
         // An origin that is created again has put the position back to the start.
         self.requests.name_consumers(&mut self.position);
-        match (self.dialect, self.retention) {
+        match (self.profile.dialect, self.profile.retention) {
             (Dialect::Identity | Dialect::Sourcing, _) => self.create(now, Kind::Sourcing, out),
             // An origin that exports nothing but its consumers takes no explicit acknowledgements either.
             (_, Some(RetentionPolicy::Limits)) | (Dialect::Basic, None) => self.create(now, Kind::Ephemeral, out),
@@ -250,8 +251,8 @@ impl Copier {
         let mut name = self.requests.name(kind, &mut self.random);
         // Such an origin checks no identity. If the request reaches a stream that was created again, the consumer has a
         // start that is not meant for that stream, and keeps it: so it must not be the one that serves it.
-        let may_hold = self.retention.is_some_and(|retention| retention != RetentionPolicy::Limits);
-        if kind == Kind::Sourcing && self.dialect == Dialect::Sourcing && may_hold {
+        let may_hold = self.profile.retention.is_some_and(|retention| retention != RetentionPolicy::Limits);
+        if kind == Kind::Sourcing && self.profile.dialect == Dialect::Sourcing && may_hold {
             // A request that was meant for a stream with limits may have made one with the plain name.
             self.note_consumer(&name, out);
             name = self.requests.sourcing_name_at(&self.position.identity);
@@ -262,7 +263,7 @@ impl Copier {
         let start = match kind {
             // Its start cannot be changed later, and older work queues admit no other.
             Kind::FlowAcks => Start::First,
-            Kind::ExplicitAcks if self.retention == Some(RetentionPolicy::WorkQueue) => Start::First,
+            Kind::ExplicitAcks if self.profile.retention == Some(RetentionPolicy::WorkQueue) => Start::First,
             _ if self.is_estranged => self.requests.start(&Position::default()),
             Kind::Sourcing => unacknowledged.map_or(self.requests.start(&self.position), |floor| Start::Seq(floor + 1)),
             _ => self.requests.start(&self.position),
@@ -270,7 +271,7 @@ impl Copier {
         let mut request = self.requests.create(kind, &name, &subject, start, &self.position);
         match kind {
             Kind::Sourcing => {
-                let level = if self.dialect == Dialect::Identity { 5 } else { 4 };
+                let level = if self.profile.dialect == Dialect::Identity { 5 } else { 4 };
                 let identity = if self.expects_identity() { &*self.position.identity } else { "" };
                 request = request.expecting(Some(level), identity);
             }
@@ -328,11 +329,11 @@ impl Copier {
         if is_durable && is_own {
             self.note_consumer(&answer.name, out);
         }
-        (self.lag, self.losses, self.error) = (answer.num_pending, 0, None);
+        (self.health.lag, self.losses, self.health.error) = (answer.num_pending, 0, None);
         let mut session = Session::new(now, subject, answer.name, acks);
         // A sourcing consumer also begins behind the end of a stream that has lost its last messages. Nothing waits for
         // this answer, as the origin need not export it.
-        if self.dialect == Dialect::Identity && is_own && self.position.last > 0 && answer.num_pending == 0 {
+        if self.profile.dialect == Dialect::Identity && is_own && self.position.last > 0 && answer.num_pending == 0 {
             let inbox = self.new_inbox(out);
             out.push(Action::Ask { request: self.requests.describe(), reply: inbox.clone() });
             session.end_inbox = Some(inbox);
@@ -359,7 +360,7 @@ impl Copier {
             if holds {
                 return Err(self.renumbered());
             }
-            self.complaint = Some(self.renumbered());
+            self.health.complaint = Some(self.renumbered());
         }
         self.is_estranged = false;
         self.move_to(position, out);
@@ -373,7 +374,7 @@ impl Copier {
             return false;
         }
         if self.requests.is_mirror() {
-            self.complaint = Some(self.renumbered());
+            self.health.complaint = Some(self.renumbered());
             return false;
         }
         // The floor takes a durable consumer back, which would keep its start.

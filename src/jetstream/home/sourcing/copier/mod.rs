@@ -126,17 +126,30 @@ pub(crate) struct Copier {
     probe: Option<Probe>,
     /// When [`Copier::tick`] has something to do.
     due: Tick,
-    dialect: Dialect,
-    /// As an origin of an older dialect has told it.
-    retention: Option<RetentionPolicy>,
-    /// Requests for that which were lost in a row.
-    lost_descriptions: u32,
+    profile: OriginProfile,
     /// The origin of this mirror has been created again, and it is open whether the mirror can follow.
     is_estranged: bool,
     /// Sessions and joins that have failed since the last progress.
     failures: u32,
     /// Requests that were lost since the last session. Each doubles the time that the origin gets for the next.
     losses: u32,
+    health: Health,
+    random: fastrand::Rng,
+}
+
+/// What a copier has found out about its origin. It decides which consumer is asked for.
+#[derive(Debug)]
+struct OriginProfile {
+    dialect: Dialect,
+    /// As an origin of an older dialect has told it.
+    retention: Option<RetentionPolicy>,
+    /// Requests for that which were lost in a row.
+    lost_descriptions: u32,
+}
+
+/// What infos show of a copier. No decision depends on it.
+#[derive(Debug, Default)]
+struct Health {
     lag: u64,
     heard: Option<Tick>,
     /// Why there is no session.
@@ -145,7 +158,6 @@ pub(crate) struct Copier {
     obstacle: Option<ApiError>,
     /// Why messages were passed over. It ends with the next copy.
     complaint: Option<ApiError>,
-    random: fastrand::Rng,
 }
 
 #[derive(Debug)]
@@ -189,17 +201,11 @@ impl Copier {
             stage: Stage::Resting { since: now },
             probe: None,
             due: now,
-            dialect: Dialect::Identity,
-            retention: None,
-            lost_descriptions: 0,
+            profile: OriginProfile { dialect: Dialect::Identity, retention: None, lost_descriptions: 0 },
             is_estranged: false,
             failures: 0,
             losses: 0,
-            lag: 0,
-            heard: None,
-            error: None,
-            obstacle: None,
-            complaint: None,
+            health: Health::default(),
             random: fastrand::Rng::with_seed(seed),
         }
     }
@@ -221,7 +227,7 @@ impl Copier {
     /// Copies nothing and says why. Comes before the first [`Copier::tick`].
     pub(crate) fn bar(&mut self, why: &str) {
         assert!(matches!(self.stage, Stage::Resting { .. }), "a session would go on");
-        (self.is_barred, self.error, self.due) = (true, Some(self.requests.failure(why)), Tick::MAX);
+        (self.is_barred, self.health.error, self.due) = (true, Some(self.requests.failure(why)), Tick::MAX);
     }
 
     pub(crate) fn is_barred(&self) -> bool {
@@ -256,16 +262,16 @@ impl Copier {
         let error = match &self.stage {
             _ if is_unreachable => Some(self.requests.failure("the origin does not answer")),
             Stage::Copying(session) => session.error(),
-            Stage::Resting { .. } | Stage::Asking(_) | Stage::Retired { .. } => self.error.clone(),
+            Stage::Resting { .. } | Stage::Asking(_) | Stage::Retired { .. } => self.health.error.clone(),
         };
         let origin = self.origin();
         StreamSourceInfo {
             name: origin.name.clone(),
             external: origin.external.clone(),
-            lag: self.lag,
+            lag: self.health.lag,
             seq: (!self.requests.is_mirror() && self.position.last > 0).then_some(self.position.last),
-            active: self.heard.map_or(-1, |heard| now - heard),
-            error: error.or_else(|| self.obstacle.as_ref().or(self.complaint.as_ref()).cloned()),
+            active: self.health.heard.map_or(-1, |heard| now - heard),
+            error: error.or_else(|| self.health.obstacle.as_ref().or(self.health.complaint.as_ref()).cloned()),
             filter_subject: origin.filter_subject.clone(),
             subject_transforms: origin.subject_transforms.clone(),
         }
@@ -373,7 +379,7 @@ impl Copier {
             self.due = now + doubled(RETRY_NS, doublings, RETRY_NS_MAX);
         }
         self.failures = self.failures.saturating_add(1);
-        self.error = error;
+        self.health.error = error;
     }
 }
 

@@ -99,7 +99,7 @@ impl Copier {
             session.consumer.as_bytes() == ack.consumer && self.requests.origin().name.as_bytes() == ack.stream;
         let is_next = is_own && message.delivery == session.delivered + 1 && message.seq > session.seq;
         let is_acknowledged = session.acks != Acks::None;
-        (self.heard, self.lag) = (Some(now), message.pending.saturating_add(1));
+        (self.health.heard, self.health.lag) = (Some(now), message.pending.saturating_add(1));
         self.end_probes(out);
         if !is_next {
             self.fail(now, None, out);
@@ -108,10 +108,10 @@ impl Copier {
         } else if !self.requests.is_mirror() || message.seq > self.position.last {
             return true;
         } else if is_acknowledged {
-            self.obstacle = Some(self.renumbered());
+            self.health.obstacle = Some(self.renumbered());
             self.fail(now, None, out);
         } else {
-            self.complaint = Some(self.renumbered());
+            self.health.complaint = Some(self.renumbered());
             self.pass(reply, message, out);
         }
         false
@@ -121,7 +121,8 @@ impl Copier {
     #[inline]
     pub(crate) fn copied(&mut self, reply: &[u8], message: &AckNumbers, after: Pending, out: &mut Vec<Action>) {
         self.position.advance(message);
-        (self.after, self.failures, self.obstacle, self.complaint) = (self.after.max(after), 0, None, None);
+        (self.after, self.failures, self.health.obstacle, self.health.complaint) =
+            (self.after.max(after), 0, None, None);
         self.pass(reply, message, out);
     }
 
@@ -132,11 +133,11 @@ impl Copier {
         let error = Some(ApiError::stream_config(text));
         let is_final = [errors::MESSAGE_TOO_LARGE, errors::COUNTER_BROKEN].contains(why);
         if is_final && self.session().acks == Acks::None {
-            self.complaint = error;
+            self.health.complaint = error;
             self.position.advance(message);
             self.pass(b"", message, out);
         } else {
-            self.obstacle = error;
+            self.health.obstacle = error;
             self.fail(now, None, out);
         }
     }
@@ -147,7 +148,7 @@ impl Copier {
         if !std::mem::replace(&mut self.has_joined, true) {
             out.push(Action::Joined);
         }
-        (self.stage, self.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
+        (self.stage, self.health.heard, self.due) = (Stage::Copying(Box::new(session)), Some(now), now);
     }
 
     pub(super) fn end_session(&mut self, session: Session, out: &mut Vec<Action>) {
@@ -164,7 +165,7 @@ impl Copier {
         if !status.starts_with(b"100") {
             return self.fail(now, None, out);
         }
-        self.heard = Some(now);
+        self.health.heard = Some(now);
         self.end_probes(out);
         let session = self.session();
         session.heard = now;
@@ -172,13 +173,13 @@ impl Copier {
         if let Some(delivered) = header_value(mail.headers, "Nats-Last-Consumer").and_then(number) {
             if delivered != session.delivered {
                 let missing = delivered.saturating_sub(session.delivered);
-                self.lag = self.lag.max(missing);
+                self.health.lag = self.health.lag.max(missing);
                 return self.fail(now, None, out);
             }
             question = header_value(mail.headers, "Nats-Consumer-Stalled").unwrap_or_default();
             session.stalls = if question.is_empty() || session.question.is_some() { 0 } else { session.stalls + 1 };
             if question.is_empty() {
-                (self.lag, self.obstacle) = (0, None);
+                (self.health.lag, self.health.obstacle) = (0, None);
             }
             self.failures = 0;
         }
@@ -226,7 +227,7 @@ impl Copier {
     /// Goes past a delivery that needs nothing more than its acknowledgement.
     #[inline]
     fn pass(&mut self, reply: &[u8], message: &AckNumbers, out: &mut Vec<Action>) {
-        self.lag = message.pending;
+        self.health.lag = message.pending;
         let after = self.after;
         let session = self.session();
         (session.delivered, session.seq) = (message.delivery, message.seq);
