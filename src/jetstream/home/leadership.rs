@@ -124,9 +124,8 @@ impl Home {
         self.give_up_backlog(context, of);
         let Some(entry) = self.streams.get_mut(of) else { return };
         entry.intake.batches = Default::default();
-        let scans = self.scans.queue.extract(|task| task.is_about(of, entry));
-        let queued = self.scans.purges.abandon(of, context.out);
-        let tasks = self.agenda.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans).chain(queued);
+        let scans = self.scans.abandon(context, of, entry);
+        let tasks = self.agenda.tasks.extract_if(.., |task| task.is_about(of, entry)).chain(scans);
         let (tasks, has_yielded) = (Vec::from_iter(tasks), entry.has_yielded);
         tasks.into_iter().for_each(|task| self.drop_task(context, task, has_yielded));
         self.agenda.marked.retain(|(other, _)| *other != of);

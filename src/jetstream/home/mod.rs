@@ -481,16 +481,17 @@ impl Home {
         self.backups.turn(context, &mut self.agenda.timers, around);
         while let Some((due, timer)) = self.agenda.timers.first().copied().filter(|(due, _)| *due <= context.now.tick())
         {
-            self.agenda.timers.remove(&(due, timer));
+            let timers = &mut self.agenda.timers;
+            timers.remove(&(due, timer));
             match timer {
                 Timer::PushBeat(key) | Timer::EndOfPause(key, _) | Timer::Pin(key) if !self.streams.is_served(key) => {}
-                Timer::PushBeat(key) => self
-                    .consumers
-                    .behind_deliveries(context, key, |it, cx| it.beat_push(cx, &mut self.agenda.timers, key)),
-                Timer::PullBeat(key, request) => self
-                    .consumers
-                    .behind_deliveries(context, key, |it, cx| it.beat_pull(cx, &mut self.agenda.timers, key, request)),
-                Timer::PullCheck(key) => self.consumers.check_pulls(&mut self.agenda.timers, context.now.tick(), key),
+                Timer::PushBeat(key) => {
+                    self.consumers.behind_deliveries(context, key, |it, cx| it.beat_push(cx, timers, key))
+                }
+                Timer::PullBeat(key, request) => {
+                    self.consumers.behind_deliveries(context, key, |it, cx| it.beat_pull(cx, timers, key, request))
+                }
+                Timer::PullCheck(key) => self.consumers.check_pulls(timers, context.now.tick(), key),
                 Timer::Resume(key) => context.store.wake_consumer(key),
                 Timer::Sourcer(of, key) => self.look_after_sourcer(context, of, key),
                 Timer::EndOfPause(key, until) => self.consumers.pause_ended(context, &mut self.agenda, key, until),
@@ -504,10 +505,8 @@ impl Home {
                 Timer::Converted(of) => _ = self.agenda.converted.remove(&of),
                 Timer::Members(of) => self.streams.assignments.settle_members(context, of),
                 Timer::Unclaimed(of) => self.abandon_if_unclaimed(context, of),
-                Timer::Backup(number) => self.backups.check(context, &mut self.agenda.timers, number),
-                Timer::Restore(of) => {
-                    self.restores.check(context, &mut self.agenda.answers, &mut self.agenda.timers, of)
-                }
+                Timer::Backup(number) => self.backups.check(context, timers, number),
+                Timer::Restore(of) => self.restores.check(context, &mut self.agenda.answers, timers, of),
                 Timer::Room(of) => self.go_on_restoring(context, of),
             }
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use super::purge_queues::PurgeQueues;
 use super::requests::{Request, WaitingRequest};
 use super::table::Streams;
-use super::{Context, Home, Task};
+use super::{Context, Home, StreamEntry, Task};
 use crate::auth::AccountNo;
 use crate::base::work::{WorkMeter, WorkQueue};
 use crate::jetstream::api::errors;
@@ -33,9 +33,9 @@ pub(super) enum Lane {
 /// Those of one home that wait for nothing but the budget.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
-    pub(super) queue: WorkQueue<Lane, Task>,
+    queue: WorkQueue<Lane, Task>,
     pressure: BTreeMap<Lane, Backpressure>,
-    pub(super) purges: PurgeQueues,
+    purges: PurgeQueues,
     /// Consumers that are being scanned for, which later requests must not overtake. Their tasks hold the strong references.
     creations: BTreeMap<(StreamId, String), (Weak<()>, Vec<WaitingRequest>)>,
     behind_bytes: usize,
@@ -49,6 +49,13 @@ impl Scans {
 
     pub(super) fn tasks(&self) -> impl Iterator<Item = &Task> {
         self.queue.iter().chain(self.purges.tasks())
+    }
+
+    /// Takes out those of a stream.
+    pub(super) fn abandon(&mut self, context: &mut Context<'_>, of: StreamId, entry: &StreamEntry) -> Vec<Task> {
+        let mut tasks = self.queue.extract(|task| task.is_about(of, entry));
+        tasks.extend(self.purges.abandon(of, context.out));
+        tasks
     }
 
     pub(super) fn begin_creation(&mut self, of: StreamId, name: &str) -> Arc<()> {

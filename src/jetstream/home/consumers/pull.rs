@@ -32,18 +32,18 @@ const SHORT_WAITING: u32 = 16;
 
 /// A request as it came.
 #[derive(Clone, Debug)]
-pub(in crate::jetstream) struct Asked {
-    pub(in crate::jetstream) account: AccountNo,
-    pub(in crate::jetstream) source: Source,
-    pub(in crate::jetstream) subject: Box<[u8]>,
-    pub(in crate::jetstream) reply: Box<[u8]>,
-    pub(in crate::jetstream) path: Option<Box<ReturnPath>>,
-    pub(in crate::jetstream) stream: Arc<str>,
-    pub(in crate::jetstream) consumer: Arc<str>,
-    pub(in crate::jetstream) body: Box<[u8]>,
+pub(in crate::jetstream::home) struct Asked {
+    pub(in crate::jetstream::home) account: AccountNo,
+    source: Source,
+    subject: Box<[u8]>,
+    pub(in crate::jetstream::home) reply: Box<[u8]>,
+    path: Option<Box<ReturnPath>>,
+    pub(in crate::jetstream::home) stream: Arc<str>,
+    pub(super) consumer: Arc<str>,
+    body: Box<[u8]>,
     /// Requests that nobody waits for have been dropped for it.
-    pub(in crate::jetstream) has_room: bool,
-    pub(in crate::jetstream) barrier: Barrier,
+    has_room: bool,
+    barrier: Barrier,
 }
 
 impl Asked {
