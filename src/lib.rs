@@ -42,7 +42,7 @@
 //! | [`io`] | a shard's sockets and files, and the loop that drives it | [`io::poller`], [`io::disk`], [`io::net`] |
 //! | [`streaming`] | NATS Streaming, on the stores of a shard | |
 //! | [`jetstream`] | JetStream, likewise | |
-//! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes | |
+//! | [`topology`] | handshakes and gossip of routes, gateways and leafnodes; the NATS client | |
 //! | [`resolver`] | finds and keeps the JWTs of accounts | |
 //! | [`monitor`] | the HTTP endpoints and the system account, made of the values that shards report | |
 //! | [`server`] | shards on their threads, the service inside them; start, signals, drain, reload | [`server::persistence`], [`server::control`] |
@@ -145,7 +145,7 @@ pub mod shard;
 mod sim;
 pub mod storage;
 mod streaming;
-mod topology;
+pub mod topology;
 pub mod verify;
 pub mod wire;
 

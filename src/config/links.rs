@@ -116,6 +116,12 @@ impl LinkOptions {
 }
 
 impl ServerUrl {
+    /// The user, and the password unless it is empty.
+    pub(crate) fn login(&self) -> Option<(&str, Option<&str>)> {
+        let Credentials { user, password } = self.credentials.as_ref()?;
+        Some((user, Some(password.expose()).filter(|password| !password.is_empty())))
+    }
+
     /// `[scheme://][user:password@]host[:port][/]`. The scheme decides nothing.
     pub(crate) fn parse(text: &str, default_port: u16) -> Result<Self, String> {
         // The URL itself may hold a password.

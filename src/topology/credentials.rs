@@ -41,6 +41,16 @@ impl Signer {
         Ok(Self { jwt: line("ey").map(str::to_owned), ..Self::from_seed(seed)? })
     }
 
+    /// Adds the signature to the options of a client's CONNECT, and the JWT or else the public key.
+    pub(crate) fn sign_options(&self, options: &mut serde_json::Value, nonce: &str) -> Result<(), String> {
+        options["sig"] = self.sign(nonce)?.into();
+        match &self.jwt {
+            Some(jwt) => options["jwt"] = jwt.as_str().into(),
+            None => options["nkey"] = self.public_key().into(),
+        }
+        Ok(())
+    }
+
     pub(crate) fn public_key(&self) -> String {
         self.pair.public_key()
     }

@@ -10,6 +10,7 @@
 //! [`Node`]: the [`Settings`], which a reload replaces, and the [`Overview`], in which the kinds tell each other and
 //! monitoring what they have learnt.
 
+pub mod client;
 mod credentials;
 mod dial;
 mod documents;

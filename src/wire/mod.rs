@@ -3,12 +3,14 @@
 //! Nothing here touches a socket. In the NATS client protocol, [`parser`] turns a buffer into commands that borrow from
 //! it, [`message`] is a message on its way to subscribers and [`burst`] many of them, [`info`] and [`connect`] are the
 //! two JSON documents, [`headers`] finds fields in a block of headers, [`errors`] has the texts that clients compare.
+//! [`client`] is the other side of that protocol.
 //!
 //! [`cluster`] is the protocol between servers. Both may travel inside [`tls`] and [`websocket`] frames; [`s2`]
 //! compresses links between servers, and snapshots. Replication links carry [`frames`]. [`jwt`] reads the signed tokens
 //! of operators, accounts and users.
 
 pub(crate) mod burst;
+pub mod client;
 pub(crate) mod cluster;
 pub(crate) mod connect;
 pub(crate) mod errors;

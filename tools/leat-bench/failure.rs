@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 
+use leat::wire::client::ClientError;
+
 /// Why the run ended early, in one line.
 #[derive(Debug, Clone)]
 pub(crate) struct Failure(String);
@@ -31,5 +33,25 @@ impl fmt::Display for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure(error.to_string())
+    }
+}
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Failure {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Failure(match error {
+            ClientError::Io(error) | ClientError::Handshake(error) => error.to_string(),
+            ClientError::NoTls => "the server requires TLS, which this program does not speak".into(),
+            ClientError::Closed => "the server closed the connection".into(),
+            ClientError::ReadTimeout => "the server does not answer".into(),
+            ClientError::WriteTimeout => "the server does not read".into(),
+            ClientError::BadInfo(error) => format!("bad INFO: {error}"),
+            ClientError::Refused(why) => format!("the server says: -ERR {}", text(&why)),
+            ClientError::Unexpected(line) if line.starts_with(b"-ERR") => format!("the server says: {}", text(&line)),
+            ClientError::Unexpected(line) => {
+                format!("unexpected line from the server: {:?}", text(&line[..line.len().min(80)]))
+            }
+            ClientError::Malformed(line) => format!("malformed message: {}", text(&line)),
+        })
     }
 }

@@ -11,19 +11,8 @@ pub(crate) struct ServerUrl {
     pub(crate) host: String,
     /// TCP port.
     pub(crate) port: u16,
-    /// Credentials, if the address carries any.
-    pub(crate) login: Login,
-}
-
-/// Credentials inside a server address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Login {
-    /// None.
-    Open,
-    /// `user:pass@`
-    User(String, String),
-    /// `token@`
-    Token(String),
+    /// `user:pass@`, or `token@`.
+    pub(crate) login: Option<(String, Option<String>)>,
 }
 
 impl FromStr for ServerUrl {
@@ -39,10 +28,10 @@ impl FromStr for ServerUrl {
         };
         let rest = rest.trim_end_matches('/');
         let (login, place) = match rest.rsplit_once('@') {
-            None => (Login::Open, rest),
+            None => (None, rest),
             Some((login, place)) => match login.split_once(':') {
-                Some((user, pass)) => (Login::User(user.to_owned(), pass.to_owned()), place),
-                None => (Login::Token(login.to_owned()), place),
+                Some((user, pass)) => (Some((user.to_owned(), Some(pass.to_owned()))), place),
+                None => (Some((login.to_owned(), None)), place),
             },
         };
         let (host, port) = split_host_port(place)?;
@@ -244,12 +233,12 @@ mod tests {
     fn server_addresses() {
         let parse = |text: &str| text.parse::<ServerUrl>();
         let url = |host: &str, port, login| ServerUrl { host: host.to_owned(), port, login };
-        assert_eq!(parse("nats://127.0.0.1:14222"), Ok(url("127.0.0.1", 14_222, Login::Open)));
-        assert_eq!(parse("localhost"), Ok(url("localhost", 4222, Login::Open)));
-        assert_eq!(parse("nats://me:p@ss:w@h:1/"), Ok(url("h", 1, Login::User("me".into(), "p@ss:w".into()))));
-        assert_eq!(parse("nats://s3cr3t@h:1"), Ok(url("h", 1, Login::Token("s3cr3t".into()))));
-        assert_eq!(parse("nats://[::1]:7"), Ok(url("::1", 7, Login::Open)));
-        assert_eq!(parse("[::1]"), Ok(url("::1", 4222, Login::Open)));
+        assert_eq!(parse("nats://127.0.0.1:14222"), Ok(url("127.0.0.1", 14_222, None)));
+        assert_eq!(parse("localhost"), Ok(url("localhost", 4222, None)));
+        assert_eq!(parse("nats://me:p@ss:w@h:1/"), Ok(url("h", 1, Some(("me".into(), Some("p@ss:w".into()))))));
+        assert_eq!(parse("nats://s3cr3t@h:1"), Ok(url("h", 1, Some(("s3cr3t".into(), None)))));
+        assert_eq!(parse("nats://[::1]:7"), Ok(url("::1", 7, None)));
+        assert_eq!(parse("[::1]"), Ok(url("::1", 4222, None)));
         for text in ["", "nats://", "http://h", "h:port", "h:70000", "[::1", "[::1]x", "u:p@"] {
             assert!(parse(text).is_err(), "{text}");
         }

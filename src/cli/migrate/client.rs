@@ -8,14 +8,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::error::{Cause, Error, Result};
-use super::login::{Connection, Endpoint, ServerInfo, read_line};
+use super::login::Endpoint;
 use crate::jetstream::api::subjects::number;
+use crate::topology::client::{CommandReader, NatsClient};
+use crate::wire::client::{OwnedMessage, ServerInfo, publish};
 
 /// Commands that wait to be written. Whoever has a further one waits.
 const OUTPUT_MAX: usize = 512;
@@ -23,8 +25,6 @@ const OUTPUT_MAX: usize = 512;
 const INPUT_BYTES_MAX: usize = 256 << 20;
 /// What a message takes beside its bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
-/// The largest message of nats-server in Base64.
-const MESSAGE_BYTES_MAX: u64 = 128 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PONG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,18 +35,10 @@ const ANSWERS_SID: u64 = 0;
 #[derive(Clone)]
 pub(super) struct Client(Rc<Shared>);
 
-#[derive(Debug, Default)]
-pub(super) struct Message {
-    pub(super) subject: Vec<u8>,
-    pub(super) reply: Vec<u8>,
-    pub(super) headers: Vec<u8>,
-    pub(super) payload: Vec<u8>,
-}
-
 /// The messages on some subjects, in the order of their arrival.
 pub(super) struct Subscription {
     sids: Vec<u64>,
-    messages: mpsc::UnboundedReceiver<(Message, OwnedSemaphorePermit)>,
+    messages: mpsc::UnboundedReceiver<(OwnedMessage, OwnedSemaphorePermit)>,
 }
 
 /// Subjects by their numbers, each with where its messages go.
@@ -61,8 +53,8 @@ struct Shared {
     input_room: Arc<Semaphore>,
     last_id: Cell<u64>,
     /// By the last token of their reply subjects.
-    requests: Waiting<oneshot::Sender<Result<Message>>>,
-    subscriptions: Waiting<mpsc::UnboundedSender<(Message, OwnedSemaphorePermit)>>,
+    requests: Waiting<oneshot::Sender<Result<OwnedMessage>>>,
+    subscriptions: Waiting<mpsc::UnboundedSender<(OwnedMessage, OwnedSemaphorePermit)>>,
     pings: RefCell<VecDeque<oneshot::Sender<()>>>,
     /// The last error of the server that was not about a request.
     complaint: RefCell<Option<String>>,
@@ -72,11 +64,11 @@ struct Shared {
 
 impl Client {
     pub(super) async fn connect(endpoint: Endpoint, inbox_prefix: &str) -> Result<Self> {
-        let (connection, info) = endpoint.connect().await?;
+        let connection = endpoint.connect().await?;
         let (output, commands) = mpsc::channel(OUTPUT_MAX);
         let client = Self(Rc::new(Shared {
             endpoint,
-            info,
+            info: connection.info.clone(),
             inbox: format!("{inbox_prefix}.{:016x}", fastrand::u64(..)),
             output,
             input_room: Arc::new(Semaphore::new(INPUT_BYTES_MAX)),
@@ -105,22 +97,24 @@ impl Client {
         format!("{}.{}.S", self.0.inbox, self.new_id())
     }
 
-    pub(super) async fn publish(&self, message: &Message) {
-        let Message { subject, reply, headers, payload } = message;
-        let (verb, sizes): (&[u8], _) = match headers.len() {
-            0 => (b"PUB ", format!(" {}\r\n", payload.len())),
-            bytes => (b"HPUB ", format!(" {bytes} {}\r\n", bytes + payload.len())),
-        };
-        let space: &[u8] = if reply.is_empty() { b"" } else { b" " };
-        self.send([verb, subject, space, reply, sizes.as_bytes(), headers, payload, b"\r\n"].concat()).await;
+    pub(super) async fn publish(&self, message: &OwnedMessage) {
+        let mut command = Vec::new();
+        publish(&mut command, &message.subject, &message.reply, &message.headers, &message.payload);
+        self.send(command).await;
     }
 
     /// Sends a request once.
-    pub(super) async fn request(&self, subject: &str, headers: &str, body: &[u8], limit: Duration) -> Result<Message> {
+    pub(super) async fn request(
+        &self,
+        subject: &str,
+        headers: &str,
+        body: &[u8],
+        limit: Duration,
+    ) -> Result<OwnedMessage> {
         let (id, (sender, answer)) = (self.new_id(), oneshot::channel());
         self.0.requests.borrow_mut().insert(id, (subject.to_owned(), sender));
         let reply = format!("{}.{id}", self.0.inbox).into_bytes();
-        let request = Message { subject: subject.into(), reply, headers: headers.into(), payload: body.into() };
+        let request = OwnedMessage { subject: subject.into(), reply, headers: headers.into(), payload: body.into() };
         let answer = timeout(limit, async {
             self.publish(&request).await;
             answer.await
@@ -190,11 +184,11 @@ impl Client {
         Error::unavailable(outage.unwrap_or_else(|| format!("{}: no answer to {asked}", self.side())))
     }
 
-    async fn stay_connected(self, mut connection: Connection, mut commands: mpsc::Receiver<Vec<u8>>) {
+    async fn stay_connected(self, mut connection: NatsClient, mut commands: mpsc::Receiver<Vec<u8>>) {
         loop {
-            let (from, to) = tokio::io::split(connection);
+            let (from, to) = connection.input.split();
             let (Err(error) | Ok(error)) = tokio::select! {
-                ended = self.read(BufReader::with_capacity(BUFFER_BYTES, from)) => ended,
+                ended = self.read(from) => ended,
                 ended = self.write(BufWriter::with_capacity(BUFFER_BYTES, to), &mut commands) => ended,
                 error = self.keep_alive() => Ok(error),
             };
@@ -207,7 +201,7 @@ impl Client {
                 self.0.requests.borrow_mut().clear();
                 self.0.pings.borrow_mut().clear();
                 match connected {
-                    Ok((connection, _)) => break connection,
+                    Ok(connection) => break connection,
                     Err(error) => self.0.outage.replace(Some(error)),
                 };
                 sleep(RECONNECT_DELAY).await;
@@ -241,50 +235,35 @@ impl Client {
     }
 
     /// Ends only with an error.
-    async fn read(&self, mut from: impl AsyncBufRead + Unpin) -> Result<Error> {
+    async fn read(&self, mut from: CommandReader<impl AsyncRead + Unpin>) -> Result<Error> {
         loop {
-            let line = read_line(&mut from).await?;
-            let words: Vec<&[u8]> = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
-            let (subject, sid, reply, header_bytes, bytes) = match words[..] {
-                [b"MSG", subject, sid, ref reply @ .., bytes] => (subject, sid, reply, Some(0), bytes),
-                [b"HMSG", subject, sid, ref reply @ .., headers, bytes] => {
-                    (subject, sid, reply, number(headers), bytes)
-                }
-                _ => {
-                    self.take_line(&line);
-                    continue;
-                }
+            let Some(command) = from.take()? else {
+                from.receive().await?;
+                continue;
             };
-            let sizes = header_bytes.zip(number(bytes)).filter(|(part, all)| part <= all && *all <= MESSAGE_BYTES_MAX);
-            let ((header_bytes, bytes), sid) = sizes.zip(number(sid)).ok_or("the server has broken the protocol")?;
-            let (mut headers, mut payload) = (vec![0; header_bytes as usize], vec![0; (bytes - header_bytes) as usize]);
-            for part in [&mut headers[..], &mut payload, &mut [0; 2]] {
-                from.read_exact(part).await?;
+            match command.verb {
+                b"MSG" | b"HMSG" => command.message().map(|(sid, message)| self.deliver(sid, message))?,
+                // With the output full, the server sees that this client is alive.
+                b"PING" => _ = self.0.output.try_send(b"PONG\r\n".to_vec()),
+                b"PONG" => _ = self.0.pings.borrow_mut().pop_front().map(|ping| ping.send(())),
+                b"-ERR" => self.refused(command.arguments),
+                _ => {}
             }
-            self.deliver(sid, Message { subject: subject.into(), reply: reply.concat(), headers, payload });
         }
     }
 
-    fn take_line(&self, line: &[u8]) {
-        if line == b"PING" {
-            // With the output full, the server sees that this client is alive.
-            let _ = self.0.output.try_send(b"PONG\r\n".to_vec());
-        } else if line == b"PONG" {
-            let _ = self.0.pings.borrow_mut().pop_front().map(|ping| ping.send(()));
-        } else if let Some(why) = line.strip_prefix(b"-ERR ") {
-            let why = String::from_utf8_lossy(why).trim_matches('\'').to_owned();
-            let mut requests = self.0.requests.borrow_mut();
-            let denied =
-                requests.extract_if(|_, (subject, _)| why.contains(&format!("Publish to \"{subject}\""))).next();
-            match denied {
-                Some((_, (_, requester))) => _ = requester.send(Err(Error::from(why).about(self.side()))),
-                None => _ = self.0.complaint.replace(Some(why)),
-            }
+    fn refused(&self, why: &[u8]) {
+        let why = String::from_utf8_lossy(why).trim_matches('\'').to_owned();
+        let mut requests = self.0.requests.borrow_mut();
+        let denied = requests.extract_if(|_, (subject, _)| why.contains(&format!("Publish to \"{subject}\""))).next();
+        match denied {
+            Some((_, (_, requester))) => _ = requester.send(Err(Error::from(why).about(self.side()))),
+            None => _ = self.0.complaint.replace(Some(why)),
         }
     }
 
     /// Whoever has waited for the message may be gone.
-    fn deliver(&self, sid: u64, message: Message) {
+    fn deliver(&self, sid: u64, message: OwnedMessage) {
         if sid == ANSWERS_SID {
             let id = message.subject.rsplit(|byte| *byte == b'.').next().and_then(number);
             if let Some((_, requester)) = id.and_then(|id| self.0.requests.borrow_mut().remove(&id)) {
@@ -302,7 +281,7 @@ impl Client {
 
 impl Subscription {
     /// `None` when it has ended.
-    pub(super) async fn next(&mut self) -> Option<Message> {
+    pub(super) async fn next(&mut self) -> Option<OwnedMessage> {
         self.messages.recv().await.map(|(message, _)| message)
     }
 }

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::wire::client::ClientError;
+
 pub(super) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// How long a server may be unavailable. An election of nats-server takes up to 20 seconds.
@@ -57,6 +59,21 @@ impl From<&str> for Error {
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         error.to_string().into()
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Io(error) => error.into(),
+            ClientError::Handshake(error) => Self::from(error).about("TLS"),
+            ClientError::NoTls => "the server does not offer TLS".into(),
+            ClientError::Closed => "the server has closed the connection".into(),
+            ClientError::ReadTimeout | ClientError::WriteTimeout => "no answer".into(),
+            ClientError::BadInfo(_) | ClientError::Unexpected(_) => "this is no NATS server".into(),
+            ClientError::Refused(why) => String::from_utf8_lossy(&why).trim_matches('\'').into(),
+            ClientError::Malformed(_) => "the server has broken the protocol".into(),
+        }
     }
 }
 

@@ -7,10 +7,11 @@ use std::rc::Rc;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
-use super::client::{Client, Message, Subscription};
+use super::client::{Client, Subscription};
 use super::error::Result;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::shard::routing::traced::headers;
+use crate::wire::client::OwnedMessage;
 
 pub(super) struct Forwarder {
     origin: Client,
@@ -31,7 +32,7 @@ impl Forwarder {
         spawn_local(async move {
             while let Some(mut answer) = answers.next().await {
                 let subject = answer.subject.split_off(prefix_bytes);
-                client.publish(&Message { subject, reply: Vec::new(), ..answer }).await;
+                client.publish(&OwnedMessage { subject, reply: Vec::new(), ..answer }).await;
             }
         });
         let (origin, target, prefix) = (origin.clone(), target.clone(), format!("{inbox}.").into_bytes().into());

@@ -10,9 +10,10 @@ use serde_json::json;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::client::{Client, Message};
+use super::client::Client;
 use super::error::Result;
 use super::settings::PREFIX;
+use crate::wire::client::OwnedMessage;
 
 /// Probes are repeated, since a subscription takes a moment to reach other servers.
 const PROBES: usize = 3;
@@ -38,11 +39,14 @@ impl Probe {
                 is_linked.set(is_linked.get() || probe.payload == own);
                 for name in claimed.iter().filter(|_| !probe.reply.is_empty() && probe.reply != own) {
                     let payload = json!(name).to_string().into_bytes();
-                    client.publish(&Message { subject: probe.reply.clone(), payload, ..Message::default() }).await;
+                    client
+                        .publish(&OwnedMessage { subject: probe.reply.clone(), payload, ..OwnedMessage::default() })
+                        .await;
                 }
             }
         });
-        let question = Message { subject: subject().into(), reply: this.inbox.clone().into(), ..Message::default() };
+        let question =
+            OwnedMessage { subject: subject().into(), reply: this.inbox.clone().into(), ..OwnedMessage::default() };
         for _ in 0..PROBES {
             target.publish(&question).await;
             target.flush().await?;
@@ -73,7 +77,8 @@ impl Probe {
     }
 
     async fn look_for_link(&self, origin: &Client) {
-        let probe = Message { subject: subject().into(), payload: self.inbox.clone().into(), ..Message::default() };
+        let probe =
+            OwnedMessage { subject: subject().into(), payload: self.inbox.clone().into(), ..OwnedMessage::default() };
         origin.publish(&probe).await;
     }
 }

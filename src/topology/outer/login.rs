@@ -5,27 +5,21 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use rustls_pki_types::ServerName;
-use serde::Deserialize;
-use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
+use serde_json::json;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
-use super::translate::{Commands, refusal, unexpected};
 use crate::base::version;
 use crate::config::links::ServerUrl;
 use crate::config::options::DEFAULT_PORT;
 use crate::config::streaming::outer::{OuterOptions, OuterUrl};
 use crate::config::{Options, Secret, streaming};
-use crate::io::net::tls::handshakes::describe;
 use crate::streaming::partition;
 use crate::streaming::protocol::pb::ConnectResponse;
+use crate::topology::client::{ClientTls, NatsClient};
 use crate::topology::credentials::Signer;
 use crate::topology::dial;
-use crate::wire::cluster::line;
-use crate::wire::tls::{Certificate, ClientContext, TlsOptions};
+use crate::wire::client::{ServerInfo, connect_line, publish};
+use crate::wire::tls::{Certificate, TlsOptions};
 
 /// From the look-up of the name to the answer to CONNECT.
 const LOGIN_TIME: Duration = Duration::from_secs(5);
@@ -33,10 +27,6 @@ const LOGIN_TIME: Duration = Duration::from_secs(5);
 const DISCOVERY_TIME: Duration = Duration::from_millis(250);
 /// Servers of the outer cluster that are remembered.
 const LEARNT_MAX: usize = 64;
-
-/// A socket, or TLS on one.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
 /// Where and as who the service connects.
 pub(super) struct Login {
@@ -47,23 +37,9 @@ pub(super) struct Login {
 
 /// A connection whose login has been accepted.
 pub(super) struct Session {
-    pub(super) stream: Commands<Box<dyn Stream>>,
+    pub(super) client: NatsClient,
     pub(super) url: OuterUrl,
     pub(super) peer: SocketAddr,
-    pub(super) info: Info,
-}
-
-/// What a server tells its clients.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Info {
-    pub(super) server_id: String,
-    pub(super) server_name: String,
-    pub(super) max_payload: usize,
-    tls_required: bool,
-    tls_available: bool,
-    nonce: String,
-    connect_urls: Vec<String>,
 }
 
 impl Login {
@@ -84,7 +60,7 @@ impl Login {
     }
 
     /// Notes the servers that the one at `from` tells of. They take the same login.
-    pub(super) fn learn(&mut self, from: &OuterUrl, info: &Info) {
+    pub(super) fn learn(&mut self, from: &OuterUrl, info: &ServerInfo) {
         let known_as = self.certified_name(from).to_owned();
         let told = info.connect_urls.iter().filter_map(|text| ServerUrl::parse(text, DEFAULT_PORT).ok());
         let learnt = told.take(LEARNT_MAX).map(|told| {
@@ -117,96 +93,61 @@ impl Login {
 
     async fn log_in(&self, url: &OuterUrl) -> io::Result<Session> {
         let (socket, peer) = dial::connect(&dial::resolve(&url.server.host, url.server.port).await?).await?;
-        socket.set_nodelay(true)?;
-        let mut plain = Commands::new(socket);
-        let greeting = plain.next().await?;
-        let info: Info = match greeting.verb {
-            b"INFO" => serde_json::from_slice(greeting.arguments)?,
-            _ => return Err(unexpected(greeting.verb)),
-        };
-        let is_secure = info.tls_required || url.requires_tls || self.service.outer.requires_tls();
-        let stream = match (is_secure, info.tls_required || info.tls_available) {
-            (false, _) => plain.map(|socket| Box::new(socket) as Box<dyn Stream>),
-            // Whatever else has come in clear is left behind.
-            (true, true) => Commands::new(self.secure(plain.stream, url).await?),
-            (true, false) => return Err(io::Error::other("nats: secure connection not available")),
-        };
-        let document = self.document(url, &info.nonce, is_secure).map_err(io::Error::other)?;
-        let mut session = Session { stream, url: url.clone(), peer, info };
-        session.send(&[&line("CONNECT", &document)[..], b"PING\r\n"].concat()).await?;
-        session.skip_to(b"PONG").await?;
-        Ok(session)
-    }
-
-    async fn secure(&self, socket: TcpStream, url: &OuterUrl) -> io::Result<Box<dyn Stream>> {
-        let OuterOptions { cert_file, key_file, ca_file, insecure, .. } = self.service.outer.clone();
+        let outer = &self.service.outer;
+        let OuterOptions { cert_file, key_file, ca_file, insecure, .. } = outer.clone();
         let own = cert_file.zip(key_file).map(|(cert_file, key_file)| Certificate { cert_file, key_file });
         let options = TlsOptions { certificates: Vec::from_iter(own), ca_file, insecure, ..TlsOptions::default() };
-        let context = ClientContext::load(&options).map_err(|error| io::Error::other(error.to_string()))?;
-        let name = ServerName::try_from(self.certified_name(url).to_owned()).map_err(io::Error::other)?;
-        let secured = TlsConnector::from(context.config).connect(name, socket).await;
-        let secured = secured.map_err(|error| io::Error::other(describe(&error).text))?;
-        context.warnings.iter().for_each(|warning| tracing::warn!("STREAM: {warning}"));
-        Ok(Box::new(secured))
-    }
-
-    /// That of CONNECT. What the URL says comes first; a user without a password there is a token.
-    fn document(&self, url: &OuterUrl, nonce: &str, is_secure: bool) -> Result<Value, String> {
-        let outer = &self.service.outer;
-        let [password, token] = [&outer.password, &outer.token].map(|secret| secret.as_ref().map(Secret::expose));
-        let (user, password, token) = match &url.server.credentials {
-            Some(login) if login.password.expose().is_empty() => (None, None, Some(&*login.user)),
-            Some(login) => (Some(&*login.user), Some(login.password.expose()), None),
-            None => (outer.user.as_deref(), password, token),
-        };
-        let mut document = json!({
-            "verbose": false, "pedantic": false, "echo": true, "protocol": 1, "tls_required": is_secure,
+        let is_required = url.requires_tls || outer.requires_tls();
+        let tls = ClientTls { options, is_required, is_first: false, warn: |text| tracing::warn!("STREAM: {text}") };
+        let mut client = tls.open(socket, self.certified_name(url)).await?;
+        let mut options = json!({
+            "pedantic": false, "echo": true, "protocol": 1, "tls_required": is_required || client.info.tls_required,
             "name": self.name(), "lang": "leat", "version": version::VERSION,
-            "user": user, "pass": password, "auth_token": token,
         });
-        if let Some(file) = outer.credentials.as_ref().or(outer.nkey_seed_file.as_ref()) {
-            let signer = Signer::from_file(file)?;
-            document["sig"] = signer.sign(nonce)?.into();
-            match signer.jwt.as_deref().filter(|_| outer.credentials.is_some()) {
-                Some(jwt) => document["jwt"] = jwt.into(),
-                None => document["nkey"] = signer.public_key().into(),
-            }
+        if url.server.credentials.is_none() {
+            let [password, token] = [&outer.password, &outer.token].map(|it| json!(it.as_ref().map(Secret::expose)));
+            (options["user"], options["pass"], options["auth_token"]) = (json!(outer.user), password, token);
         }
-        Ok(document)
+        if let Some(file) = outer.credentials.as_ref().or(outer.nkey_seed_file.as_ref()) {
+            let mut signer = Signer::from_file(file).map_err(io::Error::other)?;
+            signer.jwt.take_if(|_| outer.credentials.is_none());
+            signer.sign_options(&mut options, &client.info.nonce).map_err(io::Error::other)?;
+        }
+        client.execute(&connect_line(options, url.server.login())).await?;
+        Ok(Session { client, url: url.clone(), peer })
     }
 
     /// Fails with `AlreadyExists` if another service answers for the channels of this one.
-    pub(super) async fn ensure_alone(&self, session: &mut Session) -> io::Result<()> {
+    pub(super) async fn ensure_alone(&self, client: &mut NatsClient) -> io::Result<()> {
         // The leader of a node's own cluster would answer.
         if self.service.clustering.is_some() {
             return Ok(());
         }
         let asked = Instant::now();
-        session.send(b"PING\r\n").await?;
-        session.skip_to(b"PONG").await?;
+        client.execute(b"").await?;
         let time = DISCOVERY_TIME + 3 * asked.elapsed();
         let inbox = format!("_INBOX.{:x}", fastrand::u128(..));
-        session.send(format!("SUB {inbox} 0\r\n").as_bytes()).await?;
+        client.send(format!("SUB {inbox} 0\r\n").as_bytes()).await?;
         let rival = async {
             if self.service.partitioning {
-                self.find_overlap(session, &inbox).await
+                self.find_overlap(client, &inbox).await
             } else {
-                self.find_twin(session, &inbox).await
+                self.find_twin(client, &inbox).await
             }
         };
         match timeout(time, rival).await {
             Ok(rival) => Err(io::Error::new(io::ErrorKind::AlreadyExists, rival?)),
-            Err(_) => session.send(b"UNSUB 0\r\nUNSUB 1\r\n").await,
+            Err(_) => Ok(client.send(b"UNSUB 0\r\nUNSUB 1\r\n").await?),
         }
     }
 
     /// Returns when a service of this name has answered.
-    async fn find_twin(&self, session: &mut Session, inbox: &str) -> io::Result<String> {
+    async fn find_twin(&self, client: &mut NatsClient, inbox: &str) -> io::Result<String> {
         let streaming::Options { cluster_id, discover_prefix, .. } = &self.service;
         // An empty request is refused, and so leaves no client behind.
-        session.send(format!("PUB {discover_prefix}.{cluster_id} {inbox} 0\r\n\r\n").as_bytes()).await?;
+        publish(&mut client.output, format!("{discover_prefix}.{cluster_id}").as_bytes(), inbox.as_bytes(), b"", b"");
         // Whoever subscribes to everything may answer too.
-        while !ConnectResponse::decode(&session.skip_to(b"MSG").await?.1[..])
+        while !ConnectResponse::decode(&client.message().await?.payload[..])
             .is_ok_and(|it| it.error.starts_with("stan: "))
         {}
         Ok(format!("discovered another streaming server with cluster ID {cluster_id:?}"))
@@ -214,46 +155,20 @@ impl Login {
 
     /// Returns when another partition has one of the channels of this one. One that starts at the same time does not
     /// answer yet, but its list is heard.
-    async fn find_overlap(&self, session: &mut Session, inbox: &str) -> io::Result<String> {
+    async fn find_overlap(&self, client: &mut NatsClient, inbox: &str) -> io::Result<String> {
         let subject = partition::subject(&self.service);
-        let mut commands = format!("SUB {subject} 1\r\n").into_bytes();
-        for list in partition::requests(&self.service, session.info.max_payload) {
-            commands.extend([format!("PUB {subject} {inbox} {}\r\n", list.len()).as_bytes(), &list, b"\r\n"].concat());
+        client.output.extend(format!("SUB {subject} 1\r\n").bytes());
+        for list in partition::requests(&self.service, client.info.max_payload) {
+            publish(&mut client.output, subject.as_bytes(), inbox.as_bytes(), b"", &list);
         }
-        session.send(&commands).await?;
         loop {
-            let (arguments, payload) = session.skip_to(b"MSG").await?;
-            let answer = match arguments.find(inbox) {
-                Some(0) => Some(payload),
-                Some(_) => None,
-                None => partition::answer(&self.service, &payload),
+            let answer = match client.message().await? {
+                answer if answer.subject == inbox.as_bytes() => Some(answer.payload),
+                own if own.reply == inbox.as_bytes() => None,
+                list => partition::answer(&self.service, &list.payload),
             };
             if let Some(channel) = answer.as_deref().and_then(partition::conflict) {
                 return Ok(format!("channel {channel:?} causes conflict with channels on another server"));
-            }
-        }
-    }
-}
-
-impl Session {
-    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.stream.write_all(bytes).await?;
-        self.stream.stream.flush().await
-    }
-
-    /// Waits for a command with this verb, and gives its arguments and its payload.
-    async fn skip_to(&mut self, wanted: &[u8]) -> io::Result<(String, Vec<u8>)> {
-        loop {
-            let command = self.stream.next().await?;
-            match command.verb {
-                verb if verb == wanted => {
-                    let payload = command.body.strip_suffix(b"\r\n").unwrap_or_default();
-                    return Ok((String::from_utf8_lossy(command.arguments).into_owned(), payload.into()));
-                }
-                b"PING" => self.send(b"PONG\r\n").await?,
-                b"INFO" => self.info = serde_json::from_slice(command.arguments)?,
-                b"-ERR" => return Err(refusal(command.arguments)),
-                verb => return Err(unexpected(verb)),
             }
         }
     }

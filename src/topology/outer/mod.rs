@@ -69,7 +69,7 @@ impl Outer {
         let service = options.streaming_elsewhere().filter(|_| self.is_connected.load(Ordering::Relaxed));
         let Some(login) = service.map(|service| Login::new(service, options)) else { return Ok(()) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let asked = async { login.ensure_alone(&mut login.connect().await?).await };
+        let asked = async { login.ensure_alone(&mut login.connect().await?.client).await };
         let outcome = runtime.block_on(async { timeout(TAKEOVER_CHECK_TIME, asked).await });
         // A look-up of a name may still be under way.
         runtime.shutdown_background();
@@ -140,12 +140,12 @@ impl Bridge {
     async fn serve(&mut self) -> io::Result<std::convert::Infallible> {
         let mut session = self.login.connect().await?;
         if self.started.is_some() && !self.is_standby {
-            self.login.ensure_alone(&mut session).await?;
+            self.login.ensure_alone(&mut session.client).await?;
         }
-        self.login.learn(&session.url, &session.info);
+        self.login.learn(&session.url, &session.client.info);
         let (route, mut events) = self.route(&session)?;
-        let (url, max_payload) = (session.url, session.info.max_payload);
-        let translating = translate::both_ways(session.stream, route, max_payload, |news| {
+        let url = session.url;
+        let translating = translate::both_ways(session.client, route, |news| {
             match news {
                 News::Info(info) => self.login.learn(&url, &info),
                 News::Refusal(error) if self.started.is_some() => return Err(error),
@@ -172,8 +172,8 @@ impl Bridge {
         let options = self.options.borrow();
         let accounts = RouteAccounts::Dedicated(DEFAULT_ACCOUNT.to_owned());
         let link_settings = LinkSettings {
-            server_id: session.info.server_id.clone(),
-            server_name: session.info.server_name.clone(),
+            server_id: session.client.info.server_id.clone(),
+            server_name: session.client.info.server_name.clone(),
             role: Role::Route(RouteSettings {
                 accounts,
                 has_origins: false,

@@ -13,22 +13,22 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::login::{Info, Stream};
-use crate::wire::cluster::{INFO_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::io::net::tls::handshakes::describe;
+use crate::topology::client::{CommandReader, NatsClient, READ_BYTES};
+use crate::wire::client::{ClientError, ServerCommand, ServerInfo, append, first_word};
 
 /// What the shard is told first: everything is wanted. Its PONG comes behind the interest of the service.
 pub(super) const OPENING: &[u8] = b"RS+ >\r\nPING\r\n";
 
-const READ_BYTES: usize = 64 << 10;
 /// What servers take behind a verb unless they are told otherwise. They close a connection that sends more.
 const ARGUMENT_BYTES_MAX: usize = 4096;
 
 /// What the outer server says beside messages.
 pub(super) enum News {
-    Info(Info),
+    Info(Box<ServerInfo>),
     /// Of a subscription or a message, or the reason why the connection is about to end.
     Refusal(io::Error),
     /// The first one confirms the subscriptions.
@@ -37,23 +37,21 @@ pub(super) enum News {
 
 /// Translates until one of the connections ends, or `hear` fails.
 pub(super) async fn both_ways(
-    outer: Commands<Box<dyn Stream>>,
+    outer: NatsClient,
     mut route: UnixStream,
-    max_payload: usize,
     mut hear: impl FnMut(News) -> io::Result<()>,
 ) -> io::Result<Infallible> {
-    let (stream, to_outer) = tokio::io::split(outer.stream);
-    let from_outer = Commands { stream, received: outer.received, taken: outer.taken };
+    let (from_outer, to_outer) = outer.input.split();
     let (from_shard, to_shard) = route.split();
-    let (max_payload, mut has_subscribed) = (Cell::new(max_payload), false);
-    let inward = from_outer.pump(to_shard, |command, out| {
+    let (max_payload, mut has_subscribed) = (Cell::new(outer.info.max_payload), false);
+    let inward = pump(from_outer, to_shard, |command, out| {
         let Some(news) = inward(command, out)? else { return Ok(()) };
         if let News::Info(info) = &news {
             max_payload.set(info.max_payload);
         }
         hear(news)
     });
-    let outward = Commands::new(from_shard).pump(to_outer, |command, out| {
+    let outward = pump(CommandReader::new(from_shard), to_outer, |command, out| {
         if command.verb == b"PONG" && !std::mem::replace(&mut has_subscribed, true) {
             out.extend_from_slice(b"PING\r\n");
             return Ok(());
@@ -63,22 +61,22 @@ pub(super) async fn both_ways(
     tokio::try_join!(inward, outward).map(|(never, _)| never)
 }
 
-fn inward(command: Command<'_>, out: &mut Vec<u8>) -> io::Result<Option<News>> {
+fn inward(command: ServerCommand<'_>, out: &mut Vec<u8>) -> io::Result<Option<News>> {
     match command.verb {
         b"MSG" => {
             let (subject, rest) = first_word(command.arguments);
             append(out, [b"RMSG ", subject, b" ", first_word(rest).1, b"\r\n", command.body]);
         }
         b"PING" | b"PONG" => append(out, [command.verb, b"\r\n"]),
-        b"INFO" => return Ok(Some(News::Info(serde_json::from_slice(command.arguments)?))),
+        b"INFO" => return Ok(Some(News::Info(command.info()?.into()))),
         b"-ERR" => return Ok(Some(News::Refusal(refusal(command.arguments)))),
         verb => return Err(unexpected(verb)),
     }
     Ok((command.verb == b"PONG").then_some(News::Pong))
 }
 
-fn outward(command: Command<'_>, max_payload: usize, out: &mut Vec<u8>) -> io::Result<()> {
-    let Command { verb, arguments, body } = command;
+fn outward(command: ServerCommand<'_>, max_payload: usize, out: &mut Vec<u8>) -> io::Result<()> {
+    let ServerCommand { verb, arguments, body, .. } = command;
     match verb {
         // The outer server answers such requests itself.
         b"RS+" | b"RS-" if arguments.starts_with(b"$SYS.") || arguments.starts_with(b"$JS.") => {}
@@ -98,99 +96,39 @@ fn outward(command: Command<'_>, max_payload: usize, out: &mut Vec<u8>) -> io::R
     Ok(())
 }
 
-/// A stream, cut into commands.
-pub(super) struct Commands<S> {
-    pub(super) stream: S,
-    received: Vec<u8>,
-    taken: usize,
+async fn pump(
+    mut from: CommandReader<impl AsyncRead + Unpin>,
+    mut to: impl AsyncWrite + Unpin,
+    mut translate: impl FnMut(ServerCommand<'_>, &mut Vec<u8>) -> io::Result<()>,
+) -> io::Result<Infallible> {
+    let mut out = Vec::new();
+    loop {
+        while let Some(command) = from.take()? {
+            translate(command, &mut out)?;
+        }
+        to.write_all(&out).await?;
+        to.flush().await?;
+        out.clear();
+        out.shrink_to(2 * READ_BYTES);
+        from.receive().await?;
+    }
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Command<'a> {
-    pub(super) verb: &'a [u8],
-    pub(super) arguments: &'a [u8],
-    /// The payload of a message, with the line end behind it.
-    pub(super) body: &'a [u8],
-}
-
-impl<S: AsyncRead + Unpin> Commands<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, received: Vec::new(), taken: 0 }
-    }
-
-    pub(super) fn map<T>(self, wrap: impl FnOnce(S) -> T) -> Commands<T> {
-        Commands { stream: wrap(self.stream), received: self.received, taken: self.taken }
-    }
-
-    /// Nothing is lost if the future is dropped.
-    pub(super) async fn next(&mut self) -> io::Result<Command<'_>> {
-        while parse(&self.received[self.taken..])?.is_none() {
-            self.receive().await?;
-        }
-        Ok(self.take()?.expect("it has just been parsed"))
-    }
-
-    fn take(&mut self) -> io::Result<Option<Command<'_>>> {
-        let parsed = parse(&self.received[self.taken..])?;
-        self.taken += parsed.map_or(0, |(_, bytes)| bytes);
-        Ok(parsed.map(|(command, _)| command))
-    }
-
-    async fn receive(&mut self) -> io::Result<()> {
-        self.received.drain(..std::mem::take(&mut self.taken));
-        if self.received.is_empty() {
-            self.received.shrink_to(2 * READ_BYTES);
-        }
-        self.received.reserve(READ_BYTES);
-        match self.stream.read_buf(&mut self.received).await? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
-            _ => Ok(()),
+/// In the words of the log.
+impl From<ClientError> for io::Error {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Io(error) => error,
+            ClientError::Handshake(error) => Self::other(describe(&error).text),
+            ClientError::NoTls => Self::other("nats: secure connection not available"),
+            ClientError::Closed => Self::new(io::ErrorKind::UnexpectedEof, "the connection was closed"),
+            ClientError::ReadTimeout | ClientError::WriteTimeout => io::ErrorKind::TimedOut.into(),
+            ClientError::BadInfo(error) => error.into(),
+            ClientError::Refused(text) => refusal(&text),
+            ClientError::Unexpected(line) => unexpected(first_word(&line).0),
+            ClientError::Malformed(line) => unexpected(&line),
         }
     }
-
-    async fn pump(
-        mut self,
-        mut to: impl AsyncWrite + Unpin,
-        mut translate: impl FnMut(Command<'_>, &mut Vec<u8>) -> io::Result<()>,
-    ) -> io::Result<Infallible> {
-        let mut out = Vec::new();
-        loop {
-            while let Some(command) = self.take()? {
-                translate(command, &mut out)?;
-            }
-            to.write_all(&out).await?;
-            to.flush().await?;
-            out.clear();
-            out.shrink_to(2 * READ_BYTES);
-            self.receive().await?;
-        }
-    }
-}
-
-/// The first command and its length, if all of it is there.
-fn parse(bytes: &[u8]) -> io::Result<Option<(Command<'_>, usize)>> {
-    let Some(end) = memchr::memchr(b'\n', bytes) else {
-        return if bytes.len() > INFO_BYTES_MAX { Err(unexpected(bytes)) } else { Ok(None) };
-    };
-    let (line, rest) = bytes.split_at(end + 1);
-    let (verb, arguments) = first_word(line.trim_ascii_end());
-    let mut body_bytes = 0;
-    if matches!(verb, b"MSG" | b"RMSG") {
-        let size = arguments.rsplit(|byte| *byte == b' ').next().and_then(|size| str::from_utf8(size).ok());
-        let size = size.and_then(|size| size.parse::<usize>().ok()).filter(|size| *size <= PAYLOAD_BYTES_MAX);
-        body_bytes = size.ok_or_else(|| unexpected(line))? + 2;
-    }
-    Ok(rest.get(..body_bytes).map(|body| (Command { verb, arguments, body }, line.len() + body_bytes)))
-}
-
-/// And what stands behind it.
-fn first_word(text: &[u8]) -> (&[u8], &[u8]) {
-    let (word, rest) = text.split_at(memchr::memchr(b' ', text).unwrap_or(text.len()));
-    (word, rest.trim_ascii_start())
-}
-
-fn append<const N: usize>(out: &mut Vec<u8>, parts: [&[u8]; N]) {
-    parts.iter().for_each(|part| out.extend_from_slice(part));
 }
 
 /// The beginning of what somebody else has written, fit for the log.
@@ -199,10 +137,10 @@ fn quoted(text: &[u8]) -> String {
 }
 
 /// What an `-ERR` says.
-pub(super) fn refusal(text: &[u8]) -> io::Error {
+fn refusal(text: &[u8]) -> io::Error {
     io::Error::other(format!("nats: {}", quoted(text)))
 }
 
-pub(super) fn unexpected(text: &[u8]) -> io::Error {
+fn unexpected(text: &[u8]) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("not the protocol of a NATS server: {}", quoted(text)))
 }

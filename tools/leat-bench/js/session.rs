@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use leat::wire::client;
+
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, write_stamp};
@@ -227,9 +229,7 @@ impl fleet::Session for Session {
     fn ask(&mut self, subject: &str, payload: &[u8]) {
         self.asked = format!("_INBOX.{}.a.{:016x}", self.token, fastrand::u64(..));
         self.answers.clear();
-        let _ = write!(self.link.out, "PUB {subject} {} {}\r\n", self.asked, payload.len());
-        self.link.out.extend_from_slice(payload);
-        self.link.out.extend_from_slice(b"\r\n");
+        client::publish(&mut self.link.out, subject.as_bytes(), self.asked.as_bytes(), b"", payload);
     }
 
     fn take_answers(&mut self) -> Vec<Vec<u8>> {

@@ -8,12 +8,12 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use super::frames::{FrameReader, Frames, Want};
-use crate::failure::{Failure, Outcome};
-use crate::units::{Login, ServerUrl};
+use leat::wire::client::{self, ClientError};
 
-/// Longest wait for any single answer while a connection is being set up.
-const SETUP_PATIENCE: Duration = Duration::from_secs(20);
+use super::frames::{FrameReader, Frames, Want};
+use crate::connection::{TIMEOUT, log_in, runtime};
+use crate::failure::{Failure, Outcome};
+use crate::units::ServerUrl;
 
 /// Written bytes that a buffer under steady pressure may keep before they are removed.
 const COMPACT_BYTES: usize = 256 << 10;
@@ -49,32 +49,17 @@ pub(crate) fn control(line: &[u8]) -> Outcome<Control> {
         b"PING" => Ok(Control::Ping),
         b"PONG" => Ok(Control::Pong),
         [b'I', b'N', b'F', b'O', ..] | [b'+', ..] => Ok(Control::Nothing),
-        [b'-', b'E', b'R', b'R', ..] => {
-            Err(Failure::new(format!("the server says: {}", String::from_utf8_lossy(line))))
-        }
-        _ => Err(Failure::new(format!(
-            "unexpected line from the server: {:?}",
-            String::from_utf8_lossy(&line[..line.len().min(80)])
-        ))),
+        _ => Err(ClientError::Unexpected(line.into()).into()),
     }
 }
 
 /// The CONNECT line for a server, with its CRLF.
 pub(crate) fn connect_line(url: &ServerUrl) -> Vec<u8> {
-    let mut options = serde_json::json!({
-        "verbose": false, "pedantic": false, "echo": true, "protocol": 1,
-        "headers": true, "no_responders": true,
+    let options = serde_json::json!({
+        "pedantic": false, "echo": true, "protocol": 1, "headers": true, "no_responders": true,
         "lang": "rust", "version": env!("CARGO_PKG_VERSION"), "name": "leat-bench",
     });
-    match &url.login {
-        Login::Open => {}
-        Login::User(user, pass) => {
-            options["user"] = user.as_str().into();
-            options["pass"] = pass.as_str().into();
-        }
-        Login::Token(token) => options["auth_token"] = token.as_str().into(),
-    }
-    format!("CONNECT {options}\r\n").into_bytes()
+    client::connect_line(options, url.login.as_ref().map(|(user, password)| (user.as_str(), password.as_deref())))
 }
 
 /// The line and the body, if a reader of whole messages has found one. A PING is answered into `out`.
@@ -106,7 +91,7 @@ pub(crate) fn await_route(near: &ServerUrl, far: &ServerUrl) -> Outcome<()> {
     let mut there = LoadConnection::open(far, b"", Want::Counts)?;
     let mut buffer = [0; 4096];
     let begin = Instant::now();
-    while begin.elapsed() < SETUP_PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         there.out.extend_from_slice(format!("PUB {subject} 0\r\n\r\n").as_bytes());
         there.flush()?;
         std::thread::sleep(Duration::from_millis(1));
@@ -122,36 +107,21 @@ pub(crate) fn await_route(near: &ServerUrl, far: &ServerUrl) -> Outcome<()> {
 impl LoadConnection {
     /// Connects, logs in, sends `subscriptions` (complete SUB lines) and waits until the server has taken it all.
     pub(crate) fn open(url: &ServerUrl, subscriptions: &[u8], want: Want) -> Outcome<LoadConnection> {
-        let address = resolve(url)?;
-        let at_url = |error: io::Error| Failure::new(format!("{url}: {error}"));
-        let mut stream = TcpStream::connect_timeout(&address, SETUP_PATIENCE)
-            .map_err(Failure::during(format_args!("cannot connect to {url}")))?;
-        stream.set_nodelay(true).map_err(at_url)?;
-        stream.set_read_timeout(Some(SETUP_PATIENCE)).map_err(at_url)?;
-        stream.set_write_timeout(Some(SETUP_PATIENCE)).map_err(at_url)?;
-
+        let stream = TcpStream::connect_timeout(&resolve(url)?, TIMEOUT);
+        let stream = stream.map_err(Failure::during(format_args!("cannot connect to {url}")))?;
+        let logged_in = runtime()?.block_on(async {
+            stream.set_nonblocking(true)?;
+            let (stream, unread) = log_in(stream.try_into()?, url, subscriptions).await?.input.into_parts();
+            Ok((stream.into_std()?, unread))
+        });
+        let (stream, unread) = logged_in.map_err(|error| match error {
+            ClientError::NoTls => Failure::new(format!("{url} requires TLS, which this program does not speak")),
+            ClientError::Closed => Failure::new(format!("{url} closed the connection during login")),
+            ClientError::ReadTimeout => Failure::new(format!("{url} does not answer")),
+            error => Failure::new(format!("{url}: {}", Failure::from(error))),
+        })?;
         let mut reader = FrameReader::new(want);
-        let mut greeting = Greeting::default();
-        while !greeting.info {
-            greeting.read_some(&mut stream, &mut reader, url)?;
-        }
-        if greeting.tls_required {
-            return Err(Failure::new(format!("{url} requires TLS, which this program does not speak")));
-        }
-        let mut login = connect_line(url);
-        login.extend_from_slice(b"PING\r\n");
-        stream.write_all(&login).map_err(at_url)?;
-        while greeting.pongs < 1 {
-            greeting.read_some(&mut stream, &mut reader, url)?;
-        }
-        if !subscriptions.is_empty() {
-            stream.write_all(subscriptions).map_err(at_url)?;
-            stream.write_all(b"PING\r\n").map_err(at_url)?;
-            while greeting.pongs < 2 {
-                greeting.read_some(&mut stream, &mut reader, url)?;
-            }
-        }
-        stream.set_nonblocking(true).map_err(at_url)?;
+        reader.feed(&unread, &mut |_| Ok(()))?;
         Ok(LoadConnection { stream, reader, out: Vec::new(), out_at: 0, writable: true })
     }
 
@@ -223,53 +193,6 @@ impl LoadConnection {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(None),
             Err(error) => Err(Failure::new(format!("the server closed a connection ({error})"))),
         }
-    }
-}
-
-/// What has been received while logging in.
-#[derive(Default)]
-struct Greeting {
-    info: bool,
-    tls_required: bool,
-    pongs: u32,
-}
-
-impl Greeting {
-    fn read_some(&mut self, stream: &mut TcpStream, reader: &mut FrameReader, url: &ServerUrl) -> Outcome<()> {
-        let mut buffer = [0; 4096];
-        let count = match stream.read(&mut buffer) {
-            Ok(0) => {
-                return Err(Failure::new(format!("{url} closed the connection during login")));
-            }
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(Failure::new(format!("{url} does not answer")));
-            }
-            Err(error) => return Err(Failure::new(format!("{url}: {error}"))),
-        };
-        let mut ping = false;
-        reader.feed(&buffer[..count], &mut |found| {
-            // Messages may arrive on a subject that others publish to; counting starts later.
-            let Frames::Line(line) = found else {
-                return Ok(());
-            };
-            if let Some(info) = line.strip_prefix(b"INFO ") {
-                self.info = true;
-                let info: serde_json::Value =
-                    serde_json::from_slice(info).map_err(|error| Failure::new(format!("{url}: bad INFO: {error}")))?;
-                self.tls_required |= info["tls_required"] == true;
-            }
-            match control(line).map_err(|failure| Failure::new(format!("{url}: {failure}")))? {
-                Control::Ping => ping = true,
-                Control::Pong => self.pongs += 1,
-                Control::Nothing => {}
-            }
-            Ok(())
-        })?;
-        if ping {
-            stream.write_all(b"PONG\r\n").map_err(Failure::during(url))?;
-        }
-        Ok(())
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use leat::wire::client::ServerInfo;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::text::{plain, shortened};
 use crate::connection::{Connection, runtime};
@@ -49,14 +49,14 @@ impl Server {
     fn ask(target: &Target, label: Option<&str>) -> Outcome<Server> {
         runtime()?.block_on(async {
             let mut connection = Connection::open(&target.url).await?;
-            let info = connection.info.clone();
-            let jetstream = info["jetstream"] == true && {
+            let info = connection.info().clone();
+            let jetstream = info.jetstream && {
                 let account = connection.request("$JS.API.INFO", b"").await.and_then(|answer| answer.json());
                 account.is_ok_and(|account| account["error"].is_null())
             };
             let (product, label) = (product(&info), label.map(name).filter(|label| !label.is_empty()));
             // A server without a configured name gives its id.
-            let configured = info["server_name"].as_str().filter(|name| info["server_id"] != *name);
+            let configured = Some(&*info.server_name).filter(|name| !name.is_empty() && info.server_id != *name);
             Ok(Server {
                 label: label.unwrap_or_else(|| product.clone()),
                 product,
@@ -79,12 +79,11 @@ pub(super) fn delete_stream(url: &ServerUrl) {
 }
 
 /// Leat's `version` is that of the nats-server it is compatible with, and `leat` its own.
-fn product(info: &Value) -> String {
-    let version = info["version"].as_str().unwrap_or_default();
-    name(&match (info["leat"].as_str(), info["go"].as_str()) {
-        (Some(own), _) => format!("Leat {own}"),
-        (None, Some(go)) if go.starts_with("go") => format!("nats-server {version}"),
-        (None, _) => format!("server {version}"),
+fn product(ServerInfo { version, leat, go, .. }: &ServerInfo) -> String {
+    name(&match leat.as_str() {
+        "" if go.starts_with("go") => format!("nats-server {version}"),
+        "" => format!("server {version}"),
+        own => format!("Leat {own}"),
     })
 }
 
@@ -100,8 +99,9 @@ mod tests {
 
     #[test]
     fn leat_is_not_taken_for_the_nats_server_whose_version_it_gives() {
-        assert_eq!(product(&json!({ "version": "2.15.1", "go": "rust", "leat": "0.1.0" })), "Leat 0.1.0");
-        assert_eq!(product(&json!({ "version": "2.15.1", "go": "go1.25" })), "nats-server 2.15.1");
-        assert_eq!(product(&json!({ "version": "7" })), "server 7");
+        let product = |info| product(&serde_json::from_value(info).expect("a valid INFO"));
+        assert_eq!(product(json!({ "version": "2.15.1", "go": "rust", "leat": "0.1.0" })), "Leat 0.1.0");
+        assert_eq!(product(json!({ "version": "2.15.1", "go": "go1.25" })), "nats-server 2.15.1");
+        assert_eq!(product(json!({ "version": "7" })), "server 7");
     }
 }

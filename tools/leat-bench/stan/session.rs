@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 use std::io::Write;
 
+use leat::wire::client;
+
 use crate::failure::{Failure, Outcome};
 use crate::fleet::{self, Tally};
 use crate::load::block::{STAMP_BYTES, payload, read_stamp, write_stamp};
@@ -187,9 +189,13 @@ impl fleet::Session for Session {
     }
 
     fn ask(&mut self, subject: &str, payload: &[u8]) {
-        let _ = write!(self.link.out, "PUB {subject} _INBOX.{}.r {}\r\n", self.token, payload.len());
-        self.link.out.extend_from_slice(payload);
-        self.link.out.extend_from_slice(b"\r\n");
+        client::publish(
+            &mut self.link.out,
+            subject.as_bytes(),
+            format!("_INBOX.{}.r", self.token).as_bytes(),
+            b"",
+            payload,
+        );
     }
 
     fn take_answers(&mut self) -> Vec<Vec<u8>> {

@@ -94,7 +94,7 @@ impl Client {
 
     /// The largest message that the server takes.
     pub(super) fn max_payload(&mut self) -> usize {
-        self.connection().info["max_payload"].as_u64().map_or(1 << 20, |bytes| bytes as usize)
+        Some(self.connection().info().max_payload).filter(|bytes| *bytes > 0).unwrap_or(1 << 20)
     }
 
     fn connection(&mut self) -> &mut Connection {
