@@ -130,6 +130,7 @@ impl Local {
         self.conns.get(slot).is_some_and(|conn| conn.cid == cid)
     }
 
+    #[inline]
     pub(super) fn make_ready(&mut self, slot: ConnSlot) {
         if let Some(conn) = self.conns.get_mut(slot)
             && !conn.ready

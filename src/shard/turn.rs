@@ -313,6 +313,7 @@ impl Shard {
 
 impl Router {
     /// Whether something waits for room in a ring. What clients are told now could reach other shards before it.
+    #[inline]
     fn must_keep_silent(&self) -> bool {
         self.siblings.is_spilled() && !broken(Rule::OutputNotHeld) && !broken(Rule::OutputOfOthers)
     }

@@ -444,6 +444,7 @@ impl Reader {
 }
 
 impl Local {
+    #[inline]
     fn note_input(&mut self, slot: ConnSlot) {
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.last_input = self.now;
@@ -483,6 +484,7 @@ impl Local {
 
     /// Reads less at once where each byte read causes many to be written, so that a turn stays short and its output
     /// in the caches.
+    #[inline]
     fn adapt_read(&mut self, slot: ConnSlot, caused: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let now = conn.read_bytes.min(READ_BYTES as u32);

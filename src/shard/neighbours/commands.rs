@@ -16,7 +16,7 @@ use crate::shard::io::Io;
 use crate::shard::links::batch::Origin;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
-use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
 use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::{TraceOptions, without_destination};
@@ -247,14 +247,18 @@ impl Shard {
         {
             return;
         }
+        let transit = Transit { account, publisher: &publisher, message, provenance };
         if is_answer {
-            self.forward_answer(io, account, &publisher, message, provenance);
+            self.forward_answer(io, transit);
         } else if let Some(mapped) = mapped {
             let provenance =
                 Provenance { queues: provenance.queues.filter(|queues| !queues.is_empty()), ..*provenance };
-            self.publish_from(io, account, &publisher, &message.redirected(&mapped), &provenance);
+            self.publish_from(
+                io,
+                Transit { message: &message.redirected(&mapped), provenance: &provenance, ..transit },
+            );
         } else {
-            self.publish_from(io, account, &publisher, message, provenance);
+            self.publish_from(io, transit);
         }
         self.router.after_deliveries(&mut self.local);
     }

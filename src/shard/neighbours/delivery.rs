@@ -14,7 +14,7 @@ use crate::auth::AccountNo;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::remote::RemoteInterest;
-use crate::shard::routing::deliver::{Publisher, without_headers};
+use crate::shard::routing::deliver::{Publisher, Transit, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
@@ -47,47 +47,32 @@ impl Router {
     pub(crate) fn publish_remote(
         &mut self,
         local: &mut Local,
-        (remote, chosen): (&RemoteInterest, &[Recipient<'_>]),
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
+        transit: Transit<'_>,
+        remote: &RemoteInterest,
+        chosen: &[Recipient<'_>],
     ) -> bool {
-        let reached = remote.plain.iter().filter(|holder| provenance.may_reach(holder));
+        let reached = remote.plain.iter().filter(|holder| transit.provenance.may_reach(holder));
         let plain = reached.map(|holder| (&*holder.descriptor, None));
         if chosen.is_empty() {
-            return self.send_to_neighbours(local, account, publisher, message, provenance, plain);
+            return self.send_to_neighbours(local, transit, plain);
         }
         let mut all: SmallVec<[Recipient<'_>; 4]> = plain.chain(chosen.iter().copied()).collect();
         all.sort_by_key(|(descriptor, _)| descriptor.address);
-        self.send_to_neighbours(local, account, publisher, message, provenance, all.into_iter())
+        self.send_to_neighbours(local, transit, all.into_iter())
     }
 
     /// Sends an answer to the cluster that waits for it, where it is published for everybody. `false` if the message is
     /// no such answer.
     #[inline]
-    pub(crate) fn send_back(
-        &mut self,
-        local: &mut Local,
-        remote: &RemoteInterest,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-    ) -> bool {
+    pub(crate) fn send_back(&mut self, local: &mut Local, transit: Transit<'_>, remote: &RemoteInterest) -> bool {
+        let Transit { message, provenance, .. } = transit;
         let way = remote.way_back.as_ref().filter(|_| provenance.id == 0 && !provenance.is_imported);
         let Some((descriptor, Stake::Answer { prefix })) = way.map(|way| (&*way.descriptor, &way.stake)) else {
             return false;
         };
         let subject = [prefix, message.destination()].concat();
-        self.send_to_neighbours(
-            local,
-            account,
-            publisher,
-            &message.redirected(&subject),
-            provenance,
-            [(descriptor, None)].into_iter(),
-        )
+        let transit = Transit { message: &message.redirected(&subject), ..transit };
+        self.send_to_neighbours(local, transit, [(descriptor, None)].into_iter())
     }
 
     /// Sends a message to `recipients`, among which those of one connection follow each other. `false` if there are
@@ -96,12 +81,10 @@ impl Router {
     pub(crate) fn send_to_neighbours<'a>(
         &mut self,
         local: &mut Local,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'a>,
+        transit: Transit<'a>,
         recipients: impl Iterator<Item = Recipient<'a>>,
     ) -> bool {
+        let Transit { account, publisher, message, provenance } = transit;
         if !may_leave(publisher.origin, message) {
             return false;
         }

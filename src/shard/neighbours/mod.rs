@@ -187,6 +187,7 @@ fn dialect(role: &Role) -> Dialect {
 }
 
 impl super::Local {
+    #[inline]
     pub(super) fn neighbour(&mut self, slot: ConnSlot) -> &mut Neighbour {
         self.conns[slot].neighbour.as_deref_mut().expect("asked only of connections to other servers")
     }

@@ -22,7 +22,7 @@ use crate::auth::AccountNo;
 use crate::base::server_id::name_hash;
 use crate::base::subject::{self, Index};
 use crate::shard::io::Io;
-use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::deliver::Transit;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
@@ -243,14 +243,8 @@ impl Replies {
 
 impl Shard {
     /// Brings an answer whose subject has a prefix one step nearer to the server that this names.
-    pub(super) fn forward_answer<I: Io>(
-        &mut self,
-        io: &mut I,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-    ) {
+    pub(super) fn forward_answer<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) {
+        let Transit { account, message, provenance, .. } = transit;
         let (prefix, subject) = split_prefix(message.destination());
         let (replies, directory) = (&mut self.router.neighbours.replies, &self.local.shared.directory);
         let is_for_cluster = replies.own_prefix(&self.config).is_some_and(|own| hashes(&own).0 == hashes(prefix).0);
@@ -260,30 +254,16 @@ impl Shard {
             _ => None,
         };
         if let Some(descriptor) = next {
-            self.router.send_to_neighbours(
-                &mut self.local,
-                account,
-                publisher,
-                message,
-                provenance,
-                [(&*descriptor, None)].into_iter(),
-            );
+            self.router.send_to_neighbours(&mut self.local, transit, [(&*descriptor, None)].into_iter());
         } else if is_for_cluster {
             let own = Provenance { from: Side::Own, queues: None, ..*provenance };
-            self.publish_from(io, account, publisher, &message.redirected(subject), &own);
+            self.publish_from(io, Transit { message: &message.redirected(subject), provenance: &own, ..transit });
         } else if let Some(remote) = &self.router.accounts[account].destinations(message.destination()).remote {
             let hubs = remote
                 .plain
                 .iter()
                 .filter(|holder| holder.descriptor.side == Side::Hub && provenance.may_reach(holder));
-            self.router.send_to_neighbours(
-                &mut self.local,
-                account,
-                publisher,
-                message,
-                provenance,
-                hubs.map(|holder| (&*holder.descriptor, None)),
-            );
+            self.router.send_to_neighbours(&mut self.local, transit, hubs.map(|holder| (&*holder.descriptor, None)));
         }
         self.commit_large(io, self.router.siblings.all());
     }

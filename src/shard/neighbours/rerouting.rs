@@ -9,12 +9,10 @@
 use super::delivery::{GROUPS_ONLY, Names};
 use super::descriptor::{Holder, Provenance, Side};
 use super::returns::Returning;
-use crate::auth::AccountNo;
 use crate::shard::links::batch::QueueNames;
 use crate::shard::routing::account::Destinations;
-use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::{Local, Router};
-use crate::wire::message::Message;
 
 /// Stands for all nats-servers among the refusers.
 const NATS_SERVERS: &[u8] = b"_groups_only_nats";
@@ -68,18 +66,18 @@ impl Router {
     pub(crate) fn pass_on(
         &mut self,
         local: &mut Local,
-        (account, destinations): (AccountNo, &Destinations),
+        transit: Transit<'_>,
+        destinations: &Destinations,
         name: &[u8],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        &Provenance { origin, reply_prefix, .. }: &Provenance<'_>,
     ) -> bool {
+        let Transit { account, message, provenance, .. } = transit;
+        let Provenance { origin, reply_prefix, .. } = *provenance;
         let Some(remote) = &destinations.remote else { return false };
         let group = remote.group(name).filter(|_| !self.accounts[account].withholds(message.destination(), name));
         let chosen = group.and_then(|group| group.choose_heir(&remote.plain, origin, &mut self.rng));
         self.neighbours.tell(local, &mut self.accounts);
         let provenance = Provenance { reply_prefix, is_for_groups_only: true, ..Provenance::OWN };
-        self.send_to_neighbours(local, account, publisher, message, &provenance, chosen.into_iter())
+        self.send_to_neighbours(local, Transit { provenance: &provenance, ..transit }, chosen.into_iter())
     }
 
     /// No member of a group on this server may have a message: one on a server that has not refused it gets it. `false` if there
@@ -88,18 +86,18 @@ impl Router {
     pub(crate) fn pass_on_refused(
         &mut self,
         local: &mut Local,
-        (account, destinations): (AccountNo, &Destinations),
+        transit: Transit<'_>,
+        destinations: &Destinations,
         name: &[u8],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
     ) -> bool {
+        let Transit { account, message, provenance, .. } = transit;
         let Some(group) = destinations.remote.as_ref().and_then(|remote| remote.group(name)) else { return false };
         let Provenance { origin, reply_prefix, .. } = *provenance;
         let onward = Provenance { origin, reply_prefix, is_for_groups_only: true, ..Provenance::OWN };
+        let passed = Transit { provenance: &onward, ..transit };
         let chosen = group.choose(provenance, &mut self.rng);
         if chosen.is_some() || provenance.from != Side::Route {
-            return self.send_to_neighbours(local, account, publisher, message, &onward, chosen.into_iter());
+            return self.send_to_neighbours(local, passed, chosen.into_iter());
         }
         let own = [GROUPS_ONLY, self.config.info.server_id.as_bytes()].concat();
         let refusers = Names::from_iter(provenance.refusers());
@@ -115,23 +113,16 @@ impl Router {
             |holder: &Holder| holder.descriptor.side == Side::Route && !holder.descriptor.is_route_to_nats_server();
         if let Some((next, _)) = group.choose_among(|it| is_leat(it) && is_left(it), &mut self.rng) {
             let names = [name, &own].into_iter().chain(refusers.iter().copied());
-            return self.send_to_neighbours(
-                local,
-                account,
-                publisher,
-                message,
-                &onward,
-                names.map(|name| (next, Some(name))),
-            );
+            return self.send_to_neighbours(local, passed, names.map(|name| (next, Some(name))));
         }
         if let Some(next) = group.choose_among(is_left, &mut self.rng) {
-            return self.send_to_neighbours(local, account, publisher, message, &onward, std::iter::once(next));
+            return self.send_to_neighbours(local, passed, std::iter::once(next));
         }
         let returning = Returning { group, name, account, message, max_payload: self.config.max_payload_of(account) };
         self.neighbours.returns.next(local.now, &returning, &onward, &mut self.rng).is_some_and(|(next, counted)| {
             let counted = counted.as_ref().map(|it| it.message(message.subject, message.to));
             let message = counted.as_ref().unwrap_or(message);
-            self.send_to_neighbours(local, account, publisher, message, &onward, std::iter::once(next))
+            self.send_to_neighbours(local, Transit { message, ..passed }, std::iter::once(next))
         })
     }
 }

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use super::account::Destinations;
-use super::deliver::{Publisher, Spread, Status, pick};
+use super::deliver::{Publisher, Spread, Status, Transit, pick};
 use super::latency::is_measured;
 use super::system_requests::{is_system_only, moves_own_stream};
 use super::traced::headers::rewritten;
@@ -370,15 +370,8 @@ type Legs = SmallVec<[Leg; 2]>;
 
 impl Shard {
     /// Sends a message to everybody who wants it, in whichever account.
-    pub(crate) fn publish_across<I: Io>(
-        &mut self,
-        io: &mut I,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-        status: Status,
-    ) -> Spread {
+    pub(crate) fn publish_across<I: Io>(&mut self, io: &mut I, transit: Transit<'_>, status: Status) -> Spread {
+        let Transit { account, publisher, message, provenance } = transit;
         let block;
         let mut message = *message;
         if let Tail::Joined(_) = message.tail
@@ -407,7 +400,8 @@ impl Shard {
         for leg in legs.iter_mut().filter(|_| provenance.is_for_groups_only) {
             leg.destinations = Rc::new(leg.destinations.groups_only());
         }
-        let mut spread = self.router.publish_on(&mut self.local, &legs, publisher, &message, provenance, status);
+        let mut spread =
+            self.router.publish_on(&mut self.local, Transit { message: &message, ..transit }, &legs, status);
         if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
@@ -450,17 +444,9 @@ impl Router {
     }
 
     /// Publishes in one account what has come from another one. Its streams do not carry that on.
-    fn publish_in(
-        &mut self,
-        local: &mut Local,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-        status: Status,
-    ) -> Spread {
-        let leg = self.leg(account, message.destination().to_vec());
-        self.publish_on(local, &[leg], publisher, message, provenance, status)
+    fn publish_in(&mut self, local: &mut Local, transit: Transit<'_>, status: Status) -> Spread {
+        let leg = self.leg(transit.account, transit.message.destination().to_vec());
+        self.publish_on(local, transit, &[leg], status)
     }
 
     fn leg(&mut self, account: AccountNo, subject: Vec<u8>) -> Leg {
@@ -469,27 +455,20 @@ impl Router {
     }
 
     /// The first leg is the account of the message; streams have brought it to the others.
-    fn publish_on(
-        &mut self,
-        local: &mut Local,
-        legs: &[Leg],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-        status: Status,
-    ) -> Spread {
-        let groups = self.assign_groups(local, legs, publisher, message, provenance);
+    fn publish_on(&mut self, local: &mut Local, transit: Transit<'_>, legs: &[Leg], status: Status) -> Spread {
+        let groups = self.assign_groups(local, transit, legs);
         let mut spread = Spread::default();
         for (n, (leg, groups)) in legs.iter().zip(&groups).enumerate() {
-            let (message, provenance) =
-                (message.redirected(&leg.subject), Provenance { is_imported: n > 0, ..*provenance });
+            let (account, message) = (leg.account, transit.message.redirected(&leg.subject));
+            let provenance = &Provenance { is_imported: n > 0, ..*transit.provenance };
+            let transit = Transit { account, message: &message, provenance, ..transit };
             if let Some(remote) = &leg.destinations.remote
-                && self.send_back(local, remote, leg.account, publisher, &message, &provenance)
+                && self.send_back(local, transit, remote)
             {
                 return Spread { taken: 1, sent: 0 };
             }
             let route = |router: &mut Self, local: &mut Local, message: &Message<'_>| {
-                router.publish_on_leg(local, (leg, groups), publisher, message, &provenance, status)
+                router.publish_on_leg(local, Transit { message, ..transit }, &leg.destinations, groups, status)
             };
             spread += if n > 0 && local.tracer.is_on() {
                 self.trace_export(local, (leg.account, leg.allows_trace), &message, route)
@@ -504,35 +483,22 @@ impl Router {
     fn publish_on_leg(
         &mut self,
         local: &mut Local,
-        (Leg { account, destinations, .. }, groups): (&Leg, &Groups<'_>),
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
+        groups: &Groups<'_>,
         status: Status,
     ) -> Spread {
+        let Transit { publisher, message, .. } = transit;
         let mut taken = 0;
         if let Some(remote) = &destinations.remote {
-            taken += usize::from(self.publish_remote(
-                local,
-                (remote, &groups.remote),
-                *account,
-                publisher,
-                message,
-                provenance,
-            ));
+            taken += usize::from(self.publish_remote(local, transit, remote, &groups.remote));
             for name in &groups.deserted {
-                self.pass_on(local, (*account, destinations), name, publisher, message, provenance);
+                self.pass_on(local, transit, destinations, name);
             }
         }
         taken += local.deliver_to_all(&destinations.plain, message, publisher);
-        let (mut spread, _) = self.publish_to_groups_and_siblings(
-            local,
-            (*account, destinations),
-            publisher,
-            message,
-            status,
-            (Some(&groups.here), provenance),
-        );
+        let (mut spread, _) =
+            self.publish_to_groups_and_siblings(local, transit, destinations, Some(&groups.here), status);
         spread.taken += taken;
         spread
     }
@@ -541,11 +507,10 @@ impl Router {
     fn assign_groups<'a>(
         &mut self,
         local: &mut Local,
+        transit: Transit<'_>,
         legs: &'a [Leg],
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
     ) -> SmallVec<[Groups<'a>; 2]> {
+        let Transit { publisher, message, provenance, .. } = transit;
         let mut assigned: SmallVec<[Groups<'a>; 2]> = legs.iter().map(|_| Groups::default()).collect();
         let here = legs.iter().flat_map(|leg| &leg.destinations.queues).map(|queue| &*queue.name);
         let remote = legs.iter().flat_map(|leg| &leg.destinations.remote).flat_map(|remote| &remote.groups);
@@ -560,7 +525,7 @@ impl Router {
             });
             let members: SmallVec<[(usize, u32); 2]> = members.collect();
             let rivals = legs[0].destinations.remote.as_ref().and_then(|remote| remote.group(name));
-            let rivals = rivals.map_or(0, |group| self.rivals(group, publisher, message, provenance));
+            let rivals = rivals.map_or(0, |group| self.rivals(group, transit));
             let all = rivals + members.iter().map(|(_, weight)| u64::from(*weight)).sum::<u64>();
             if let Some(n) = pick(members, self.rng.u64(..all.max(1))) {
                 assigned[n].here.push(name);
@@ -579,14 +544,7 @@ impl Router {
             {
                 assigned[0].deserted.push(name);
             } else {
-                self.pass_on_refused(
-                    local,
-                    (legs[0].account, &legs[0].destinations),
-                    name,
-                    publisher,
-                    message,
-                    provenance,
-                );
+                self.pass_on_refused(local, transit, &legs[0].destinations, name);
             }
         }
         assigned
@@ -678,7 +636,8 @@ impl Router {
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
                 router.send_return_path(service.to, request);
-                let mut asked = router.publish_in(local, service.to, publisher, request, provenance, status);
+                let transit = Transit { account: service.to, publisher, message: request, provenance };
+                let mut asked = router.publish_in(local, transit, status);
                 let caller = Caller::Passed(&requester, provenance);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
                 asked += router.ask_services(local, service.to, publisher, request, status, (caller, chain));
@@ -890,7 +849,7 @@ impl Router {
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.siblings.shard(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(local, asking, publisher, &answer, &Provenance::OWN, Status::Unwanted);
+        let mut spread = self.publish_in(local, Transit::own(asking, publisher, &answer), Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             // A service may have named the subject for events as the reply subject of a request of its own.
             if self.awaited.address(&reply).is_none_or(|(_, next)| next & FOR_EVENTS <= id & FOR_EVENTS) {

@@ -88,8 +88,25 @@ impl std::ops::AddAssign for Spread {
     }
 }
 
-/// The queue groups that get a message on this server, `None` for all, and the way that it has come.
-pub(crate) type Served<'a> = (Option<&'a [&'a [u8]]>, &'a Provenance<'a>);
+/// The queue groups that get a message on this server, `None` for all.
+pub(crate) type Served<'a> = Option<&'a [&'a [u8]]>;
+
+/// A message that is being routed in one account.
+#[derive(Clone, Copy)]
+pub(crate) struct Transit<'a> {
+    pub(crate) account: AccountNo,
+    pub(crate) publisher: &'a Publisher,
+    pub(crate) message: &'a Message<'a>,
+    pub(crate) provenance: &'a Provenance<'a>,
+}
+
+impl<'a> Transit<'a> {
+    /// Of a message that was published on this server.
+    #[inline(always)]
+    pub(crate) fn own(account: AccountNo, publisher: &'a Publisher, message: &'a Message<'a>) -> Self {
+        Self { account, publisher, message, provenance: &Provenance::OWN }
+    }
+}
 
 /// The publisher of a message, as deliveries need it.
 #[derive(Clone, Copy)]
@@ -128,7 +145,7 @@ impl Shard {
             }
         };
         let wants_503 = options.no_responders && message.reply_bytes != 0;
-        let spread = self.publish_along(io, (account, &destinations), &publisher, message, &Provenance::OWN, wants_503);
+        let spread = self.publish_along(io, Transit::own(account, &publisher, message), &destinations, wants_503);
         if spread.is_nowhere() && wants_503 {
             self.router.no_responders(&mut self.local, account, conn_slot, message.subject, message.reply());
         }
@@ -137,20 +154,14 @@ impl Shard {
 
     /// Sends a message of a service or of another server to everybody who wants it and may have it.
     #[inline]
-    pub(crate) fn publish_from<I: Io>(
-        &mut self,
-        io: &mut I,
-        number: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-    ) -> Spread {
-        let account = &mut self.router.accounts[number];
+    pub(crate) fn publish_from<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) -> Spread {
+        let Transit { account, message, provenance, .. } = transit;
+        let account = &mut self.router.accounts[account];
         if account.crosses || provenance.is_for_groups_only || provenance.is_for_whole_cluster() {
-            return self.publish_across(io, number, publisher, message, provenance, Status::Unwanted);
+            return self.publish_across(io, transit, Status::Unwanted);
         }
         let destinations = account.destinations(message.destination());
-        self.publish_along(io, (number, &destinations), publisher, message, provenance, false)
+        self.publish_along(io, transit, &destinations, false)
     }
 
     /// Sends a message to all its destinations, in an account that shares nothing with others.
@@ -158,14 +169,12 @@ impl Shard {
     fn publish_along<I: Io>(
         &mut self,
         io: &mut I,
-        (account, destinations): (AccountNo, &Destinations),
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
         wants_503: bool,
     ) -> Spread {
         let block;
-        let mut message = *message;
+        let mut message = *transit.message;
         let is_shared_by_many = destinations.plain.len() > 1 || !destinations.siblings.is_empty();
         if let Tail::Joined(_) = message.tail
             && is_shared_by_many
@@ -175,23 +184,10 @@ impl Shard {
             block = Bytes::copy_from_slice(message.body());
             message.tail = Tail::Shared { arguments, body: &block };
         }
+        let transit = Transit { message: &message, ..transit };
         match &destinations.remote {
-            Some(remote) => self.publish_here_and_remote(
-                io,
-                (account, destinations, remote),
-                publisher,
-                &message,
-                provenance,
-                wants_503,
-            ),
-            None => self.publish_here(
-                io,
-                (account, destinations),
-                publisher,
-                &message,
-                (provenance.queues, provenance),
-                wants_503,
-            ),
+            Some(remote) => self.publish_here_and_remote(io, transit, destinations, remote, wants_503),
+            None => self.publish_here(io, transit, destinations, transit.provenance.queues, wants_503),
         }
     }
 
@@ -200,12 +196,12 @@ impl Shard {
     fn publish_here<I: Io>(
         &mut self,
         io: &mut I,
-        (account, destinations): (AccountNo, &Destinations),
-        publisher: &Publisher,
-        message: &Message<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
         queues: Served<'_>,
         wants_503: bool,
     ) -> Spread {
+        let Transit { account, publisher, message, .. } = transit;
         let mut spread = Spread::default();
         spread.taken += match destinations.plain[..] {
             [] => 0,
@@ -219,14 +215,7 @@ impl Shard {
             let (others, mask) = if destinations.queues.is_empty() && (status == Status::Unwanted || mask.len() == 1) {
                 (self.router.publish_to_siblings(&mut self.local, mask, publisher, message, account, status), mask)
             } else {
-                self.router.publish_to_groups_and_siblings(
-                    &mut self.local,
-                    (account, destinations),
-                    publisher,
-                    message,
-                    status,
-                    queues,
-                )
+                self.router.publish_to_groups_and_siblings(&mut self.local, transit, destinations, queues, status)
             };
             spread += others;
             if !mask.is_empty() {
@@ -241,13 +230,13 @@ impl Shard {
     fn publish_here_and_remote<I: Io>(
         &mut self,
         io: &mut I,
-        (account, destinations, remote): (AccountNo, &Destinations, &RemoteInterest),
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
+        remote: &RemoteInterest,
         wants_503: bool,
     ) -> Spread {
-        if self.router.send_back(&mut self.local, remote, account, publisher, message, provenance) {
+        let Transit { publisher, message, provenance, .. } = transit;
+        if self.router.send_back(&mut self.local, transit, remote) {
             return Spread { taken: 1, sent: 0 };
         }
         let mut chosen: SmallVec<[Recipient<'_>; 2]> = SmallVec::new();
@@ -257,7 +246,7 @@ impl Shard {
             let takers = here.filter(|queue| self.local.may_take(queue, message, publisher));
             if let Some(queue) = takers {
                 let own = queue.local.len() as u64 + u64::from(queue.sibling_weight);
-                let rivals = self.router.rivals(group, publisher, message, provenance);
+                let rivals = self.router.rivals(group, transit);
                 if rivals == 0 || self.router.rng.u64(..own + rivals) < own {
                     continue;
                 }
@@ -271,30 +260,14 @@ impl Shard {
             if let Some(recipient) = group.choose(provenance, &mut self.router.rng) {
                 chosen.push(recipient);
             } else if here.is_none() && provenance.queues.is_some() {
-                self.router.pass_on(
-                    &mut self.local,
-                    (account, destinations),
-                    &group.name,
-                    publisher,
-                    message,
-                    provenance,
-                );
+                self.router.pass_on(&mut self.local, transit, destinations, &group.name);
             } else {
-                self.router.pass_on_refused(
-                    &mut self.local,
-                    (account, destinations),
-                    &group.name,
-                    publisher,
-                    message,
-                    provenance,
-                );
+                self.router.pass_on_refused(&mut self.local, transit, destinations, &group.name);
             }
         }
-        let is_taken =
-            self.router.publish_remote(&mut self.local, (remote, &chosen), account, publisher, message, provenance);
+        let is_taken = self.router.publish_remote(&mut self.local, transit, remote, &chosen);
         let (queues, wants_503) = (left_here.as_deref().or(provenance.queues), wants_503 && !is_taken);
-        let mut spread =
-            self.publish_here(io, (account, destinations), publisher, message, (queues, provenance), wants_503);
+        let mut spread = self.publish_here(io, transit, destinations, queues, wants_503);
         spread.taken += usize::from(is_taken);
         self.commit_large(io, self.router.siblings.all());
         spread
@@ -317,7 +290,7 @@ impl Shard {
         let (account, wants_503) = (conn.account, conn.options.no_responders && message.reply_bytes != 0);
         let inquiry = wants_503.then(|| self.router.inquiries.open(publisher.origin, account, message));
         let status = inquiry.map_or(Status::Unwanted, Status::Inquiry);
-        let spread = self.publish_across(io, account, publisher, message, &Provenance::OWN, status);
+        let spread = self.publish_across(io, Transit::own(account, publisher, message), status);
         if let Some(inquiry) = inquiry
             && (spread.taken > 0 || spread.sent == 0)
         {
@@ -374,13 +347,9 @@ impl Router {
     }
 
     /// How many members of a queue group on other servers have the same chance of a message as each one here.
-    pub(crate) fn rivals(
-        &self,
-        group: &RemoteGroup,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-    ) -> u64 {
+    #[inline]
+    pub(crate) fn rivals(&self, group: &RemoteGroup, transit: Transit<'_>) -> u64 {
+        let Transit { publisher, message, provenance, .. } = transit;
         let is_own =
             provenance.from == Side::Own && !self.config.prefers_local_members && may_leave(publisher.origin, message);
         if is_own || provenance.is_for_whole_cluster() { group.members_in_cluster() } else { 0 }
@@ -442,12 +411,12 @@ impl Router {
     pub(crate) fn publish_to_groups_and_siblings(
         &mut self,
         local: &mut Local,
-        (account, destinations): (AccountNo, &Destinations),
-        publisher: &Publisher,
-        message: &Message<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
+        groups: Served<'_>,
         status: Status,
-        (groups, provenance): Served<'_>,
     ) -> (Spread, SiblingMask) {
+        let Transit { account, publisher, message, provenance } = transit;
         // Groups whose chosen member is elsewhere, with its shard. `refused_here` has those of which a member here was
         // chosen, but all members here refuse.
         let mut assigned: SmallVec<[(SiblingPos, u16); 4]> = SmallVec::new();
@@ -735,6 +704,7 @@ impl Local {
     }
 
     /// Pacing and stall gate of a connection to another server, which has so many bytes pending.
+    #[inline]
     pub(crate) fn gate(&mut self, slot: ConnSlot, pending: usize, publisher: &Publisher) {
         if pending <= self.thresholds.pace_bytes {
             return;

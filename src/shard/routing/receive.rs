@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::account::{Destinations, QueueMembers};
 use super::crossing::Answerer;
-use super::deliver::{Publisher, pick};
+use super::deliver::{Publisher, Transit, pick};
 use crate::auth::AccountNo;
 use crate::shard::io::Io;
 use crate::shard::links::batch::{Batch, BatchItem, MessageFlags, NoTakersReply, Origin, QueueNames, Share, Trail};
@@ -114,15 +114,9 @@ impl Shard {
         for name in queues.take_while(|name| is_group(name)) {
             let Some(group) = destinations.queue(name) else {
                 let trailer = trailer_of(queues);
-                let provenance = Provenance::from_trailer(&trailer, publisher);
-                taken += usize::from(self.router.pass_on(
-                    &mut self.local,
-                    (account, destinations),
-                    name,
-                    publisher,
-                    message,
-                    &provenance,
-                ));
+                let provenance = &Provenance::from_trailer(&trailer, publisher);
+                let transit = Transit { account, publisher, message, provenance };
+                taken += usize::from(self.router.pass_on(&mut self.local, transit, destinations, name));
                 continue;
             };
             let members = &group.local;
@@ -145,15 +139,10 @@ impl Shard {
                 Some(pos) => onward.push((group, trail, pos)),
                 None => {
                     let trailer = trailer_of(queues);
-                    let provenance = Provenance::from_trailer(&trailer, publisher);
-                    taken += usize::from(self.router.pass_on_refused(
-                        &mut self.local,
-                        (account, destinations),
-                        &group.name,
-                        publisher,
-                        message,
-                        &provenance,
-                    ));
+                    let provenance = &Provenance::from_trailer(&trailer, publisher);
+                    let transit = Transit { account, publisher, message, provenance };
+                    taken +=
+                        usize::from(self.router.pass_on_refused(&mut self.local, transit, destinations, &group.name));
                 }
             }
         }
@@ -260,6 +249,7 @@ impl Router {
 }
 
 impl Local {
+    #[inline]
     fn echoes(&self, slot: ConnSlot, cid: u64) -> bool {
         self.conns.get(slot).is_none_or(|conn| conn.cid != cid || conn.options.echo)
     }

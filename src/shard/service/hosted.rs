@@ -36,7 +36,7 @@ use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
 use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
-use crate::shard::routing::deliver::Publisher;
+use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
 use crate::shard::{Local, Router, Shard};
@@ -496,7 +496,7 @@ impl Shard {
             let tail = Tail::Joined(&tail);
             let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
             let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
-            self.publish_for(io, account, &publisher, &status, &Provenance::OWN);
+            self.publish_for(io, Transit::own(account, &publisher, &status));
         } else if source.shard == self.id() {
             if self.local.has(source.conn, source.cid) {
                 self.router.no_responders(&mut self.local, account, source.conn, subject, reply);
@@ -512,7 +512,7 @@ impl Shard {
         let origin = Source { shard: self.id(), conn: purpose.slot(), cid: flow };
         let publisher = Publisher { origin, here: None, echo: true };
         if group.is_empty() {
-            return self.publish_for(io, account, &publisher, message, &Provenance::OWN);
+            return self.publish_for(io, Transit::own(account, &publisher, message));
         }
         let of_account = &mut self.router.accounts[account];
         let destinations = of_account.destinations(message.destination());
@@ -520,7 +520,7 @@ impl Shard {
             !of_account.crosses && destinations.remote.as_ref().is_none_or(|remote| remote.group(group).is_none());
         let Some(queue) = destinations.queue(group).filter(|_| is_only_here) else {
             let provenance = Provenance { queues: Some(&[group]), is_for_groups_only: true, ..Provenance::OWN };
-            return self.publish_for(io, account, &publisher, message, &provenance);
+            return self.publish_for(io, Transit { account, publisher: &publisher, message, provenance: &provenance });
         };
         let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
         self.router.after_deliveries(&mut self.local);
@@ -528,15 +528,8 @@ impl Shard {
         is_taken
     }
 
-    pub(crate) fn publish_for<I: Io>(
-        &mut self,
-        io: &mut I,
-        number: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        provenance: &Provenance<'_>,
-    ) -> bool {
-        let spread = self.publish_from(io, number, publisher, message, provenance);
+    pub(crate) fn publish_for<I: Io>(&mut self, io: &mut I, transit: Transit<'_>) -> bool {
+        let spread = self.publish_from(io, transit);
         self.router.after_deliveries(&mut self.local);
         self.flush_if_large(io);
         !spread.is_nowhere()

@@ -20,14 +20,13 @@ use std::time::SystemTime;
 use self::event::{Egress, Ingress, Party, Record, Trace, text};
 use self::headers::{DESTINATION, HOP, ONLY, TraceOptions};
 use super::crossing::{ANSWER_PREFIX, Owned};
-use super::deliver::{Obstacle, Publisher, Spread};
+use super::deliver::{Obstacle, Publisher, Spread, Transit};
 use crate::auth::AccountNo;
 use crate::auth::accounts::crossings::{ServiceCrossing, StreamImport};
 use crate::base::clock::timestamp;
 use crate::base::subject;
 use crate::shard::connection::conn::Conn;
 use crate::shard::io::Io;
-use crate::shard::neighbours::descriptor::Provenance;
 use crate::shard::service::{Purpose, ServiceMessage, ShownSubject, Source};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Local, Router, Shard};
@@ -321,7 +320,7 @@ impl Shard {
             let event = Owned::with_body([headers, payload, b"\r\n"].concat(), headers.len(), b"");
             let origin = Source { shard: self.id(), conn: Purpose::Publication.slot(), cid: 0 };
             let publisher = Publisher { origin, here: None, echo: true };
-            self.publish_for(io, account, &publisher, &event.message(subject, b""), &Provenance::OWN);
+            self.publish_for(io, Transit::own(account, &publisher, &event.message(subject, b"")));
         }
     }
 }
