@@ -328,7 +328,10 @@ impl Driver {
                 return false;
             }
             let (shard, seconds) = (self.shard.id(), SERVICE_STOP_TIME.as_secs());
-            tracing::warn!("the logs of shard {shard} could not be closed within {seconds} seconds");
+            tracing::warn!(
+                "the logs of shard {shard} could not be closed within {seconds} seconds; \
+                 they are recovered as after a crash; check the disk"
+            );
         }
         self.shard.remove_service();
         true
@@ -356,7 +359,10 @@ impl Driver {
         let is_over = Instant::now() >= until;
         if is_over {
             let (shard, seconds) = (self.shard.id(), SERVICE_STOP_TIME.as_secs());
-            tracing::warn!("shard {shard} leaves although its logs could not be closed within {seconds} seconds");
+            tracing::warn!(
+                "shard {shard} leaves although its logs could not be closed within {seconds} seconds; \
+                 they are recovered as after a crash; check the disk"
+            );
         }
         is_over
     }
@@ -476,7 +482,10 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
         Some(opening) => Carrier::Greeting(stream, opening),
     };
     if let Err(error) = sockets.insert(shard.next_slot(), link) {
-        tracing::error!("Error watching a connection from {peer}: {error}");
+        tracing::error!(
+            "Error watching a connection from {peer}: {error}; \
+             it is closed; check the limits of open files and memory"
+        );
         return shard.disown();
     }
     let Some(opening) = opening else {
@@ -495,7 +504,10 @@ fn adopt(shard: &mut Shard, sockets: &mut Sockets, opening: Option<Opening>, str
 fn adopt_websocket(shard: &mut Shard, sockets: &mut Sockets, mut upgraded: Upgraded) {
     let (peer, facts, tls) = (upgraded.peer, std::mem::take(&mut upgraded.facts), upgraded.tls.take());
     if let Err(error) = sockets.insert(shard.next_slot(), upgraded.into_link(shard.max_pending())) {
-        tracing::error!("Error watching a connection from {peer}: {error}");
+        tracing::error!(
+            "Error watching a connection from {peer}: {error}; \
+             it is closed; check the limits of open files and memory"
+        );
         return shard.disown();
     }
     shard.accept_websocket(sockets, peer, facts, tls);
@@ -508,7 +520,10 @@ fn adopt_neighbour(shard: &mut Shard, sockets: &mut Sockets, link: Carrier, esta
     }
     match sockets.insert(shard.next_slot(), link) {
         Ok(()) => drop(shard.adopt_neighbour(sockets, established)),
-        Err(error) => tracing::error!("Error watching a connection to {peer}: {error}"),
+        Err(error) => tracing::error!(
+            "Error watching a connection to {peer}: {error}; \
+             it is closed; check the limits of open files and memory"
+        ),
     }
 }
 
@@ -521,7 +536,10 @@ fn adopt_link(shard: &mut Shard, sockets: &mut Sockets, connections: Vec<Carrier
         }
         // The first read of an empty slot fails, which closes the link.
         if let Err(error) = sockets.insert(slot, connection) {
-            tracing::error!("Error watching a replication link: {error}");
+            tracing::error!(
+                "Error watching a replication link: {error}; \
+                 it is closed; check the limits of open files and memory"
+            );
         }
     }
     shard.adopt_link(sockets, established);

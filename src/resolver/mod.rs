@@ -339,7 +339,9 @@ impl Resolver {
         const REJECTED_MAX: usize = 1024;
         if self.rejected.len() < REJECTED_MAX && is_key(key, &KeyPairType::Account) && self.rejected.insert(key.into())
         {
-            tracing::warn!("The resolver was given a JWT of account [{key}]: {reason}");
+            tracing::warn!(
+                "The resolver was given a JWT of account [{key}]: {reason}; it is ignored; push a corrected one"
+            );
         }
         None
     }
@@ -389,9 +391,12 @@ impl Resolver {
         let is_stale = self.store.stale_at(key).is_some_and(|at| at <= now);
         if is_denied && is_stale && self.store.system_account() != Some(key) {
             tracing::info!("Account [{key}] has reached its ttl, and no other server has it");
-            return self
-                .remove(key)
-                .unwrap_or_else(|error| tracing::warn!("The file of account [{key}] cannot be removed: {error}"));
+            return self.remove(key).unwrap_or_else(|error| {
+                tracing::warn!(
+                    "The file of account [{key}] cannot be removed: {error}; \
+                     check the permissions of the resolver's directory"
+                )
+            });
         }
         // A full resolver gets what it lacks with a pack, and nobody can tell more of an account that is here.
         let lasts = |token| self.store.ttl().is_none() && self.pause_until_renewal(&token).is_none();

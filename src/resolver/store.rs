@@ -278,7 +278,7 @@ impl Store {
             self.put(token, Origin::File).map_err(|rejection| rejection.to_string())
         });
         if let Some(what) = outcome.err().filter(|_| is_news) {
-            tracing::warn!("The resolver leaves out {file:?}: {what}");
+            tracing::warn!("The resolver leaves out {file:?}: {what}; correct or remove that file");
         }
     }
 
@@ -318,7 +318,10 @@ impl Store {
         entry.jwt = Jwt::Loaded(token.clone());
         self.changed.insert(key.to_owned());
         if let Err(what) = claims::account(&token) {
-            tracing::warn!("The resolver leaves out account [{key}]: {}", Rejection::Invalid(what));
+            tracing::warn!(
+                "The resolver leaves out account [{key}]: {}; its users cannot log in; push a corrected JWT",
+                Rejection::Invalid(what)
+            );
             self.remove_entry(key);
         }
         true
@@ -402,7 +405,7 @@ impl Store {
                 _ => Ok(()),
             };
             if let Err(what) = outcome {
-                tracing::warn!("The resolver leaves out {:?}: {what}", path.join(name));
+                tracing::warn!("The resolver leaves out {:?}: {what}; correct or remove that file", path.join(name));
             }
         }
         Ok(())
@@ -541,7 +544,7 @@ impl Store {
         for oldest in self.files.drain(..self.files.len().saturating_sub(*limit)) {
             let file = path.join(format!("{oldest}{SUFFIX}"));
             if let Err(error) = fs::remove_file(&file) {
-                tracing::warn!("The resolver cannot remove {file:?}: {error}");
+                tracing::warn!("The resolver cannot remove {file:?}: {error}; check the permissions of its directory");
             }
         }
     }

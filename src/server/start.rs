@@ -252,7 +252,10 @@ impl Server {
             let done = started.clone();
             let work = move || {
                 if is_pinned && let Err(error) = sys::pin(cpu) {
-                    tracing::warn!("Shard {id} runs on any processor: it cannot be bound to {cpu} ({error})");
+                    tracing::warn!(
+                        "Shard {id} runs on any processor: it cannot be bound to {cpu} ({error}); \
+                         latency may vary; allow the process that processor"
+                    );
                 }
                 let shard = Shard::new(config, shared.clone(), links, cpu, fastrand::u64(..));
                 let plan = Plan {

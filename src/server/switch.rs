@@ -30,7 +30,10 @@ impl Server {
         drop(done);
         (self.closing, self.has_services) = (Some(closing), false);
         if !self.await_closed_store(SERVICE_STOP_TIME + time) {
-            tracing::warn!("JetStream: The store stays locked until the disk has answered");
+            tracing::warn!(
+                "JetStream: The store stays locked until the disk has answered; \
+                 it cannot be opened again before; check the disk"
+            );
         }
         self.shared.meta_group.send_replace(None);
         self.shared.admission.send_replace(None);

@@ -91,7 +91,9 @@ impl Listener {
         for socket in self.sockets {
             match TcpListener::from_std(socket) {
                 Ok(socket) => drop(accepting.spawn_local(accept(socket, kind, limit.clone(), task.clone()))),
-                Err(error) => tracing::error!("Error listening for {kind} connections: {error}"),
+                Err(error) => tracing::error!(
+                    "Error listening for {kind} connections: {error}; none is accepted there; restart the server"
+                ),
             }
         }
         accepting.join_all().await;
@@ -110,7 +112,9 @@ where
                 spawn_local(task(Accepted { stream, peer, pending }));
             }
             Err(error) => {
-                tracing::error!("Error accepting a {kind} connection: {error}");
+                tracing::error!(
+                    "Error accepting a {kind} connection: {error}; trying again; check the limit of open files"
+                );
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

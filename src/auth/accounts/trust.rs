@@ -63,11 +63,15 @@ impl Resolved {
                 token.clone_from(push);
             } else if is_outdated {
                 tracing::warn!(
-                    "Account [{key}] of resolver_preload: a pushed JWT that was issued later stays in force"
+                    "Account [{key}] of resolver_preload: a pushed JWT that was issued later stays in force; \
+                     update or remove that entry"
                 );
                 token.clone_from(push);
             } else if token.issued_at <= push.issued_at {
-                tracing::warn!("Account [{key}] of resolver_preload replaces a pushed JWT that was issued no earlier");
+                tracing::warn!(
+                    "Account [{key}] of resolver_preload replaces a pushed JWT that was issued no earlier; \
+                     remove that entry to keep what is pushed"
+                );
             }
         }
         tokens
@@ -150,7 +154,11 @@ impl Trust {
                 let known = before.and_then(|before| before.known(&key)).filter(|it| it.token.text() == token.text());
                 known.map_or_else(|| decode(access, token), |known| Ok(known.decoded.clone()))
             };
-            let decoded = decoded.inspect_err(|what| tracing::warn!("Account [{key}] cannot be used: {what}"));
+            let decoded = decoded.inspect_err(|what| {
+                tracing::warn!(
+                    "Account [{key}] cannot be used: {what}; its users cannot log in; give it a corrected JWT"
+                )
+            });
             let Ok(decoded) = decoded else { continue };
             let of_activations = decoded.activations.iter().flatten().filter_map(|it| it.next_change(now));
             self.next_changes.extend(of_activations.chain(token.next_change(now)).min().map(|at| (key.clone(), at)));

@@ -148,7 +148,10 @@ impl Files {
     /// Takes over the files of a log.
     pub(crate) fn add(&mut self, log: LogId, directory: LogDirectory) {
         if directory.access() == Access::Buffered {
-            tracing::warn!("{} takes no direct I/O: its files are cached twice", directory.path().display());
+            tracing::warn!(
+                "{} takes no direct I/O: its files are cached twice; for full speed, keep the store on ext4 or XFS",
+                directory.path().display()
+            );
         }
         self.logs.insert(log, LogFiles::new(directory));
     }
@@ -400,7 +403,10 @@ impl Chore {
             Task::RaiseFormat(to) => {
                 identity::allow(directory.path(), to).map(|()| Product::Nothing).map_err(|error| {
                     let what = if to == Format::Compressed { "compressed" } else { "replicated" };
-                    tracing::warn!("Streams are not {what}, as the format of the store cannot be raised: {error}");
+                    tracing::warn!(
+                        "Streams are not {what}, as the format of the store cannot be raised: {error}; \
+                         check the store's permissions and free space"
+                    );
                     DiskFault::Io(libc::EIO)
                 })
             }

@@ -215,8 +215,15 @@ impl LogDirectory {
             return;
         }
         match (std::fs::remove_file(&path), overwritten) {
-            (Err(error), _) => tracing::warn!("{} cannot be removed: {error}", path.display()),
-            (Ok(()), Err(error)) => tracing::warn!("{} is removed without being overwritten: {error}", path.display()),
+            (Err(error), _) => tracing::warn!(
+                "{} cannot be removed: {error}; it keeps its space; check its permissions and the disk",
+                path.display()
+            ),
+            (Ok(()), Err(error)) => tracing::warn!(
+                "{} is removed without being overwritten: {error}; \
+                 erased messages may remain on the disk; check that",
+                path.display()
+            ),
             (Ok(()), Ok(())) => {}
         }
     }

@@ -62,7 +62,10 @@ impl ConnectionLimit {
             if table.warned_at.is_none_or(|at| at.elapsed() >= WARNING_GAP) {
                 table.warned_at = Some(Instant::now());
                 let Self { kind, connections_max, .. } = self;
-                tracing::warn!("More than {connections_max} {kind} connections are pending: closing some of {source}");
+                tracing::warn!(
+                    "More than {connections_max} {kind} connections are pending: closing some of {source}; \
+                     check what connects from there"
+                );
             }
         }
         table.count += 1;

@@ -400,7 +400,10 @@ impl Io for Sockets {
                 if outcome == Sent::Bytes(offered)
                     && let Err(error) = self.hand_over(slot)
                 {
-                    tracing::error!("Error handing a connection over for its handshake: {error}");
+                    tracing::error!(
+                        "Error handing a connection over for its handshake: {error}; \
+                         it is closed; check the limits of open files and memory"
+                    );
                     return Sent::Failed;
                 }
                 outcome

@@ -210,7 +210,10 @@ impl Uring {
             taken(self.enter(0))?;
         }
         if !is_taken && !self.is_short {
-            tracing::warn!("The kernel has no memory for io_uring, trying again");
+            tracing::warn!(
+                "The kernel has no memory for io_uring, trying again; \
+                 clients wait meanwhile; free memory on this host"
+            );
         }
         self.is_short = !is_taken;
         Ok(is_taken)

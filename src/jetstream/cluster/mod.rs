@@ -547,7 +547,8 @@ impl Cluster {
     /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
     fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: StreamId, cluster: u32) {
         tracing::error!(
-            "JetStream cluster metadata of this server is set aside: the cluster has continued with another history, which this server now copies"
+            "JetStream cluster metadata of this server is set aside: the cluster has continued with another history, which this server now copies; \
+             see `leat manual recovery`"
         );
         self.replicas.distrust(context, self.peers.me, &self.directory);
         let former = std::mem::take(&mut self.directory);
@@ -951,7 +952,10 @@ impl Cluster {
         let keys = self.watch.take_changes(&mut context.log.store, of).unwrap_or_default();
         for key in keys.iter().filter_map(|key| Key::decode(key)) {
             if let Err(error) = self.follow_value(context, of, key) {
-                tracing::error!("JetStream cluster metadata: skipped {key:?}, which cannot be decoded: {error}");
+                tracing::error!(
+                    "JetStream cluster metadata: skipped {key:?}, which cannot be decoded: {error}; \
+                     upgrade this server, or stop it and run `leat store verify`"
+                );
             }
         }
         // A replica that is sound and has applied all its values has seen each assignment that the store has acted on.

@@ -158,7 +158,11 @@ impl Cluster {
         context: &mut MetaContext<'_>,
         Verdict { lost, voters, members_version }: Verdict,
     ) {
-        tracing::warn!("JetStream cluster metadata is forced to go on with {} of its servers", voters.len());
+        tracing::warn!(
+            "JetStream cluster metadata is forced to go on with {} of its servers; \
+             changes that only the others had are lost; see `leat manual recovery`",
+            voters.len()
+        );
         if let Some(of) = self.replica {
             context.log.groups.learn_members(
                 context.now,
@@ -182,7 +186,10 @@ impl Session<'_, '_> {
         let Some(Assignment { account, config, .. }) = latest else { return };
         reach(Branch::AssignmentOvertaken);
         let name = &config.name;
-        tracing::warn!("JetStream stream '{account} > {name}' has moved in another history, and that move is undone");
+        tracing::warn!(
+            "JetStream stream '{account} > {name}' has moved in another history, and that move is undone; \
+             check its replicas, and move it again"
+        );
         self.force(number, &[], members_version);
     }
 
@@ -220,7 +227,10 @@ impl Session<'_, '_> {
             let left = remaining(&servers, &lost);
             if !left.is_empty() && are_online(self.peers, &left) {
                 let (name, count) = (config.name, left.len());
-                tracing::warn!("JetStream stream '{account} > {name}' is forced to go on with {count} of its replicas");
+                tracing::warn!(
+                    "JetStream stream '{account} > {name}' is forced to go on with {count} of its replicas; \
+                     messages that only the others had are lost; see `leat manual recovery`"
+                );
                 self.force(number, &lost, members_version);
             }
         }

@@ -59,7 +59,8 @@ impl Home {
             }
             _ => {
                 tracing::error!(
-                    "JetStream stream '{account} > {}' is not served: this server has lost the copy chosen for the import",
+                    "JetStream stream '{account} > {}' is not served: this server has lost the copy chosen for the import; \
+                     delete the stream, and restore it from a backup",
                     config.name
                 );
                 return true;
@@ -161,7 +162,9 @@ impl Home {
             };
             if let Err(denied) = context.store.apply(context.now, operation) {
                 let (stream, why) = (&config.name, denied.of_consumer());
-                tracing::error!("JetStream consumer '{account} > {stream} > {name}' is left out: {why}");
+                tracing::error!(
+                    "JetStream consumer '{account} > {stream} > {name}' is left out: {why}; create it again"
+                );
             }
         }
         let record = StreamRecord {

@@ -341,7 +341,10 @@ impl System {
         let requests = requests.take_dropped() + imported.take_dropped();
         let events = reports.take_dropped() + events.take_dropped();
         if requests + events > 0 {
-            tracing::warn!("The system account does not keep up: dropped {requests} requests and {events} events");
+            tracing::warn!(
+                "The system account does not keep up: dropped {requests} requests and {events} events; \
+                 send it fewer requests"
+            );
             self.warned_at = Some(Instant::now());
         }
     }

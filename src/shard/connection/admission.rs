@@ -156,7 +156,10 @@ impl Shard {
         let stuck = self.local.conns.iter().filter(|(_, conn)| is_stuck(conn));
         for slot in stuck.map(|(slot, _)| slot).collect::<Vec<_>>() {
             let label = self.local.conns[slot].label();
-            tracing::warn!("{label} - Stopped in the middle of a message while others wait for memory");
+            tracing::warn!(
+                "{label} - Stopped in the middle of a message while others wait for memory; \
+                 it is closed; check its network, or raise memory_limit"
+            );
             self.local.counters.stale_connections += 1;
             self.close(slot, CloseReason::StaleConnection);
         }

@@ -82,7 +82,10 @@ impl Shard {
         let events = self.local.neighbour(slot).events.as_ref();
         if let Some(Err(tokio::sync::mpsc::error::TrySendError::Full(_))) = events.map(|events| events.try_send(event))
         {
-            tracing::error!("{} - Too many INFO and -ERR lines at once", self.local.conns[slot].label());
+            tracing::error!(
+                "{} - Too many INFO and -ERR lines at once; the connection is closed; check that server's log",
+                self.local.conns[slot].label()
+            );
             self.close(slot, CloseReason::ParseError);
         }
     }

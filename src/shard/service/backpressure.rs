@@ -81,7 +81,10 @@ impl Backpressure {
             return true;
         };
         if !std::mem::replace(&mut self.has_warned, true) {
-            tracing::warn!("Log {} refuses publishes: {why}", store.log().id().0);
+            tracing::warn!(
+                "Log {} refuses publishes: {why}; publishers should retry; see `leat manual troubleshooting`",
+                store.log().id().0
+            );
         }
         false
     }

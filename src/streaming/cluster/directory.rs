@@ -96,7 +96,10 @@ pub(super) fn number_of(key: &[u8]) -> Option<u64> {
 /// `None` for an absent value, and for one that makes no sense.
 pub(super) fn decode<T: serde::de::DeserializeOwned>(value: Option<&[u8]>) -> Option<T> {
     let report = |error: &serde_json::Error| {
-        tracing::error!("STREAM: Skipped a record of the cluster metadata that cannot be decoded: {error}")
+        tracing::error!(
+            "STREAM: Skipped a record of the cluster metadata that cannot be decoded: {error}; \
+             upgrade this node, or stop it and run `leat store verify`"
+        )
     };
     serde_json::from_slice(value?).inspect_err(report).ok()
 }

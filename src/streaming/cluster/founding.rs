@@ -142,7 +142,10 @@ impl Identity {
         let stored = copies(NODE_NAME).flatten().next().map(|name| String::from_utf8_lossy(name).into_owned());
         let name = match (stored, clustering.node_id.clone()) {
             (Some(stored), Some(given)) if stored != given && !signs_of_loss.is_empty() => {
-                tracing::warn!("STREAM: The store is that of node {stored:?}, so the node id {given:?} has no effect");
+                tracing::warn!(
+                    "STREAM: The store is that of node {stored:?}, so the node id {given:?} has no effect; \
+                     remove the setting, or start with an empty store"
+                );
                 stored
             }
             (_, Some(name)) | (Some(name), None) => name,

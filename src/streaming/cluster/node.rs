@@ -298,7 +298,8 @@ impl StreamingNode {
     /// has come: their groups may have one history, and need them.
     fn replace_directory(&mut self, context: &mut Context<'_>, of: StreamId) {
         tracing::error!(
-            "STREAM: The directory of this node is set aside: the cluster has gone on with another history"
+            "STREAM: The directory of this node is set aside: the cluster has gone on with another history; \
+             see `leat manual recovery`"
         );
         let founding = self.hello.standing.founding().expect("a node with a replica is a member");
         let servers = Vec::from_iter(self.members().map(|(id, _)| id));

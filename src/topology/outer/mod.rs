@@ -75,7 +75,10 @@ impl Outer {
         runtime.shutdown_background();
         match outcome.unwrap_or_else(|late| Err(late.into())) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                tracing::warn!("STREAM: Taking over without checking for another active service: {error}");
+                tracing::warn!(
+                    "STREAM: Taking over without checking for another active service: {error}; \
+                     make sure that only one is active"
+                );
                 Ok(())
             }
             outcome => outcome,

@@ -86,7 +86,10 @@ fn outward(command: ServerCommand<'_>, max_payload: usize, out: &mut Vec<u8>) ->
         b"RMSG" if body.len() - 2 > max_payload || arguments.len() > ARGUMENT_BYTES_MAX => {
             let limit = if arguments.len() > ARGUMENT_BYTES_MAX { "max_control_line" } else { "max_payload" };
             let (bytes, inbox) = (body.len() - 2, quoted(first_word(arguments).0));
-            tracing::error!("STREAM: Failed sending {bytes} bytes to {inbox}: exceeds {limit} of the NATS Server");
+            tracing::error!(
+                "STREAM: Failed sending {bytes} bytes to {inbox}: exceeds {limit} of the NATS Server; \
+                 raise that limit"
+            );
         }
         b"RMSG" => append(out, [b"PUB ", arguments, b"\r\n", body]),
         b"PING" | b"PONG" => append(out, [verb, b"\r\n"]),

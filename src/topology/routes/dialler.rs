@@ -89,7 +89,11 @@ impl Routes {
         // An address by which the server is not connected may have ceased to lead there.
         let known = known.filter(|_| self.members.borrow().contains_key(id));
         if known.is_none() && self.diallers.borrow().len() >= DIALLERS_MAX {
-            tracing::warn!("Not connecting to route {}: {DIALLERS_MAX} others are being dialled", url.address());
+            tracing::warn!(
+                "Not connecting to route {}: {DIALLERS_MAX} others are being dialled; \
+                 check which servers of the cluster are unreachable",
+                url.address()
+            );
             return;
         }
         let dialler = known.unwrap_or_else(|| self.dialler(url));

@@ -353,10 +353,13 @@ impl Session<'_, '_> {
         let is_any_unheard = stream.definition.servers.iter().any(|id| !legacies.contains_key(id));
         match copy {
             None if config.storage == StorageType::Memory => {}
-            None => tracing::error!("JetStream stream '{account} > {name}' begins empty: no server has its files"),
+            None => tracing::error!(
+                "JetStream stream '{account} > {name}' begins empty: no server has its files; \
+                 restore it from a backup"
+            ),
             Some(_) if is_any_unheard => tracing::warn!(
                 "JetStream stream '{account} > {name}' goes on without the files of one of its servers, and lacks what \
-                 only those had"
+                 only those had; check its last messages"
             ),
             Some(_) => {}
         }

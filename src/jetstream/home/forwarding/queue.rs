@@ -190,7 +190,8 @@ impl Queue {
                 .iter()
                 .for_each(|it| _ = it.dropped_messages.fetch_add(count as u64, Relaxed));
             tracing::warn!(
-                "Stream '{account} > {stream}' drops up to {count} messages that came during a handover: {why}"
+                "Stream '{account} > {stream}' drops up to {count} messages that came during a handover: {why}; \
+                 they are not acknowledged, and publishers should retry"
             );
         }
     }

@@ -186,7 +186,10 @@ fn read_cache_file(options: &CacheOptions) -> Option<Arc<Inherited>> {
     let file = options.is_on.then(|| options.directory.join(Inherited::FILE))?;
     let loaded = Inherited::load(&file).inspect_err(|error| {
         if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!("Unable to load the OCSP revocations in {}: {error}", file.display());
+            tracing::warn!(
+                "Unable to load the OCSP revocations in {}: {error}; they are ignored; repair or remove that file",
+                file.display()
+            );
         }
     });
     loaded.ok().map(Arc::new)
@@ -204,7 +207,11 @@ async fn save(file: PathBuf, response: Vec<u8>) {
         let made = file.parent().map_or(Ok(()), fs::create_dir_all);
         if let Err(error) = made.and_then(|()| fs::write(&fresh, response)).and_then(|()| fs::rename(&fresh, &file)) {
             let _ = fs::remove_file(&fresh);
-            tracing::warn!("Unable to save the OCSP response in {}: {error}", file.display());
+            tracing::warn!(
+                "Unable to save the OCSP response in {}: {error}; \
+                 the next start needs the responder; check the permissions",
+                file.display()
+            );
         }
     };
     // It fails only with the end of the runtime.
