@@ -156,6 +156,13 @@ impl Home {
             let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
             return (of, context.store.log().pending());
         }
+        if birth == Birth::Late && !engine.is_memory() && !is_restoring {
+            tracing::warn!(
+                "JetStream stream '{account} > {}' has no other replica and is not in this store, so it starts empty; \
+                 if it had messages or consumers, restore it from a backup",
+                config.name
+            );
+        }
         let applied = context.store.force(context.now, Operation::CreateStream { config: engine, meta });
         self.open_assigned(context, applied.created());
         (applied.created(), applied.after)

@@ -70,6 +70,18 @@ fn each_server_in_turn_can_lose_its_store() {
 
 /// The two servers that run would be a majority, but neither has the last message.
 #[test]
+fn a_wiped_server_names_the_streams_that_only_it_had() {
+    skip_on_peer("it says nothing");
+    let mut cluster = Cluster::start(&[1, 1, 1]);
+    create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
+    let holder = cluster.await_leader("S");
+    cluster.kill(holder);
+    cluster.wipe(holder);
+    cluster.restart(holder);
+    cluster[holder].await_stderr("'A > S' has no other replica and is not in this store");
+}
+
+#[test]
 fn a_wiped_server_does_not_help_a_stale_one_to_lead() {
     skip_on_peer("it may lose the message");
     let (mut cluster, leader, mut caller) = start(&[1, 1, 1]);
