@@ -50,30 +50,46 @@ fn no_test_has_the_attribute_of_tokio() {
     }
 }
 
-/// Types above [`METHODS_MAX`], by layer, with their methods and fields. These numbers may only fall.
 /// Types of one name in a layer count together.
-const LARGE_TYPES: [(&str, &str, usize, usize); 4] = [
-    ("storage", "Log", 182, 55),
-    ("storage", "Store", 391, 44),
-    ("shard", "Shard", 362, 31),
-    ("jetstream", "Home", 363, 16),
-];
 const METHODS_MAX: usize = 150;
+const FIELDS_MAX: usize = 20;
+/// A type with no more methods than this is plain data, with as many fields as its format.
+const PLAIN_DATA_METHODS_MAX: usize = 12;
+/// Other types above [`FIELDS_MAX`], by layer. These numbers may only fall.
+const WIDE_TYPES: &[&str] = &[
+    "config Options 84",
+    "storage Config 29",
+    "storage Consumer 31",
+    "storage Draft 32",
+    "storage Group 27",
+    "storage Segments 23",
+    "storage Stream 29",
+    "storage StreamSlot 21",
+    "shard Account 26",
+    "shard Conn 46",
+    "streaming Home 23",
+    "streaming StreamingNode 24",
+    "jetstream Cluster 46",
+    "jetstream ConsumerConfig 35",
+    "jetstream StreamConfig 39",
+    "server Server 21",
+];
 
 #[test]
 fn no_type_grows_beyond_its_bound() {
-    for layer in layers().into_iter().filter(|layer| layer.name != "sim") {
-        let texts = Vec::from_iter(sources(&src().join(&layer.name)).iter().map(|it| fs::read_to_string(it).unwrap()));
-        let (methods, fields) = (members(&texts, "impl ", "fn "), members(&texts, "struct ", ": "));
-        for (name, &count) in &methods {
-            match LARGE_TYPES.iter().find(|(of, large, ..)| *of == layer.name && large == name) {
-                None => assert!(count <= METHODS_MAX, "{name} in {} has {count} methods: split it", layer.name),
-                Some(&(.., most, most_fields)) => {
-                    assert_eq!((count, fields[name]), (most, most_fields), "split {name}, or lower its numbers");
-                }
+    let mut wide = Vec::new();
+    for Layer { name: layer, .. } in layers().into_iter().filter(|layer| layer.name != "sim") {
+        let texts = Vec::from_iter(sources(&src().join(&layer)).iter().map(|it| fs::read_to_string(it).unwrap()));
+        let fields_by_file = Vec::from_iter(texts.chunks(1).map(|text| members(text, "struct ", ": ")));
+        for (name, methods) in members(&texts, "impl ", "fn ") {
+            assert!(methods <= METHODS_MAX, "{name} in {layer} has {methods} methods: split it");
+            let fields = fields_by_file.iter().filter_map(|it| it.get(name).copied()).max().unwrap_or(0);
+            if fields > FIELDS_MAX && methods > PLAIN_DATA_METHODS_MAX {
+                wide.push(format!("{layer} {name} {fields}"));
             }
         }
     }
+    assert_eq!(wide, WIDE_TYPES, "split the type, or lower its number of fields here");
 }
 
 /// By type, the lines with `mark` directly inside its blocks that begin with `keyword`. Relies on the layout of rustfmt.
