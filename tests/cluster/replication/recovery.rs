@@ -75,7 +75,6 @@ fn a_wiped_server_names_the_streams_that_only_it_had() {
     let mut cluster = Cluster::start(&[1, 1, 1]);
     create(&mut cluster.caller(0), "S", &json!({"num_replicas": 1}));
     let holder = cluster.await_leader("S");
-    cluster.kill(holder);
     cluster.wipe(holder);
     cluster.restart(holder);
     cluster[holder].await_stderr("'A > S' has no other replica and is not in this store");
