@@ -10,10 +10,10 @@ use super::api::config::consumer::ConsumerConfig;
 use super::api::config::stream::StreamConfig;
 use crate::base::clock::{Clock, Time};
 use crate::base::server_id::ServerId;
-use crate::storage::log::{StreamId, Urgency};
+use crate::storage::shared::LocalValue;
 use crate::storage::store::Store;
 
-const KEY: &[u8] = b"jetstream legacy";
+pub(super) const LEGACY: LocalValue = LocalValue(b"jetstream legacy");
 
 /// See the module.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -97,24 +97,13 @@ pub(crate) struct ConsumerCopy {
 impl Legacy {
     /// Puts it into log 0, in the place of that of an interrupted import.
     pub(crate) fn save(&self, now: &Clock, store: &mut Store) {
-        let set = set_in(store).unwrap_or_else(|| store.create_set());
         let value = serde_json::to_vec(self).expect("plain strings and numbers always serialise");
-        store.put(now, set, KEY, &value, Urgency::Now).expect("sets are never deleted");
+        LEGACY.put(now, store, &value);
     }
 
     pub(super) fn load(store: &Store) -> Option<Self> {
-        serde_json::from_slice(store.value(set_in(store)?, KEY)?).ok()
+        serde_json::from_slice(LEGACY.get(store)?).ok()
     }
-
-    pub(super) fn remove(now: &Clock, store: &mut Store) {
-        if let Some(set) = set_in(store) {
-            store.unset(now, set, KEY, Urgency::Now).expect("sets are never deleted");
-        }
-    }
-}
-
-fn set_in(store: &Store) -> Option<StreamId> {
-    store.sets().find(|set| store.value(*set, KEY).is_some())
 }
 
 impl Provenance {

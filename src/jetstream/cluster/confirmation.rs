@@ -57,7 +57,7 @@ pub(crate) fn store_owner(store: &Store, report: &Report) -> Option<(ServerId, O
 impl Cluster {
     /// The server whose store this one runs on, if that is another.
     pub(super) fn other_owner(&self, context: &MetaContext<'_>) -> Option<ServerId> {
-        context.log.groups.owner(self.replica?).filter(|owner| *owner != self.peers.me)
+        context.log.groups.owner(self.meta.id()?).filter(|owner| *owner != self.peers.me)
     }
 
     /// Forgets that the directory was replaced once all replicas have been held against the new one. Returns when that may be.
@@ -80,13 +80,13 @@ impl Cluster {
         if self.confirmation == Confirmation::Unrequested {
             self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS, members: 1 };
         }
-        if let Some((of, cluster)) = self.replica.zip(self.peers.cluster)
+        if let Some(cluster) = self.peers.cluster
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
         {
             tracing::warn!(
                 "JetStream store is a copy of a running server's, and is set aside: this server joins as a new one"
             );
-            self.replace_directory(context, of, cluster);
+            self.replace_directory(context, cluster);
             self.needs_review = true;
         }
         let Confirmation::Awaited { until, members } = &mut self.confirmation else { return None };

@@ -15,17 +15,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Mode;
 use super::peers::Peers;
+use super::{META, Mode};
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard::service::Roster;
-use crate::storage::log::{Pending, StreamId, Urgency};
+use crate::storage::log::Pending;
+use crate::storage::replication::{Birth, GroupId};
+use crate::storage::shared::{LocalValue, MetaReplica, SharedLog};
 use crate::storage::store::Store;
 
-/// The key of the [`Record`], in a set of log 0.
-const KEY: &[u8] = b"jetstream founding";
+/// The [`Record`], in log 0.
+const RECORD: LocalValue = LocalValue(b"jetstream founding");
 
 /// How long the roster must be unchanged before anything is concluded from it: a route that has answered tells of
 /// further servers, and those take a moment to connect.
@@ -63,19 +65,9 @@ struct Record {
     promise: Option<Promise>,
 }
 
-/// The replica of the meta group that is to be created.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) cluster: u32,
-    /// The first members if `is_founding`, else servers to ask.
-    pub(super) servers: Vec<ServerId>,
-    pub(super) is_founding: bool,
-}
-
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Founding {
-    set: Option<StreamId>,
     record: Record,
     /// Of the record: the standing is not told before.
     unflushed: Pending,
@@ -102,9 +94,7 @@ impl Founding {
     pub(super) fn open(store: &Store, cluster: Option<u32>, has_streams: bool, options: &Options) -> Self {
         let is_standalone = options.is_standalone;
         let awaits_servers = Self::awaits_servers(options);
-        let set = store.sets().find(|set| store.value(*set, KEY).is_some());
-        let record = set.and_then(|set| serde_json::from_slice(store.value(set, KEY)?).ok());
-        let record: Record = record.unwrap_or_default();
+        let record: Record = RECORD.get(store).and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
         let standing = match cluster {
             Some(cluster) => Standing::Member { cluster, founders: Vec::new() },
             None => Standing::Outside {
@@ -113,7 +103,6 @@ impl Founding {
             },
         };
         Self {
-            set,
             awaits_routes: awaits_servers && !record.has_served_alone,
             record,
             unflushed: Pending::NONE,
@@ -187,25 +176,30 @@ impl Founding {
         }
     }
 
-    /// Takes the next step. If that is into a cluster, `enter` creates the replica.
+    /// Takes the next step. If that is into a cluster, it creates the replica and returns the id of the cluster.
     pub(super) fn review(
         &mut self,
         now: &Clock,
-        store: &mut Store,
+        log: &mut SharedLog,
+        replica: &mut MetaReplica,
         (peers, boot): (&Peers, u64),
-        enter: impl FnOnce(&mut Store, Entry),
-    ) {
+    ) -> Option<u32> {
         self.settles.take_if(|settles| *settles <= now.tick());
-        let Standing::Outside { may_serve_alone, .. } = self.standing else { return };
+        let Standing::Outside { may_serve_alone, .. } = self.standing else { return None };
         let is_ready = self.have_all_answered && self.settles.is_none();
         let are_all_heard = is_ready && self.others.iter().all(|id| peers.hello(*id).is_some());
         self.awaits_routes &= !are_all_heard;
-        let entry = self.join(peers, boot).or_else(|| self.found(peers, boot));
-        if let Some((entry, founders)) = entry {
-            self.standing = Standing::Member { cluster: entry.cluster, founders };
-            enter(store, entry);
+        if let Some((cluster, founders)) = self.join(peers, boot).or_else(|| self.found(peers, boot)) {
+            let (servers, birth): (Vec<_>, _) = if founders.is_empty() {
+                (members(peers).filter(|(_, of, _)| *of == cluster).map(|(id, ..)| id).collect(), Birth::Late)
+            } else {
+                (founders.iter().map(|(id, _)| *id).collect(), Birth::Fresh)
+            };
+            self.standing = Standing::Member { cluster, founders };
+            replica.join(now, log, (GroupId::meta(cluster), META), &servers, birth);
             // Behind the replica in the log, so the membership is not told before that is flushed.
-            return self.save(now, store, Record::default());
+            self.save(now, &mut log.store, Record::default());
+            return Some(cluster);
         }
         let is_first = is_ready && !self.has_met_others && self.record.promise.is_none();
         let is_lone = is_first && !self.expects_others;
@@ -221,42 +215,28 @@ impl Founding {
         self.standing =
             Standing::Outside { may_serve_alone: may_serve_alone || is_lone, promise: record.promise.clone() };
         if record != self.record {
-            self.save(now, store, record);
+            self.save(now, &mut log.store, record);
         }
+        None
     }
 
     /// The cluster that another server is a member of, and its founders if this process is one.
-    fn join(&self, peers: &Peers, boot: u64) -> Option<(Entry, Vec<(ServerId, u64)>)> {
-        let members = || {
-            peers.hellos().filter_map(|(id, hello)| match &hello.standing {
-                Standing::Member { cluster, founders } => Some((id, *cluster, founders)),
-                Standing::Outside { .. } => None,
-            })
-        };
+    fn join(&self, peers: &Peers, boot: u64) -> Option<(u32, Vec<(ServerId, u64)>)> {
         let promised = self.record.promise.as_ref().map(|promise| promise.cluster);
-        let (_, cluster, _) = members().min_by_key(|(_, cluster, _)| Some(*cluster) != promised)?;
-        let members = || members().filter(|(_, of, _)| *of == cluster);
-        Some(match members().find(|(.., founders)| founders.contains(&(peers.me, boot))) {
-            Some((.., founders)) => {
-                let servers = founders.iter().map(|(id, _)| *id).collect();
-                (Entry { cluster, servers, is_founding: true }, founders.clone())
-            }
-            None => {
-                (Entry { cluster, servers: members().map(|(id, ..)| id).collect(), is_founding: false }, Vec::new())
-            }
-        })
+        let (_, cluster, _) = members(peers).min_by_key(|(_, cluster, _)| Some(*cluster) != promised)?;
+        let founded = members(peers).find(|(_, of, founders)| *of == cluster && founders.contains(&(peers.me, boot)));
+        Some((cluster, founded.map(|(.., founders)| founders.to_vec()).unwrap_or_default()))
     }
 
     /// The cluster that this server has proposed, if all have promised.
-    fn found(&self, peers: &Peers, boot: u64) -> Option<(Entry, Vec<(ServerId, u64)>)> {
+    fn found(&self, peers: &Peers, boot: u64) -> Option<(u32, Vec<(ServerId, u64)>)> {
         let own = self.record.promise.as_ref().filter(|promise| promise.servers.first() == Some(&peers.me))?;
         let promised = |id: &ServerId| {
             let hello = peers.hello(*id)?;
             let has_promised = matches!(&hello.standing, Standing::Outside { promise: Some(it), .. } if it == own);
             has_promised.then_some((*id, if *id == peers.me { boot } else { hello.boot }))
         };
-        let founders = own.servers.iter().map(promised).collect::<Option<_>>()?;
-        Some((Entry { cluster: own.cluster, servers: own.servers.clone(), is_founding: true }, founders))
+        Some((own.cluster, own.servers.iter().map(promised).collect::<Option<_>>()?))
     }
 
     fn next_promise(&self, peers: &Peers, is_ready: bool) -> Option<Promise> {
@@ -283,9 +263,16 @@ impl Founding {
     }
 
     fn save(&mut self, now: &Clock, store: &mut Store, record: Record) {
-        let set = *self.set.get_or_insert_with(|| store.create_set());
         let value = serde_json::to_vec(&record).expect("plain strings and numbers always serialise");
-        self.unflushed = store.put(now, set, KEY, &value, Urgency::Now).expect("sets are never deleted");
+        self.unflushed = RECORD.put(now, store, &value);
         self.record = record;
     }
+}
+
+/// The servers that are members, each with its cluster and the founders that it names.
+fn members(peers: &Peers) -> impl Iterator<Item = (ServerId, u32, &[(ServerId, u64)])> {
+    peers.hellos().filter_map(|(id, hello)| match &hello.standing {
+        Standing::Member { cluster, founders } => Some((id, *cluster, &founders[..])),
+        Standing::Outside { .. } => None,
+    })
 }

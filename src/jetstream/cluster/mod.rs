@@ -9,7 +9,7 @@
 //! Each server has one [`Cluster`], on the catalog's shard, beside its replica of the *meta group* in log 0. The state
 //! of that group is the *directory*: the servers, and an [`Assignment`] or a tombstone for each stream. Every server
 //! follows what is committed, and tells its homes, again after each start. Streams need the meta group only to be
-//! created, updated and deleted.
+//! created, updated and deleted. `storage/shared/meta.rs` says what is shared with NATS Streaming.
 //!
 //! Who is online, who leads a stream and what accounts use is not in the directory. Servers tell each other directly,
 //! when it changes.
@@ -93,7 +93,7 @@ pub(super) use self::deleted_copies::{NumberChange, StreamNumbers};
 use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
-use self::founding::{Entry, Founding, Standing};
+use self::founding::{Founding, Standing};
 use self::handovers::{Handovers, META_GROUP, Round};
 pub(super) use self::held_deletions::COPY_DELETED;
 use self::held_deletions::HeldDeletions;
@@ -134,9 +134,7 @@ use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
-use crate::storage::shared::{Places, SharedLog};
-use crate::storage::store::ValueWatch;
-use crate::storage::stream;
+use crate::storage::shared::{MetaReplica, Places, SharedLog};
 
 /// Of the cluster's subscriptions.
 pub(super) const TAG: u64 = TAGS + (1 << 59);
@@ -330,16 +328,14 @@ pub(super) struct Cluster {
     owed: Vec<ServerId>,
     /// Meta leaders that know what this server wants of them.
     briefed: Vec<ServerId>,
-    /// Of the meta group.
-    replica: Option<StreamId>,
+    meta: MetaReplica,
     /// Of that, at the last turn.
     seat: Seat,
     /// The version that the shard has been told with its id.
     announced: Option<ClusterVersion>,
     admission: Option<Admission>,
-    /// What is committed, and how far that has been read.
+    /// What is committed, as far as it has been read.
     directory: Directory,
-    watch: ValueWatch,
     listens_to_system: bool,
     leader: Option<Leader>,
     /// Servers that were declared lost, until there is a meta leader to give them up.
@@ -408,12 +404,11 @@ impl Cluster {
             needs_review: true,
             owed: Vec::new(),
             briefed: Vec::new(),
-            replica,
+            meta: MetaReplica::new(replica),
             seat: Seat::default(),
             announced: None,
             admission: None,
             directory: Directory::default(),
-            watch: ValueWatch::default(),
             listens_to_system: false,
             leader: None,
             lost: Vec::new(),
@@ -498,7 +493,7 @@ impl Cluster {
 
     /// Takes what has happened to a replica of log 0. Returns whether it is that of the meta group.
     pub(super) fn group_event(&mut self, context: &mut MetaContext<'_>, event: Event) -> bool {
-        let Some((of, cluster)) = self.replica.zip(self.peers.cluster).filter(|(of, _)| *of == event.of()) else {
+        let Some((of, cluster)) = self.meta.id().zip(self.peers.cluster).filter(|(of, _)| *of == event.of()) else {
             return false;
         };
         // Each review sets the goal again.
@@ -509,7 +504,7 @@ impl Cluster {
                 self.follow_directory(context);
                 let leader = self.leader.insert(Leader::new(of, cluster, &self.directory));
                 leader.split(context, &self.peers).1.enrol();
-                let status = context.log.groups.status(context.now, &context.log.store, of);
+                let status = self.meta.status(context.now, context.log);
                 if let Some((account, status)) = context.server.accounts.system().zip(status) {
                     system::announce(context, account, self.peers.me, &status);
                 }
@@ -533,19 +528,19 @@ impl Cluster {
             },
             Event::QuorumLost(_) => {
                 tracing::warn!("JetStream cluster metadata has NO quorum, stalled");
-                let status = context.log.groups.status(context.now, &context.log.store, of);
+                let status = self.meta.status(context.now, context.log);
                 if let Some(wait) = status.and_then(|status| self.membership.describe_wait(&status)) {
                     tracing::warn!("JetStream cluster metadata: {wait}");
                 }
             }
-            Event::Superseded(_) => self.replace_directory(context, of, cluster),
+            Event::Superseded(_) => self.replace_directory(context, cluster),
             Event::Yields(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
         true
     }
 
     /// Sets the replica of the meta group aside, and joins the cluster again as a server with a new disk does.
-    fn replace_directory(&mut self, context: &mut MetaContext<'_>, of: StreamId, cluster: u32) {
+    fn replace_directory(&mut self, context: &mut MetaContext<'_>, cluster: u32) {
         tracing::error!(
             "JetStream cluster metadata of this server is set aside: the cluster has continued with another history, which this server now copies; \
              see `leat manual recovery`"
@@ -558,19 +553,8 @@ impl Cluster {
             self.mirrors.touch(&former, record);
         }
         let servers = Vec::from_iter(self.peers.hellos().map(|(id, _)| id).filter(|id| self.peers.is_online(*id)));
-        context.log.set_directory_replaced(context.now, true);
-        let SharedLog { store, groups, .. } = &mut *context.log;
-        groups.set_aside(context.now, store, of);
-        self.replica = Some(groups.create(
-            context.now,
-            store,
-            GroupId::meta(cluster),
-            &servers,
-            Birth::Late,
-            stream::Config::default(),
-            META,
-        ));
-        (self.watch, self.directory.version) = (ValueWatch::default(), former.version);
+        self.meta.join(context.now, context.log, (GroupId::meta(cluster), META), &servers, Birth::Late);
+        self.directory.version = former.version;
     }
 
     fn cease_to_lead(&mut self, context: &mut MetaContext<'_>) {
@@ -870,7 +854,7 @@ impl Cluster {
         let oversized = self.oversized.review(context.now.tick(), context.server, &self.peers);
         let is_outdated = told.is_some_and(|told| told != condition)
             || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
-        let seat = self.replica.and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
+        let seat = self.meta.id().and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
         self.needs_review |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(context.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= context.now.tick());
         if self.needs_review || is_outdated || has_settled {
@@ -896,7 +880,7 @@ impl Cluster {
         let pulls = self.pulls.turn(context, &self.directory, &self.peers);
         let failovers = self.failovers.turn(context);
         self.handovers.review_pauses(context, &self.directory, &self.peers);
-        if let Some(of) = self.replica.filter(|_| has_requests && self.handovers.await_requests(context.now.tick())) {
+        if let Some(of) = self.meta.id().filter(|_| has_requests && self.handovers.await_requests(context.now.tick())) {
             context.log.groups.postpone_handover(of, context.now.tick());
         }
         let is_busy = has_requests
@@ -930,7 +914,7 @@ impl Cluster {
     }
 
     fn continue_handover(&self, context: &mut MetaContext<'_>, number: u64) {
-        if let Some(of) = self.replica.filter(|_| number == META_GROUP) {
+        if let Some(of) = self.meta.id().filter(|_| number == META_GROUP) {
             context.log.groups.continue_handover(of);
         } else if let Some((account, name)) = self.directory.record(number).map(|record| record.name()) {
             context.command(None, Command::Yield { account, name, number });
@@ -941,15 +925,14 @@ impl Cluster {
     pub(super) fn goes_on(&self, log: &SharedLog) -> bool {
         let needs_review = self.needs_review && self.founding.standing(&log.store).is_some();
         let is_released = self.leader.as_ref().is_some_and(|leader| leader.draft.goes_on(&log.store));
-        let is_behind = self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of));
-        self.is_active && (needs_review || is_released || is_behind || self.handovers.goes_on())
+        self.is_active && (needs_review || is_released || self.meta.has_changes(log) || self.handovers.goes_on())
     }
 
     /// Reads what the meta group has committed, and tells the homes.
     fn follow_directory(&mut self, context: &mut MetaContext<'_>) {
-        let Some(of) = self.replica else { return };
-        let is_first = self.watch.applied().is_none();
-        let keys = self.watch.take_changes(&mut context.log.store, of).unwrap_or_default();
+        let Some(of) = self.meta.id() else { return };
+        let is_first = self.meta.applied().is_none();
+        let keys = self.meta.take_changes(context.log).unwrap_or_default();
         for key in keys.iter().filter_map(|key| Key::decode(key)) {
             if let Err(error) = self.follow_value(context, of, key) {
                 tracing::error!(
@@ -1063,16 +1046,9 @@ impl Cluster {
         if self.founding.may_serve_alone() {
             self.replicas.shards_to_offer = context.places.shards();
         }
-        let (now, SharedLog { store, groups, .. }) = (context.now, &mut *context.log);
-        let mut entered = None;
-        self.founding.review(now, store, (&self.peers, self.boot), |store, Entry { cluster, servers, is_founding }| {
-            let birth = if is_founding { Birth::Fresh } else { Birth::Late };
-            let of =
-                groups.create(now, store, GroupId::meta(cluster), &servers, birth, stream::Config::default(), META);
-            entered = Some((of, cluster));
-        });
-        if entered.is_some() {
-            (self.replica, self.peers.cluster) = entered.unzip();
+        if let Some(cluster) = self.founding.review(context.now, context.log, &mut self.meta, (&self.peers, self.boot))
+        {
+            self.peers.cluster = Some(cluster);
             if self.membership.mode == Mode::Standalone {
                 tracing::info!("Starting JetStream cluster");
             }
@@ -1104,10 +1080,10 @@ impl Cluster {
                 session.give_up(&std::mem::take(&mut self.lost));
             }
             session.enrol();
-        } else if self.replica.is_some_and(|of| context.log.groups.is_current(of)) {
+        } else if self.meta.id().is_some_and(|of| context.log.groups.is_current(of)) {
             self.lost.clear();
         }
-        if let Some(of) = self.replica.filter(|_| self.leader.is_some() && self.is_removed()) {
+        if let Some(of) = self.meta.id().filter(|_| self.leader.is_some() && self.is_removed()) {
             // Without a successor, the next news of a server brings another try.
             _ = context.log.groups.step_down(context.now, of, None);
         }
@@ -1219,7 +1195,7 @@ impl Cluster {
         }
         for to in std::mem::take(&mut self.owed) {
             self.peers.send(to, &hello(), context.out);
-            if self.replica.is_some() {
+            if self.meta.id().is_some() {
                 self.peers.send(to, &Message::Claims(self.claims.all(context.now.tick())), context.out);
                 self.peers.send(to, &self.replicas.all_leads(), context.out);
                 self.pulls.brief(context.now.tick(), &self.directory, &self.peers, to, context.out);

@@ -79,7 +79,7 @@ impl Cluster {
         body: &[u8],
     ) -> Result<(), ApiError> {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
-        let status = self.status(context.now, context.log);
+        let status = self.meta.status(context.now, context.log);
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
         let request = document::read(body, &requests::RECOVER, true);
         // A leader that is lost still counts as online for a moment, and the others have to say so.
@@ -163,7 +163,7 @@ impl Cluster {
              changes that only the others had are lost; see `leat manual recovery`",
             voters.len()
         );
-        if let Some(of) = self.replica {
+        if let Some(of) = self.meta.id() {
             context.log.groups.learn_members(
                 context.now,
                 &mut context.log.store,

@@ -182,7 +182,7 @@ impl Cluster {
         let is_forwarded =
             stream.is_some_and(|stream| self.handovers.is_planned(stream.number) || is_converted(stream));
         // A server of an edge may be the only one that has lost the hub, so it speaks for its own clients alone.
-        let answers = if self.is_observer && self.replica.is_some() && self.peers.voters().next().is_none() {
+        let answers = if self.is_observer && self.meta.id().is_some() && self.peers.voters().next().is_none() {
             !context.server.fences.is_route(source)
         } else {
             self.answers_for_all(context)

@@ -47,7 +47,7 @@ impl Cluster {
         }
         let request: RescueRequest =
             document::read(body, &requests::RESCUE, !context.server.options.is_lenient).map_err(ApiError::json)?;
-        let status = self.status(context.now, context.log);
+        let status = self.meta.status(context.now, context.log);
         let (status, me) = (status.ok_or(errors::UNAVAILABLE)?, self.peers.me);
         let mut voters = Vec::from_iter(status.members.iter().filter(|it| it.is_voter).map(|it| it.id));
         let (before, quorum) = (voters.len() / 2 + 1, usize::try_from(request.quorum_needed).unwrap_or(0));

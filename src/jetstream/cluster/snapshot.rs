@@ -57,16 +57,12 @@ impl Cluster {
         foreign.map(|(_, hello)| super::peers::describe_foreign(&hello.record.name)).chain(self.calendar.warning())
     }
 
-    pub(super) fn status(&self, now: &Clock, log: &SharedLog) -> Option<Status> {
-        log.groups.status(now, &log.store, self.replica?)
-    }
-
     pub(super) fn is_current(&self, now: &Clock, log: &SharedLog) -> bool {
         let is_member = self.directory.members().any(|(id, _)| *id == self.peers.me);
         let is_known = is_member && self.peers.meta_leaders().next().is_some();
-        let is_applied = self.status(now, log).is_some_and(|status| self.watch.applied() >= Some(status.commit));
+        let is_applied = self.meta.status(now, log).is_some_and(|status| self.meta.applied() >= Some(status.commit));
         let is_current = |of| if self.is_observer { log.groups.is_caught_up(of) } else { log.groups.is_current(of) };
-        is_known && is_applied && self.replica.is_some_and(is_current)
+        is_known && is_applied && self.meta.id().is_some_and(is_current)
     }
 
     pub(in crate::jetstream) fn snapshot(&self, now: &Clock, server: &Server, log: &SharedLog) -> ClusterSnapshot {
@@ -75,7 +71,7 @@ impl Cluster {
         let missing = self.replicas.missing.iter().filter_map(|number| Some(self.directory.record(*number)?.name()));
         ClusterSnapshot {
             membership: self.membership.clone(),
-            meta: self.status(now, log),
+            meta: self.meta.status(now, log),
             is_current,
             missing: missing.collect(),
             replicated: self.directory.load(self.peers.me).replicated,

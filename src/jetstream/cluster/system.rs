@@ -173,7 +173,7 @@ impl Cluster {
             body => serde_json::from_slice(body).map_err(ApiError::json)?,
         };
         let preferred = request.placement.map(|placement| self.successor(context, &placement)).transpose()?;
-        let of = self.replica.expect("the leader has a replica");
+        let of = self.meta.id().expect("the leader has a replica");
         context
             .log
             .groups

@@ -1,16 +1,16 @@
 //! What the operator is told of streams that are [set aside](crate::storage::store::Store::set_aside), and their end.
 
-use super::{Quiet, SharedLog};
+use super::{LocalValue, Quiet, SharedLog};
 use crate::base::clock::{Clock, Time};
-use crate::storage::log::{LogId, StreamId, Urgency};
+use crate::storage::log::{LogId, StreamId};
 use crate::storage::store::Store;
 
 /// So many of a log are named.
 const NAMED_MAX: usize = 16;
-/// In a set of its own, with a value of one byte: see [`SharedLog::has_replaced_directory`].
-const REPLACED_KEY: &[u8] = b"replaced directory";
-/// Likewise, with a time of eight bytes or nothing: see [`SharedLog::unconfirmed_since`].
-const UNCONFIRMED_KEY: &[u8] = b"unconfirmed since";
+/// One byte: see [`SharedLog::has_replaced_directory`].
+const REPLACED: LocalValue = LocalValue(b"replaced directory");
+/// A time of eight bytes or nothing: see [`SharedLog::unconfirmed_since`].
+const UNCONFIRMED: LocalValue = LocalValue(b"unconfirmed since");
 
 /// For the log, when a stream or channel of this `name` has just been set aside.
 pub(crate) fn describe_superseded(name: &str, log: LogId, of: StreamId) -> String {
@@ -36,30 +36,23 @@ impl SharedLog {
     /// Whether the directory of a cluster was set aside here, so that any stream of the store may be of that other history.
     /// The copy itself cannot tell: the operator may delete it before the streams have been compared.
     pub(crate) fn has_replaced_directory(&self) -> bool {
-        self.store.sets().any(|set| self.store.value(set, REPLACED_KEY) == Some(&[1]))
+        REPLACED.get(&self.store) == Some(&[1])
     }
 
     pub(crate) fn set_directory_replaced(&mut self, now: &Clock, is_replaced: bool) {
-        self.put_in_own_set(now, REPLACED_KEY, &[is_replaced.into()]);
+        REPLACED.put(now, &mut self.store, &[is_replaced.into()]);
     }
 
     /// Since when, and through all restarts, this store has served streams without a word from its cluster.
     pub(crate) fn unconfirmed_since(&self) -> Option<Time> {
-        let value = self.store.sets().find_map(|set| self.store.value(set, UNCONFIRMED_KEY))?;
-        value.try_into().ok().map(Time::from_le_bytes)
+        UNCONFIRMED.get(&self.store)?.try_into().ok().map(Time::from_le_bytes)
     }
 
     pub(crate) fn set_unconfirmed(&mut self, now: &Clock, is_unconfirmed: bool) {
         if self.unconfirmed_since().is_some() != is_unconfirmed {
             let since = now.time().to_le_bytes();
-            self.put_in_own_set(now, UNCONFIRMED_KEY, if is_unconfirmed { &since } else { &[] });
+            UNCONFIRMED.put(now, &mut self.store, if is_unconfirmed { &since } else { &[] });
         }
-    }
-
-    fn put_in_own_set(&mut self, now: &Clock, key: &[u8], value: &[u8]) {
-        let known = self.store.sets().find(|set| self.store.value(*set, key).is_some());
-        let set = known.unwrap_or_else(|| self.store.create_set());
-        self.store.put(now, set, key, value, Urgency::Now).expect("sets are never deleted");
     }
 
     /// `name_of` reads the meta of a stream.

@@ -1,10 +1,13 @@
 //! What JetStream and NATS Streaming share: the logs of a shard ([`SharedLog`]), the rule that says in which log a
-//! stream or channel is at home ([`Places`]), and what each must know of the other's use of a channel.
+//! stream or channel is at home ([`Places`]), the replica of the [`meta`] group, and what each must know of the
+//! other's use of a channel.
 
 mod aside;
 mod channels;
 mod loads;
+mod local;
 mod log;
+mod meta;
 mod pins;
 mod places;
 mod quiet;
@@ -12,7 +15,9 @@ mod twins;
 
 pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
+pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;
+pub(crate) use meta::MetaReplica;
 pub(crate) use places::{PlaceKey, Places};
 pub(crate) use quiet::Quiet;
 pub(crate) use twins::{

@@ -12,6 +12,7 @@
 //! hand over to it. So the service works as on one server, but for requests that wait until their channel is led here.
 //!
 //! Nodes talk over NATS subjects, since with `nats_server` they have no other way to each other.
+//! `storage/shared/meta.rs` says what is shared with JetStream.
 //!
 //! | File | Has |
 //! |---|---|

@@ -15,9 +15,7 @@ use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscript
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, Role};
-use crate::storage::shared::SharedLog;
-use crate::storage::store::ValueWatch;
-use crate::storage::stream;
+use crate::storage::shared::{MetaReplica, SharedLog};
 use crate::streaming::snapshot::NodeSnapshot;
 
 /// Between two hellos, and at least between two.
@@ -63,11 +61,10 @@ pub(in crate::streaming) struct StreamingNode {
     /// When this process has set its directory aside.
     superseded: Option<Time>,
     /// Of the service group. No hello is said before its creation is flushed.
-    replica: Option<StreamId>,
+    meta: MetaReplica,
     creation: Pending,
-    /// What is committed, and how far that has been read.
+    /// What is committed, as far as it has been read.
     nodes: Nodes,
-    watch: ValueWatch,
     /// The names of the channels in the directory, by their numbers.
     channels: BTreeMap<u64, String>,
     /// The channels of the store at the start, or of a directory that is set aside, until the directory has come as far.
@@ -113,10 +110,9 @@ impl StreamingNode {
             rival: None,
             outdated: None,
             superseded: None,
-            replica,
+            meta: MetaReplica::new(replica),
             creation: Pending::NONE,
             nodes: Nodes::default(),
-            watch: ValueWatch::default(),
             unconfirmed: found.replicated.into_iter().filter(|(number, _)| *number >= first).collect(),
             channels: BTreeMap::new(),
             own: found.own,
@@ -133,7 +129,7 @@ impl StreamingNode {
 
     /// The replica of the service group.
     pub(in crate::streaming) fn replica(&self) -> Option<StreamId> {
-        self.replica
+        self.meta.id()
     }
 
     /// Whether this is the node that clients are to reach.
@@ -143,7 +139,7 @@ impl StreamingNode {
 
     /// Why the service group cannot count on it.
     pub(in crate::streaming) fn fault(&self, log: &SharedLog) -> Option<String> {
-        match (&self.halt, self.replica) {
+        match (&self.halt, self.meta.id()) {
             (Some(halt), _) => Some(halt.reason.clone()),
             (None, None) => Some("this node of NATS Streaming is in no cluster yet".to_owned()),
             (None, Some(of)) if log.groups.is_current(of) && !self.goes_on(log) => None,
@@ -156,7 +152,7 @@ impl StreamingNode {
     }
 
     pub(in crate::streaming) fn snapshot(&self, now: &Clock, log: &SharedLog) -> NodeSnapshot {
-        let role = match self.replica.and_then(|of| log.groups.status(now, &log.store, of)).map(|status| status.role) {
+        let role = match self.meta.status(now, log).map(|status| status.role) {
             _ if self.serves() => "Leader",
             Some(Role::Candidate | Role::Leader) => "Candidate",
             Some(Role::Follower) | None => "Follower",
@@ -197,7 +193,7 @@ impl StreamingNode {
             && theirs != own
         {
             // A node that has just joined does not know how large its cluster is.
-            if hello.has_leader && hello.rank() > self.hello.rank() && self.watch.applied() > Some(0) {
+            if hello.has_leader && hello.rank() > self.hello.rank() && self.meta.applied() > Some(0) {
                 let reason = format!(
                     "node {name:?} is of a larger or earlier cluster with the same id, and clusters never merge: stop that \
                      one and restart this node, or join it with an empty store"
@@ -289,33 +285,22 @@ impl StreamingNode {
             Event::QuorumLost(_) => {
                 tracing::warn!("STREAM: The cluster has no leader; check that a majority of its nodes is connected")
             }
-            Event::Superseded(of) => self.replace_directory(context, of),
+            Event::Superseded(_) => self.replace_directory(context),
             Event::HandoverPlanned(_) | Event::Drained(_) | Event::MembersChanged(_) | Event::GoalReached { .. } => {}
         }
     }
 
     /// Sets the directory aside, and joins the cluster again. The channels stay until [the new one](Self::check_channels)
     /// has come: their groups may have one history, and need them.
-    fn replace_directory(&mut self, context: &mut Context<'_>, of: StreamId) {
+    fn replace_directory(&mut self, context: &mut Context<'_>) {
         tracing::error!(
             "STREAM: The directory of this node is set aside: the cluster has gone on with another history; \
              see `leat manual recovery`"
         );
         let founding = self.hello.standing.founding().expect("a node with a replica is a member");
         let servers = Vec::from_iter(self.members().map(|(id, _)| id));
-        context.log.set_directory_replaced(context.now, true);
-        let SharedLog { store, groups, .. } = &mut *context.log;
-        groups.set_aside(context.now, store, of);
-        self.replica = Some(groups.create(
-            context.now,
-            store,
-            founding.group(),
-            &servers,
-            Birth::Late,
-            stream::Config::default(),
-            &founding.meta(),
-        ));
-        (self.watch, self.superseded) = (ValueWatch::default(), Some(context.now.time()));
+        self.meta.join(context.now, context.log, (founding.group(), &founding.meta()), &servers, Birth::Late);
+        self.superseded = Some(context.now.time());
         self.unconfirmed.extend(std::mem::take(&mut self.channels));
     }
 
@@ -354,7 +339,7 @@ impl StreamingNode {
 
     /// Takes what a shard tells.
     pub(in crate::streaming) fn notice(&mut self, context: &mut Context<'_>, notice: Notice) {
-        let Some((leader, of)) = self.leader.as_mut().zip(self.replica) else { return };
+        let Some((leader, of)) = self.leader.as_mut().zip(self.meta.id()) else { return };
         match notice {
             Notice::Create { name } => leader.create(context, name),
             Notice::Born { number } => leader.born(context, number),
@@ -393,7 +378,7 @@ impl StreamingNode {
             self.report_waiting(context.options);
         }
         let may_serve = self.is_elected && (self.has_listened || self.nodes.members.len() > 1);
-        if let Some(of) = self.replica.filter(|_| may_serve && self.leader.is_none()) {
+        if let Some(of) = self.meta.id().filter(|_| may_serve && self.leader.is_none()) {
             tracing::info!("STREAM: server became leader, performing leader promotion actions");
             let nodes = directory::decode(context.log.store.value(of, NODES)).unwrap_or_else(|| self.nodes.clone());
             (self.leader, self.needs_review) = (Some(Leader::new(context, (of, self.me), nodes, &self.own)), true);
@@ -435,7 +420,7 @@ impl StreamingNode {
             members.iter().for_each(|hello| leader.admit(context, hello));
             leader.raise_version(context, &members);
         }
-        if self.replica.is_some() {
+        if self.meta.id().is_some() {
             return;
         }
         let (own, heard) = ((&self.hello, self.has_listened), self.links.hellos().map(|(_, hello)| hello));
@@ -453,24 +438,22 @@ impl StreamingNode {
         self.hello.standing = Standing::Member { founding, boots };
         let (servers, birth): (Vec<_>, _) =
             if is_fresh { (founders, Birth::Fresh) } else { (self.members().map(|(id, _)| id).collect(), Birth::Late) };
-        let SharedLog { store, groups, .. } = &mut *context.log;
-        self.replica =
-            Some(groups.create(context.now, store, group, &servers, birth, stream::Config::default(), &meta));
-        self.creation = store.log().pending();
+        self.meta.join(context.now, context.log, (group, &meta), &servers, birth);
+        self.creation = context.log.store.log().pending();
         self.unconfirmed.retain(|(number, _)| *number > group.number);
         self.say_at = context.now.tick();
     }
 
     /// Whether the service group has committed what the shards were not told yet.
     pub(in crate::streaming) fn goes_on(&self, log: &SharedLog) -> bool {
-        self.replica.is_some_and(|of| self.watch.is_behind(&log.store, of))
+        self.meta.has_changes(log)
     }
 
     fn follow_directory(&mut self, context: &mut Context<'_>) {
-        let Some(of) = self.replica else { return };
+        let Some(of) = self.meta.id() else { return };
         self.check_channels(context, of);
-        let is_first = self.watch.applied().is_none();
-        let Some(keys) = self.watch.take_changes(&mut context.log.store, of) else { return };
+        let is_first = self.meta.applied().is_none();
+        let Some(keys) = self.meta.take_changes(context.log) else { return };
         if is_first || keys.iter().any(|key| key == NODES) {
             self.follow_nodes(context, of);
         }

@@ -32,7 +32,7 @@ use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Catalog, Command};
-use crate::jetstream::legacy::{Definition, Legacy};
+use crate::jetstream::legacy::{Definition, LEGACY, Legacy};
 use crate::jetstream::records::{ConsumerRecord, KnownStream};
 use crate::shard::service::Outbox;
 use crate::storage::replication::Birth;
@@ -253,7 +253,7 @@ impl Cluster {
     fn drop_the_rest(&mut self, context: &mut MetaContext<'_>) {
         self.succession.heard.clear();
         if self.succession.legacy.take().is_some() {
-            Legacy::remove(context.now, &mut context.log.store);
+            LEGACY.remove(context.now, &mut context.log.store);
             self.needs_review = true;
         }
         self.succession.candidates.retain(|(account, name), &mut salt| {
@@ -287,7 +287,7 @@ impl Cluster {
         let absent = self.succession.nodes(&self.directory).into_iter();
         let absent = absent.filter(|id| *id != self.peers.me && self.peers.hello(*id).is_none());
         let absent = Vec::from_iter(absent.map(|id| self.describe_node(id, &context.server.name)));
-        Some(match self.replica {
+        Some(match self.meta.id() {
             _ if !absent.is_empty() => format!(
                 "{WAITS}, and waits for {}; start Leat there. If a server's files are lost, start it with an empty \
                  directory; if it is gone for good, take it out of the routes and send its peer_id to \
