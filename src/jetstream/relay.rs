@@ -167,85 +167,33 @@ impl<'a> RelayMessage<'a> {
                 passed.encode(REQUEST, out);
             }
             Self::ForFollower { number, passed } => {
-                out.push(FOR_FOLLOWER);
-                out.extend_from_slice(&number.to_le_bytes());
+                put_numbered(out, FOR_FOLLOWER, *number, b"");
                 passed.encode(REQUEST, out);
             }
-            Self::Committed(change) => {
-                out.push(COMMITTED);
-                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
-            }
-            Self::Command(change, command) => {
-                out.push(COMMAND);
-                serde_json::to_writer(out, &(change, command)).expect("plain strings and numbers always serialise");
-            }
-            Self::Abandoned(abandoned) => {
-                out.push(ABANDONED);
-                serde_json::to_writer(out, abandoned).expect("plain strings and numbers always serialise");
-            }
-            Self::Channel(news) => {
-                out.push(CHANNEL);
-                serde_json::to_writer(out, news).expect("plain strings and numbers always serialise");
-            }
-            Self::Answered { number, answer } => {
-                out.push(ANSWERED);
-                out.extend_from_slice(&number.to_le_bytes());
-                out.extend_from_slice(answer);
-            }
-            Self::Frame { from, frame } => {
-                out.push(FRAME);
-                out.extend_from_slice(&from.get().to_le_bytes());
-                out.extend_from_slice(frame);
-            }
-            Self::Audit(described) => {
-                out.push(AUDIT);
-                serde_json::to_writer(out, described).expect("plain strings and numbers always serialise");
-            }
+            Self::Committed(change) => put_json(out, COMMITTED, change),
+            Self::Command(change, command) => put_json(out, COMMAND, &(change, command)),
+            Self::Abandoned(abandoned) => put_json(out, ABANDONED, abandoned),
+            Self::Channel(news) => put_json(out, CHANNEL, news),
+            Self::Answered { number, answer } => put_numbered(out, ANSWERED, *number, answer),
+            Self::Frame { from, frame } => put_numbered(out, FRAME, from.get(), frame),
+            Self::Audit(described) => put_json(out, AUDIT, described),
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::ForOtherParts(passed) => passed.encode(FOR_OTHER_PARTS, out),
             Self::PossibleCopy(passed) => passed.encode(POSSIBLE_COPY, out),
-            Self::Home(report) => {
-                out.push(HOME);
-                serde_json::to_writer(out, report).expect("plain strings and numbers always serialise");
-            }
+            Self::Home(report) => put_json(out, HOME, report),
             Self::FenceRaised => out.push(FENCE_RAISED),
-            Self::Route(progress) => {
-                out.push(ROUTE);
-                serde_json::to_writer(out, progress).expect("plain strings and numbers always serialise");
-            }
-            Self::Claims(claims) => {
-                out.push(CLAIMS);
-                serde_json::to_writer(out, claims).expect("plain strings and numbers always serialise");
-            }
-            Self::Handover(number, news) => {
-                out.push(HANDOVER);
-                serde_json::to_writer(out, &(number, news)).expect("plain strings and numbers always serialise");
-            }
-            Self::ResumePulls(changes) => {
-                out.push(RESUME_PULLS);
-                serde_json::to_writer(out, changes).expect("plain strings and numbers always serialise");
-            }
-            Self::Mirror(change) => {
-                out.push(MIRROR);
-                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
-            }
-            Self::Number(change) => {
-                out.push(NUMBER);
-                serde_json::to_writer(out, change).expect("plain strings and numbers always serialise");
-            }
-            Self::Membership(membership) => {
-                out.push(MEMBERSHIP);
-                serde_json::to_writer(out, membership).expect("plain strings and numbers always serialise");
-            }
+            Self::Route(progress) => put_json(out, ROUTE, progress),
+            Self::Claims(claims) => put_json(out, CLAIMS, claims),
+            Self::Handover(number, news) => put_json(out, HANDOVER, &(number, news)),
+            Self::ResumePulls(changes) => put_json(out, RESUME_PULLS, changes),
+            Self::Mirror(change) => put_json(out, MIRROR, change),
+            Self::Number(change) => put_json(out, NUMBER, change),
+            Self::Membership(membership) => put_json(out, MEMBERSHIP, membership),
             Self::PurgeRequest(passed) => passed.encode(PURGE_REQUEST, out),
-            Self::Purge { number, account } => {
-                out.extend([&[PURGE], &number.to_le_bytes()[..], account.as_bytes()].concat())
-            }
-            Self::Purged { number } => out.extend([&[PURGED], &number.to_le_bytes()[..]].concat()),
+            Self::Purge { number, account } => put_numbered(out, PURGE, *number, account.as_bytes()),
+            Self::Purged { number } => put_numbered(out, PURGED, *number, b""),
             Self::Described { gather, index, info } => {
-                out.push(DESCRIBED);
-                out.extend_from_slice(&gather.to_le_bytes());
-                out.extend_from_slice(&index.to_le_bytes());
+                put_numbered(out, DESCRIBED, *gather, &index.to_le_bytes());
                 out.extend_from_slice(info);
             }
         }
@@ -254,6 +202,7 @@ impl<'a> RelayMessage<'a> {
     /// `None` at bytes that [`RelayMessage::encode`] does not make.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (&kind, rest) = bytes.split_first()?;
+        let numbered = || rest.split_first_chunk().map(|(number, rest)| (u64::from_le_bytes(*number), rest));
         Some(match kind {
             REQUEST => Self::Request(Passed::decode(rest)?),
             ACK => Self::Ack(Passed::decode(rest)?),
@@ -265,11 +214,8 @@ impl<'a> RelayMessage<'a> {
                 Self::ForOrigin { mirror: std::str::from_utf8(mirror).ok()?, passed }
             }
             FOR_FOLLOWER => {
-                let (number, passed) = rest.split_first_chunk()?;
-                Self::ForFollower {
-                    number: u64::from_le_bytes(*number),
-                    passed: Passed::decode(passed.strip_prefix(&[REQUEST])?)?,
-                }
+                let (number, passed) = numbered()?;
+                Self::ForFollower { number, passed: Passed::decode(passed.strip_prefix(&[REQUEST])?)? }
             }
             COMMAND => {
                 let (change, command) = serde_json::from_slice(rest).ok()?;
@@ -279,12 +225,12 @@ impl<'a> RelayMessage<'a> {
             ABANDONED => Self::Abandoned(serde_json::from_slice(rest).ok()?),
             CHANNEL => Self::Channel(serde_json::from_slice(rest).ok()?),
             ANSWERED => {
-                let (number, answer) = rest.split_first_chunk()?;
-                Self::Answered { number: u64::from_le_bytes(*number), answer }
+                let (number, answer) = numbered()?;
+                Self::Answered { number, answer }
             }
             FRAME => {
-                let (from, frame) = rest.split_first_chunk()?;
-                Self::Frame { from: ServerId::new(u64::from_le_bytes(*from))?, frame }
+                let (from, frame) = numbered()?;
+                Self::Frame { from: ServerId::new(from)?, frame }
             }
             AUDIT => {
                 let mut values = serde_json::Deserializer::from_slice(rest).into_iter();
@@ -308,18 +254,29 @@ impl<'a> RelayMessage<'a> {
             MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {
-                let (number, account) = rest.split_first_chunk()?;
-                Self::Purge { number: u64::from_le_bytes(*number), account: std::str::from_utf8(account).ok()? }
+                let (number, account) = numbered()?;
+                Self::Purge { number, account: std::str::from_utf8(account).ok()? }
             }
-            PURGED => Self::Purged { number: u64::from_le_bytes(*rest.first_chunk()?) },
+            PURGED => Self::Purged { number: numbered()?.0 },
             DESCRIBED => {
-                let (gather, rest) = rest.split_first_chunk()?;
+                let (gather, rest) = numbered()?;
                 let (index, info) = rest.split_first_chunk()?;
-                Self::Described { gather: u64::from_le_bytes(*gather), index: u32::from_le_bytes(*index), info }
+                Self::Described { gather, index: u32::from_le_bytes(*index), info }
             }
             _ => return None,
         })
     }
+}
+
+fn put_json(out: &mut Vec<u8>, kind: u8, value: &impl serde::Serialize) {
+    out.push(kind);
+    serde_json::to_writer(out, value).expect("plain strings and numbers always serialise");
+}
+
+fn put_numbered(out: &mut Vec<u8>, kind: u8, number: u64, rest: &[u8]) {
+    out.push(kind);
+    out.extend_from_slice(&number.to_le_bytes());
+    out.extend_from_slice(rest);
 }
 
 impl<'a> Passed<'a> {

@@ -144,7 +144,7 @@ pub(in crate::jetstream) fn is_bridged(request: Passed<'_>) -> bool {
 }
 
 /// The accounts in which a request travels. An imported one also does in that of its client.
-fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + use<'a> {
+fn carriers<'a>(server: &'a Server, request: Passed<'_>) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
     let accounts = [Some(request.account), request.return_path().map(|path| path.account)];
     accounts.into_iter().filter_map(|account| Some(&*server.accounts.get(account?)?.name))
 }
@@ -214,14 +214,11 @@ impl Cluster {
         passed: Passed<'_>,
     ) -> Option<Targets> {
         let (peers, accounts) = (&self.peers, &context.server.accounts);
-        let has_entered_here =
-            !context.server.fences.is_route(source) && source != Source::forwarded(source.shard, None);
-        let account = &*accounts
-            .get(passed.account)
-            .filter(|_| has_entered_here && !context.server.membership.edges.is_empty())?
-            .name;
+        let may_bridge = !context.server.fences.is_route(source) && !context.server.membership.edges.is_empty();
+        let account = &*accounts.get(passed.account).filter(|_| may_bridge)?.name;
         peers.hello(peers.me).filter(|own| !own.record.is_observer || lacks_remote(own, account))?;
-        let is_cut_off = |id: &ServerId| carriers(context.server, passed).all(|it| is_apart(peers, *id, it));
+        let carriers = carriers(context.server, passed);
+        let is_cut_off = |id: &ServerId| carriers.clone().all(|it| is_apart(peers, *id, it));
         let stream = |name: Option<&str>| self.directory.find(account, name?);
         let (asked, updated) = match call {
             Call::UpdateStream(name) => (None, stream(Some(name))),
@@ -257,6 +254,7 @@ impl Cluster {
         all.retain(|id| self.peers.is_online(*id) && refusal(*id).is_none());
         let cluster = str::from_utf8(passed.cluster).ok().filter(|name| !name.is_empty());
         let cluster = cluster.unwrap_or(&context.server.membership.cluster_name);
+        let carriers = carriers(context.server, passed);
         for to in all {
             let request = BridgeMessage::Request {
                 account: account.clone(),
@@ -264,8 +262,7 @@ impl Cluster {
                 reply: reply_address::by_way_of(self.boot, passed.reply),
                 cluster: cluster.to_owned(),
                 payload: String::from_utf8_lossy(passed.payload).into_owned(),
-                may_be_copy: !carriers(context.server, passed)
-                    .all(|it| is_isolated(&self.peers, self.peers.me, to, it)),
+                may_be_copy: !carriers.clone().all(|it| is_isolated(&self.peers, self.peers.me, to, it)),
             };
             self.peers.advance_queue(to, account.clone(), Some(request), 0, context.out);
         }

@@ -251,6 +251,14 @@ impl Session<'_, '_> {
         self.draft.directory.set_stream(number, record.map(Arc::new));
     }
 
+    /// Records a change of an assignment that exists.
+    pub(super) fn amend(&mut self, number: u64, change: impl FnOnce(&mut Assignment)) {
+        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
+        let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("it is assigned") };
+        change(assignment);
+        self.record(number, Some(record));
+    }
+
     fn wait(&mut self, waiting: Waiting) {
         let pending = self.context.log.store.confirmation(self.context.now, self.draft.of, self.draft.last);
         self.draft.waiting_bytes += waiting.bytes();
@@ -314,12 +322,8 @@ impl Session<'_, '_> {
 
     /// Records that a stream has all of its backup, unless it was deleted first.
     pub(super) fn complete_restore(&mut self, number: u64) {
-        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
-        if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
-            && assignment.origin == Origin::Restoring
-        {
-            assignment.origin = Origin::Restored;
-            self.record(number, record);
+        if self.draft.directory.assignment(number).is_some_and(|it| it.origin == Origin::Restoring) {
+            self.amend(number, |assignment| assignment.origin = Origin::Restored);
         }
     }
 

@@ -97,7 +97,7 @@ use self::founding::{Founding, Standing};
 use self::handovers::{Handovers, META_GROUP, Round};
 pub(super) use self::held_deletions::COPY_DELETED;
 use self::held_deletions::HeldDeletions;
-use self::leader::Leader;
+use self::leader::{Leader, Session};
 pub(crate) use self::membership::{Membership, Mode, group_name};
 pub(super) use self::messages::{Arrival, Lag, LostUpdate, Overtaking, pass_on};
 use self::messages::{Hello, Message, Offer};
@@ -119,7 +119,7 @@ use self::update_barriers::UpdateCopies;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
-use super::catalog::{CATALOG, Command};
+use super::catalog::{CATALOG, Catalog, Command};
 use super::home::{Requester, post};
 use super::records::KnownStream;
 use super::relay::{HandoverNews, Passed, RelayMessage};
@@ -646,13 +646,11 @@ impl Cluster {
             Message::Withdrawn(numbers) => {
                 for number in numbers {
                     self.pending_requests.withdrawn(context, from, number);
-                    if let Some(leader) = &mut self.leader {
-                        leader.split(context, &self.peers).1.confirm(from, number);
-                    }
+                    self.if_leading(context, |session, _| session.confirm(from, number));
                 }
             }
             Message::RestoreEnded { number, is_complete: true } => {
-                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.complete_restore(number))
+                self.if_leading(context, |session, _| session.complete_restore(number))
             }
             Message::RestoreEnded { number, is_complete: false } => {
                 self.leader.iter_mut().for_each(|it| it.abandon(context, &self.peers, from, number))
@@ -662,24 +660,11 @@ impl Cluster {
             Message::Paused(number) => self.handovers.server_paused(number, from),
             Message::Opening(number) => self.handovers.prolong(context.now.tick(), number),
             Message::Recover(verdict) => self.recover(context, verdict),
-            Message::Relocated(arrival) => {
-                if let Some(leader) = &mut self.leader {
-                    leader.split(context, &self.peers).1.arrived(arrival);
-                }
-            }
-            Message::Lagging(lag) => {
-                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.keep_current(&lag))
-            }
-            Message::Overtaken(overtaking) => {
-                if let Some(leader) = &mut self.leader {
-                    leader.split(context, &self.peers).1.overtaken(overtaking);
-                }
-            }
+            Message::Relocated(arrival) => self.if_leading(context, |session, _| session.arrived(arrival)),
+            Message::Lagging(lag) => self.if_leading(context, |session, _| session.keep_current(&lag)),
+            Message::Overtaken(overtaking) => self.if_leading(context, |session, _| session.overtaken(overtaking)),
             Message::LostUpdate(update) => {
-                if let Some(leader) = &mut self.leader {
-                    let (catalog, mut session) = leader.split(context, &self.peers);
-                    session.recover_update(catalog, *update);
-                }
+                self.if_leading(context, |session, catalog| session.recover_update(catalog, *update))
             }
             Message::Offer(offer) => {
                 if let Some(leader) = &mut self.leader {
@@ -689,17 +674,23 @@ impl Cluster {
             }
             Message::Legacy(legacy) => self.succession.hear(&self.peers, from, legacy),
             Message::Inherited(number) => {
-                self.leader.iter_mut().for_each(|it| it.split(context, &self.peers).1.inherited(number));
+                self.if_leading(context, |session, _| session.inherited(number));
                 // The stream may lack servers, and can get them now.
                 self.needs_review = true;
             }
             Message::Definitions(request) => {
-                if let Some(leader) = &mut self.leader {
-                    leader.split(context, &self.peers).1.serve_definitions(from, request);
-                }
+                self.if_leading(context, |session, _| session.serve_definitions(from, request))
             }
             Message::DefinitionsReply(reply) => self.definitions.replied(context, reply),
             Message::Declined { account, name, reason } => self.replicas.declined(&(account, name), &reason),
+        }
+    }
+
+    /// Does the work if this server is the meta leader.
+    fn if_leading(&mut self, context: &mut MetaContext<'_>, work: impl FnOnce(&mut Session<'_, '_>, &mut Catalog)) {
+        if let Some(leader) = &mut self.leader {
+            let (catalog, mut session) = leader.split(context, &self.peers);
+            work(&mut session, catalog);
         }
     }
 
@@ -990,7 +981,10 @@ impl Cluster {
                     |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
                 self.needs_review |= old.iter().chain(&new).any(is_unserved) || self.is_removed();
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
-                NumberChange::Stream { number, is_assigned: assignment.is_some() }.broadcast(context.out);
+                let former = old.as_deref().and_then(StreamRecord::assignment);
+                if former.is_some() != assignment.is_some() {
+                    NumberChange::Stream { number, is_assigned: assignment.is_some() }.broadcast(context.out);
+                }
                 self.succession.follow(self.peers.me, number, assignment);
                 let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
                 if old.iter().any(is_own) && !new.iter().any(is_own) {
@@ -1000,13 +994,11 @@ impl Cluster {
                     self.failovers.stream_deleted(number);
                 }
                 self.needs_review |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
-                let is_moving = |record: &Option<Arc<StreamRecord>>| {
-                    record.as_ref().and_then(|record| record.assignment()).map(|it| it.relocation.is_some())
-                };
-                if (is_moving(&old), is_moving(&new)) == (Some(true), Some(false)) {
+                if former.zip(assignment).is_some_and(|(old, new)| old.relocation.is_some() && new.relocation.is_none())
+                {
                     self.balance.plan(context.now);
                 }
-                if let Some((old, new)) = old.as_deref().and_then(StreamRecord::assignment).zip(assignment)
+                if let Some((old, new)) = former.zip(assignment)
                     && old.config.subjects != new.config.subjects
                 {
                     RelayMessage::Handover(number, HandoverNews::Subjects(new.config.subjects.clone()))

@@ -209,12 +209,11 @@ impl Session<'_, '_> {
         tracing::info!(
             "JetStream stream '{account} > {name}' has a later configuration than the cluster's metadata, which takes it over"
         );
-        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("it was just found"));
-        let StreamRecord::Assigned { assignment, .. } = &mut record else { unreachable!("it is assigned") };
-        // Above the stream's own, whatever the clock says.
-        assignment.revision = successor(assignment.revision, revision);
-        (assignment.config, assignment.configured_at) = (config, None);
-        self.record(number, Some(record));
+        self.amend(number, |assignment| {
+            // Above the stream's own, whatever the clock says.
+            assignment.revision = successor(assignment.revision, revision);
+            (assignment.config, assignment.configured_at) = (config, None);
+        });
     }
 
     /// Removes servers that are lost, and forces the streams that have no leader without them.
@@ -239,13 +238,12 @@ impl Session<'_, '_> {
     /// Begins the epoch after that of `members_version`. All servers of the stream that are not `lost` vote in it, since
     /// during a relocation any of them may have the best replica. That relocation begins again from there.
     fn force(&mut self, number: u64, lost: &[ServerId], members_version: u64) {
-        let mut record = StreamRecord::clone(self.draft.directory.record(number).expect("the caller has found it"));
-        let StreamRecord::Assigned { assignment, boots } = &mut record else { unreachable!("it is assigned") };
+        let mut assignment =
+            Box::new(self.draft.directory.assignment(number).expect("the caller has found it").clone());
         let (voters, destination) = (remaining(&assignment.servers, lost), remaining(assignment.destination(), lost));
         (assignment.servers, assignment.relocation, assignment.history) = (voters.clone(), None, None);
         assignment.members_version = assignment.members_version.max(members_version).saturating_add(Members::LEAP);
-        boots.clear();
-        self.record(number, Some(record));
+        self.record(number, Some(StreamRecord::Assigned { assignment, boots: Vec::new() }));
         self.revise(number, None, if destination.is_empty() { voters } else { destination });
     }
 }

@@ -63,14 +63,12 @@ impl Session<'_, '_> {
 
     /// Ends a relocation, unless its assignment has changed meanwhile.
     pub(super) fn arrived(&mut self, Arrival { number, revision, members_version, history }: Arrival) {
-        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
-        if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
-            && let Some(relocation) = assignment.relocation.take().filter(|_| assignment.revision == revision)
-        {
-            (assignment.servers, assignment.members_version) = (relocation.to, members_version);
-            assignment.history = history;
-            self.record(number, record);
-        }
+        let assignment = self.draft.directory.assignment(number).filter(|it| it.revision == revision);
+        let Some(relocation) = assignment.and_then(|it| it.relocation.clone()) else { return };
+        self.amend(number, |assignment| {
+            (assignment.servers, assignment.relocation) = (relocation.to, None);
+            (assignment.members_version, assignment.history) = (members_version, history);
+        });
     }
 
     /// Has a stream whose update has asked for fewer replicas keep current ones, if enough of them fit.

@@ -50,7 +50,7 @@ impl Cluster {
         let status = self.meta.status(context.now, context.log);
         let (status, me) = (status.ok_or(errors::UNAVAILABLE)?, self.peers.me);
         let mut voters = Vec::from_iter(status.members.iter().filter(|it| it.is_voter).map(|it| it.id));
-        let (before, quorum) = (voters.len() / 2 + 1, usize::try_from(request.quorum_needed).unwrap_or(0));
+        let (before, quorum) = (status.quorum(), usize::try_from(request.quorum_needed).unwrap_or(0));
         voters.retain(|id| self.peers.is_online(*id));
         let obstacles = [
             (!(1..=before).contains(&quorum), "rescue quorum must be between 1 and current quorum"),

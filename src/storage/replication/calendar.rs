@@ -48,7 +48,7 @@ struct Offsets {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Calendar {
     /// Begins its lines in the log.
     user: &'static str,
@@ -65,15 +65,7 @@ pub(crate) struct Calendar {
 
 impl Calendar {
     pub(crate) fn new(user: &'static str) -> Self {
-        Self {
-            user,
-            own: None,
-            others: BTreeMap::new(),
-            steering: None,
-            latest: None,
-            is_agreed: false,
-            is_overruled: false,
-        }
+        Self { user, ..Self::default() }
     }
 
     pub(crate) fn read(&self, now: &Clock) -> Reading {

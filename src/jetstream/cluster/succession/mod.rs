@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use self::choice::Choice;
-use super::directory::{Directory, Key, StreamName, StreamRecord};
+use super::directory::{Directory, Key, StreamName};
 use super::leader::Session;
 use super::messages::Message;
 use super::peers::Peers;
@@ -384,11 +384,8 @@ impl Session<'_, '_> {
 
     /// The heir of a stream has flushed all that it has inherited.
     pub(super) fn inherited(&mut self, number: u64) {
-        let mut record = self.draft.directory.record(number).map(|record| StreamRecord::clone(record));
-        if let Some(StreamRecord::Assigned { assignment, .. }) = &mut record
-            && assignment.inheritance.take().is_some()
-        {
-            self.record(number, record);
+        if self.draft.directory.assignment(number).is_some_and(|it| it.inheritance.is_some()) {
+            self.amend(number, |assignment| assignment.inheritance = None);
         }
     }
 }
