@@ -134,63 +134,41 @@ pub(super) enum Command {
         /// Only for the stream's leader: who has created, updated or wants to restore the stream.
         requester: Option<Requester>,
     },
-    /// In a cluster: the stream with this number was deleted.
-    Withdraw {
+    /// In a cluster. It names the account, which may have no number on this server.
+    Replica {
         account: String,
         name: String,
+        command: ReplicaCommand,
+    },
+}
+
+/// What a home has to do with its copy of a cluster's stream.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum ReplicaCommand {
+    /// The stream with this number was deleted.
+    Withdraw {
         number: u64,
         /// From when on this server may have served it after its deletion.
         absent_since: Option<Time>,
     },
-    /// In a cluster: the stream with this number goes on without this server.
-    Release {
-        account: String,
-        name: String,
-        number: u64,
-        departure: Departure,
-    },
-    /// In a cluster: the directory knows nothing of the stream with this number.
-    Unlist {
-        account: String,
-        name: String,
-        number: u64,
-    },
-    /// In a cluster: the candidate with this salt is not chosen.
+    /// The stream with this number goes on without this server.
+    Release { number: u64, departure: Departure },
+    /// The directory knows nothing of the stream with this number.
+    Unlist { number: u64 },
+    /// The candidate with this salt is not chosen.
     Disown {
-        account: String,
-        name: String,
         salt: u64,
         /// The cluster has a stream of its name.
         is_listed: bool,
     },
-    /// In a cluster: what the meta leader says of the consumers of a stream in memory.
-    Definitions {
-        account: String,
-        name: String,
-        reply: super::cluster::definitions::Reply,
-    },
-    /// In a cluster: another server is to lead the stream with this number.
-    HandOver {
-        account: String,
-        name: String,
-        number: u64,
-        successor: ServerId,
-    },
-    /// In a cluster: these requests have waited at the leader of that stream in an earlier term.
-    AdoptPulls {
-        account: String,
-        name: String,
-        number: u64,
-        term: u64,
-        is_late: bool,
-        pulls: Vec<super::cluster::WaitingPull>,
-    },
-    /// In a cluster: the clients of that stream are paused, and all that they had sent has come.
-    Yield {
-        account: String,
-        name: String,
-        number: u64,
-    },
+    /// What the meta leader says of the consumers of a stream in memory.
+    Definitions { reply: super::cluster::definitions::Reply },
+    /// Another server is to lead the stream with this number.
+    HandOver { number: u64, successor: ServerId },
+    /// These requests have waited at the leader of that stream in an earlier term.
+    AdoptPulls { number: u64, term: u64, is_late: bool, pulls: Vec<super::cluster::WaitingPull> },
+    /// The clients of that stream are paused, and all that they had sent has come.
+    Yield { number: u64 },
 }
 
 /// How a stream has come to go on without this server.
@@ -202,7 +180,7 @@ pub(super) struct Departure {
     pub(super) history: Option<History>,
     /// The directory has been current, so it is not just behind the store.
     pub(super) is_current: bool,
-    /// As in [`Command::Withdraw`].
+    /// As in [`ReplicaCommand::Withdraw`].
     pub(super) absent_since: Option<Time>,
 }
 
@@ -217,15 +195,7 @@ impl Command {
             Self::Adopt { config, .. } => (AccountNo::DEFAULT, &config.name),
             Self::Delete { requester, name } | Self::Show { requester, name } => (requester.account, name),
             Self::Describe { account, name, .. } | Self::Unshare { account, name, .. } => (*account, name),
-            Self::Assign { .. }
-            | Self::Withdraw { .. }
-            | Self::Release { .. }
-            | Self::Unlist { .. }
-            | Self::Disown { .. }
-            | Self::Definitions { .. }
-            | Self::AdoptPulls { .. }
-            | Self::Yield { .. }
-            | Self::HandOver { .. } => return None,
+            Self::Assign { .. } | Self::Replica { .. } => return None,
         })
     }
 
@@ -233,14 +203,7 @@ impl Command {
     pub(super) fn place_key(&self, server: &Server) -> PlaceKey {
         let (account, name) = match self {
             Self::Assign { assignment, .. } => (&*assignment.account, &*assignment.config.name),
-            Self::Withdraw { account, name, .. }
-            | Self::Release { account, name, .. }
-            | Self::Unlist { account, name, .. }
-            | Self::Disown { account, name, .. }
-            | Self::Definitions { account, name, .. }
-            | Self::AdoptPulls { account, name, .. }
-            | Self::Yield { account, name, .. }
-            | Self::HandOver { account, name, .. } => (&**account, &**name),
+            Self::Replica { account, name, .. } => (&**account, &**name),
             _ => {
                 let (account, name) = self.stream().expect("all others have the number of an account");
                 (server.accounts.get(account).map(|account| &*account.name).unwrap_or_default(), name)

@@ -18,7 +18,7 @@ use super::messages::Message;
 use super::peers::Peers;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::jetstream::catalog::Command;
+use crate::jetstream::catalog::ReplicaCommand;
 
 /// The first byte of their keys, which no [`Key`] has. The number of the stream and the name follow.
 const KIND: u8 = 5;
@@ -149,10 +149,10 @@ impl Requests {
     }
 
     pub(super) fn replied(&mut self, context: &mut MetaContext<'_>, reply: Reply) {
-        if let Some(((account, name), _)) = self.open.get(&reply.number).filter(|(_, it)| it.ticket == reply.ticket) {
-            let (account, name) = (account.clone(), name.clone());
+        if let Some((stream, _)) = self.open.get(&reply.number).filter(|(_, it)| it.ticket == reply.ticket) {
+            let stream = stream.clone();
             self.cancel(reply.number);
-            context.command(None, Command::Definitions { account, name, reply });
+            context.tell_home(stream, ReplicaCommand::Definitions { reply });
         }
     }
 }

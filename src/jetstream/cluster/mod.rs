@@ -90,7 +90,7 @@ use self::confirmation::Confirmation;
 pub(super) use self::confirmation::TIMEOUT_NS as CONFIRMATION_TIMEOUT_NS;
 pub(crate) use self::confirmation::store_owner;
 pub(super) use self::deleted_copies::{NumberChange, StreamNumbers};
-use self::directory::{Directory, Key, Limit, ServerRecord, StreamRecord};
+use self::directory::{Directory, Key, Limit, ServerRecord, StreamName, StreamRecord};
 use self::failovers::Failovers;
 pub(super) use self::fences::{Fence, FenceCount, Fences, Overdue, RouteProgress};
 use self::founding::{Founding, Standing};
@@ -119,7 +119,7 @@ use self::update_barriers::UpdateCopies;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
-use super::catalog::{CATALOG, Catalog, Command};
+use super::catalog::{CATALOG, Catalog, Command, ReplicaCommand};
 use super::home::{Requester, post};
 use super::records::KnownStream;
 use super::relay::{HandoverNews, Passed, RelayMessage};
@@ -176,7 +176,7 @@ fn switch_accounts(accounts: &mut BTreeSet<String>, switched: &BTreeMap<String, 
     }
 }
 
-/// Has all servers pause the clients of a stream. [`Command::Yield`] follows.
+/// Has all servers pause the clients of a stream. [`ReplicaCommand::Yield`] follows.
 pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
     report(out, HomeReport::Round(number, Round::Pause));
 }
@@ -283,10 +283,14 @@ impl MetaContext<'_> {
         command.send(self.now.tick(), self.server, self.places, change, self.out);
     }
 
+    fn tell_home(&mut self, (account, name): StreamName, command: ReplicaCommand) {
+        self.command(None, Command::Replica { account, name, command });
+    }
+
     /// Asks the home of a stream that is led here to give it to another server.
     fn hand_over(&mut self, assignment: &Assignment, successor: ServerId) {
-        let (account, name) = (assignment.account.clone(), assignment.config.name.clone());
-        self.command(None, Command::HandOver { account, name, number: assignment.number, successor });
+        let stream = (assignment.account.clone(), assignment.config.name.clone());
+        self.tell_home(stream, ReplicaCommand::HandOver { number: assignment.number, successor });
     }
 
     fn count(&self, requester: &Requester) {
@@ -907,8 +911,8 @@ impl Cluster {
     fn continue_handover(&self, context: &mut MetaContext<'_>, number: u64) {
         if let Some(of) = self.meta.id().filter(|_| number == META_GROUP) {
             context.log.groups.continue_handover(of);
-        } else if let Some((account, name)) = self.directory.record(number).map(|record| record.name()) {
-            context.command(None, Command::Yield { account, name, number });
+        } else if let Some(stream) = self.directory.record(number).map(|record| record.name()) {
+            context.tell_home(stream, ReplicaCommand::Yield { number });
         }
     }
 
@@ -1028,7 +1032,7 @@ impl Cluster {
                     "JetStream stream '{account} > {stream}' is not served, as the cluster does not list it; \
                      to read it, stop the server and run `leat store dump`"
                 );
-                context.command(None, Command::Unlist { account, name: stream, number });
+                context.tell_home((account, stream), ReplicaCommand::Unlist { number });
             }
         }
     }

@@ -15,7 +15,7 @@ use super::peers::Peers;
 use crate::auth::accounts::load::MemoryCharge;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
-use crate::jetstream::catalog::Command;
+use crate::jetstream::catalog::ReplicaCommand;
 use crate::shard::service::Outbox;
 use crate::storage::consumer::PullRequest;
 
@@ -189,18 +189,9 @@ impl WaitingPulls {
             let (adopted, kept) = orphans.partition(|((number, _), _)| is_led_here(*number));
             self.orphans = kept;
             for ((number, term), orphans) in adopted {
-                let (account, name) = directory.record(number).expect("it has a leader").name();
-                context.command(
-                    None,
-                    Command::AdoptPulls {
-                        account,
-                        name,
-                        number,
-                        term,
-                        is_late: orphans.is_late,
-                        pulls: orphans.pulls.into_values().map(|(pull, _)| pull).collect(),
-                    },
-                );
+                let stream = directory.record(number).expect("it has a leader").name();
+                let pulls = orphans.pulls.into_values().map(|(pull, _)| pull).collect();
+                context.tell_home(stream, ReplicaCommand::AdoptPulls { number, term, is_late: orphans.is_late, pulls });
             }
             self.review_at = self.orphans.values().map(|it| it.kept_until).max();
         }

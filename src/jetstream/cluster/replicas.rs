@@ -11,7 +11,7 @@ use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::{Tick, Time};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
-use crate::jetstream::catalog::{CATALOG, Command, Departure};
+use crate::jetstream::catalog::{CATALOG, Command, Departure, ReplicaCommand};
 use crate::jetstream::home::Requester;
 use crate::jetstream::reply_address;
 use crate::jetstream::uncommitted::Change;
@@ -133,7 +133,6 @@ impl Replicas {
         }
         if let Some(record) = new.filter(|new| !is_named(new) && (old.is_some() || is_found || was_deferred)) {
             self.missing.remove(&number);
-            let (account, name) = record.name();
             // A deletion counts whatever the members are.
             let members_version = record.assignment().map_or(u64::MAX, |assignment| assignment.members_version);
             let (history, is_current) =
@@ -141,7 +140,7 @@ impl Replicas {
             self.deferred.extend((!is_current).then_some(number));
             let absent_since = absent_since(context, me, record);
             let departure = Departure { members_version, history, is_current, absent_since };
-            return context.command(None, Command::Release { account, name, number, departure });
+            return context.tell_home(record.name(), ReplicaCommand::Release { number, departure });
         }
         match (old, new.filter(is_named)) {
             (_, Some(record @ StreamRecord::Assigned { assignment, boots })) => {
@@ -180,11 +179,8 @@ impl Replicas {
                 self.missing.remove(&number);
                 self.set_leading(number, false);
                 let (account, name) = record.name();
-                let absent_since = absent_since(context, me, record);
-                context.command(
-                    Some(Change::Withdrawal(number)),
-                    Command::Withdraw { account, name, number, absent_since },
-                );
+                let command = ReplicaCommand::Withdraw { number, absent_since: absent_since(context, me, record) };
+                context.command(Some(Change::Withdrawal(number)), Command::Replica { account, name, command });
             }
             (_, None) => drop(self.withdrawn.remove(&number)),
         }
@@ -222,8 +218,8 @@ impl Replicas {
     pub(super) fn distrust(&mut self, context: &mut MetaContext<'_>, me: ServerId, directory: &Directory) {
         (self.found, self.trust, self.unseen_after) = (self.numbered(me, directory), Trust::None, None);
         (self.missing, self.deferred, self.withdrawn, self.unconfirmed, self.lost_updates) = Default::default();
-        for (number, (account, name)) in self.found.clone() {
-            context.command(None, Command::Unlist { account, name, number });
+        for (number, stream) in self.found.clone() {
+            context.tell_home(stream, ReplicaCommand::Unlist { number });
         }
     }
 

@@ -24,7 +24,7 @@ use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::catalog::{self, Command, is_channel};
+use crate::jetstream::catalog::{self, Command, ReplicaCommand, is_channel};
 use crate::jetstream::cluster::Fence;
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
@@ -267,20 +267,24 @@ impl Home {
                 Command::Assign { assignment, birth, requester } => {
                     return self.assign(context, assignment, birth, requester);
                 }
-                Command::Withdraw { number, absent_since, .. } => return self.withdraw(context, number, absent_since),
-                Command::Release { number, departure, .. } => return self.release(context, number, departure),
-                Command::Unlist { number, .. } => self.unlist(context, number),
-                Command::Disown { account, name, salt, is_listed } => {
-                    self.disown(context, (&account, &name), salt, is_listed)
-                }
-                Command::Definitions { reply, .. } => self.take_definitions(context, reply),
-                Command::HandOver { number, successor, .. } => {
-                    self.streams.assignments.hand_over(context, number, successor)
-                }
-                Command::AdoptPulls { account, number, term, is_late, pulls, .. } => {
-                    self.consumer_handler().adopt_pulls(context, &account, (number, term), is_late, pulls)
-                }
-                Command::Yield { number, .. } => self.clients_paused(context, number),
+                Command::Replica { account, name, command } => match command {
+                    ReplicaCommand::Withdraw { number, absent_since } => {
+                        return self.withdraw(context, number, absent_since);
+                    }
+                    ReplicaCommand::Release { number, departure } => return self.release(context, number, departure),
+                    ReplicaCommand::Unlist { number } => self.unlist(context, number),
+                    ReplicaCommand::Disown { salt, is_listed } => {
+                        self.disown(context, (&account, &name), salt, is_listed)
+                    }
+                    ReplicaCommand::Definitions { reply } => self.take_definitions(context, reply),
+                    ReplicaCommand::HandOver { number, successor } => {
+                        self.streams.assignments.hand_over(context, number, successor)
+                    }
+                    ReplicaCommand::AdoptPulls { number, term, is_late, pulls } => {
+                        self.consumer_handler().adopt_pulls(context, &account, (number, term), is_late, pulls)
+                    }
+                    ReplicaCommand::Yield { number } => self.clients_paused(context, number),
+                },
                 other => unreachable!("{other:?} names the number of an account"),
             }
             return Pending::NONE;
@@ -307,15 +311,7 @@ impl Home {
             Command::Restore { requester, config, creation } => {
                 self.begin_restore(context, requester, config, creation)
             }
-            Command::Assign { .. }
-            | Command::Withdraw { .. }
-            | Command::Release { .. }
-            | Command::Unlist { .. }
-            | Command::Disown { .. }
-            | Command::Definitions { .. }
-            | Command::AdoptPulls { .. }
-            | Command::Yield { .. }
-            | Command::HandOver { .. } => {
+            Command::Assign { .. } | Command::Replica { .. } => {
                 unreachable!("they name no number of an account")
             }
             Command::Adopt { of, created, config } => self.adopt(context, of, created, config),

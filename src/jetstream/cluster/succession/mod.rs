@@ -31,7 +31,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::stream::StorageType;
-use crate::jetstream::catalog::{Catalog, Command};
+use crate::jetstream::catalog::{Catalog, Command, ReplicaCommand};
 use crate::jetstream::legacy::{Definition, LEGACY, Legacy};
 use crate::jetstream::records::{ConsumerRecord, KnownStream};
 use crate::shard::service::Outbox;
@@ -260,8 +260,8 @@ impl Cluster {
             let listed = self.directory.find(account, name);
             let is_named = listed.and_then(|it| it.inheritance.as_ref()).is_some_and(|it| it.salt == salt);
             if !is_named {
-                let (account, name) = (account.clone(), name.clone());
-                context.command(None, Command::Disown { account, name, salt, is_listed: listed.is_some() });
+                let stream = (account.clone(), name.clone());
+                context.tell_home(stream, ReplicaCommand::Disown { salt, is_listed: listed.is_some() });
             }
             is_named
         });
