@@ -145,105 +145,50 @@ pub(super) const META: &[u8] = b"jetstream meta group";
 /// What a shard tells the catalog's shard. Numbers are those of streams.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum HomeReport {
+    /// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
     Leads { number: u64, is_leading: bool },
+    /// Has the meta leader record that the restore of a stream is committed, or delete one whose restore has failed.
     RestoreEnded { number: u64, is_complete: bool },
-    Round(u64, Round),
+    /// Has all servers pause the clients of a stream. [`ReplicaCommand::Yield`] follows.
+    PlanHandover(u64),
+    /// Has the home of a stream that is handed over told when it has all that the shards of the cluster have sent so far.
+    SyncShards(u64),
+    /// A shard has paused the clients of a group.
     Paused(u64),
+    /// Has the clients of a stream stay paused while its new leader opens it.
     Opening(u64),
+    /// A replica here has been without a leader for longer than elections take, or has one again.
     Stalled { number: u64, is_stalled: bool },
+    /// Tells the servers of a stream which pull requests wait here.
     Pulls(PullChanges),
+    /// Has the meta leader record that a stream has the servers that it was to move to.
     Relocated(Arrival),
+    /// Has the meta leader choose again which replicas a stream keeps.
     Lagging(Lag),
+    /// Has the meta leader overrule members that its directory has lost.
     Overtaken(Overtaking),
+    /// Has the meta leader record a configuration, if its directory has lost that.
     LostUpdate(Box<LostUpdate>),
+    /// Has the meta leader record that a stream has all of its [`Inheritance`].
     Inherited(u64),
+    /// The shard has a stream from before the cluster.
     Offer(Box<Offer>),
+    /// It has no more of those.
     AllOffered,
+    /// What accounts use here has changed.
     UsageChanged,
+    /// This server has taken up a request.
     Claim(Fingerprint),
+    /// To a request that another server has bridged.
     Answer(BridgedAnswer),
+    /// Has the meta leader read or write the definitions of the consumers of a stream, which is named with its account.
     Definitions((String, String), definitions::Request),
-}
-
-/// A home has begun or ceased to answer for a stream: as the leader of its group, or as its only server.
-pub(super) fn leads(out: &mut Outbox, number: u64, is_leading: bool) {
-    report(out, HomeReport::Leads { number, is_leading });
 }
 
 fn switch_accounts(accounts: &mut BTreeSet<String>, switched: &BTreeMap<String, bool>) {
     for (name, has_jetstream) in switched {
         _ = if *has_jetstream { accounts.insert(name.clone()) } else { accounts.remove(name) };
     }
-}
-
-/// Has all servers pause the clients of a stream. [`ReplicaCommand::Yield`] follows.
-pub(super) fn plan_handover(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Round(number, Round::Pause));
-}
-
-/// Has the home of a stream that is handed over told when it has all that the shards of the cluster have sent so far.
-pub(super) fn sync_shards(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Round(number, Round::Sync));
-}
-
-/// Has the clients of a stream stay paused while its new leader opens it.
-pub(super) fn prolong_pause(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Opening(number));
-}
-
-/// A shard has paused the clients of a group.
-pub(super) fn paused(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Paused(number));
-}
-
-/// A replica here has been without a leader for longer than elections take, or has one again.
-pub(super) fn stalled(out: &mut Outbox, number: u64, is_stalled: bool) {
-    report(out, HomeReport::Stalled { number, is_stalled });
-}
-
-/// Tells the servers of a stream which pull requests wait here.
-pub(super) fn share_pulls(out: &mut Outbox, changes: PullChanges) {
-    report(out, HomeReport::Pulls(changes));
-}
-
-/// Has the meta leader delete a stream whose restore has failed.
-pub(super) fn abandon(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::RestoreEnded { number, is_complete: false });
-}
-
-/// Has the meta leader record that the restore of a stream is committed.
-pub(super) fn restored(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::RestoreEnded { number, is_complete: true });
-}
-
-/// Has the meta leader record that a stream has the servers that it was to move to.
-pub(super) fn relocated(out: &mut Outbox, arrival: Arrival) {
-    report(out, HomeReport::Relocated(arrival));
-}
-
-/// Has the meta leader choose again which replicas a stream keeps.
-pub(super) fn lagging(out: &mut Outbox, lag: Lag) {
-    report(out, HomeReport::Lagging(lag));
-}
-
-/// Has the meta leader record that a stream has all of its [`Inheritance`].
-pub(super) fn inherited(out: &mut Outbox, number: u64) {
-    report(out, HomeReport::Inherited(number));
-}
-
-/// Has the meta leader record a configuration, if its directory has lost that.
-pub(super) fn lost_update(out: &mut Outbox, update: LostUpdate) {
-    report(out, HomeReport::LostUpdate(Box::new(update)));
-}
-
-/// Has the meta leader overrule members that its directory has lost.
-pub(super) fn overtaken(out: &mut Outbox, overtaking: Overtaking) {
-    report(out, HomeReport::Overtaken(overtaking));
-}
-
-/// Has the meta leader read or write the definitions of the consumers of a stream, which is named with its account.
-pub(super) fn ask_for_definitions(out: &mut Outbox, stream: (String, String), request: definitions::Request) {
-    report(out, HomeReport::Definitions(stream, request));
 }
 
 /// Offers the cluster those of a shard's streams that are from before.
@@ -264,7 +209,7 @@ pub(super) fn report_usage(server: &Server, out: &mut Outbox) {
     }
 }
 
-fn report(out: &mut Outbox, report: HomeReport) {
+pub(super) fn report(out: &mut Outbox, report: HomeReport) {
     out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| RelayMessage::Home(report).encode(bytes));
 }
 
@@ -763,7 +708,8 @@ impl Cluster {
             HomeReport::RestoreEnded { number, is_complete } => {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, context.out);
             }
-            HomeReport::Round(number, round) => self.handovers.plan(number, round),
+            HomeReport::PlanHandover(number) => self.handovers.plan(number, Round::Pause),
+            HomeReport::SyncShards(number) => self.handovers.plan(number, Round::Sync),
             HomeReport::Paused(number) => self.handovers.shard_paused(number),
             HomeReport::Pulls(changes) => {
                 // They count only from a server that is known to lead.

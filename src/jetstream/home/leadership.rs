@@ -13,7 +13,7 @@ use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{self, StepDownRequest};
 use crate::jetstream::catalog;
-use crate::jetstream::cluster::{self, Arrival, Mode};
+use crate::jetstream::cluster::{self, Arrival, HomeReport, Mode};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event};
 use crate::storage::store::CONSUMERS_PER_TURN;
@@ -68,17 +68,20 @@ impl Home {
                 if self.streams.contains(of) {
                     self.close(context, of);
                 }
-                cluster::leads(context.out, number, false);
+                cluster::report(context.out, HomeReport::Leads { number, is_leading: false });
             }
             Event::MembersChanged(_) => self.streams.assignments.check_members(context, &mut self.agenda.timers, of),
             Event::QuorumLost(_) => {
                 self.forwarding.end(context, &self.streams, of);
-                cluster::stalled(context.out, number, true);
+                cluster::report(context.out, HomeReport::Stalled { number, is_stalled: true });
                 self.consumers.tenures.announce(context, of, false);
             }
             Event::GoalReached { goal: revision, members_version, .. } => {
                 let history = context.groups.history(of);
-                cluster::relocated(context.out, Arrival { number, revision, members_version, history });
+                cluster::report(
+                    context.out,
+                    HomeReport::Relocated(Arrival { number, revision, members_version, history }),
+                );
             }
             Event::Superseded(_) => {
                 let assignment = assigned.assignment.clone();
@@ -87,11 +90,11 @@ impl Home {
             }
             Event::LeaderChanged(_) => {
                 let Some(leader) = context.groups.leader(of) else { return };
-                cluster::stalled(context.out, number, false);
+                cluster::report(context.out, HomeReport::Stalled { number, is_stalled: false });
                 if leader == ServerId::of(&context.server.name)
                     && context.store.committed_consumers(of).nth(CONSUMERS_PER_TURN).is_some()
                 {
-                    cluster::prolong_pause(context.out, number);
+                    cluster::report(context.out, HomeReport::Opening(number));
                 }
             }
         }
@@ -158,7 +161,7 @@ impl Home {
         if self.streams.contains(of) {
             self.consumers.held.drain(of);
         }
-        cluster::plan_handover(context.out, self.streams.assignments[of].number);
+        cluster::report(context.out, HomeReport::PlanHandover(self.streams.assignments[of].number));
     }
 
     /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.

@@ -7,7 +7,7 @@ use super::account_purge::{self, AccountPurges};
 use super::api::subjects::{ACCOUNT_INFO, API, AckSubject, Call};
 use super::audit::{self, Audits};
 use super::catalog::{CATALOG, Catalog, Command, Office, barred, is_too_new, place_key};
-use super::cluster::{self, Claims, Cluster, Fingerprint, Membership, Mode, RecentCopies};
+use super::cluster::{self, Claims, Cluster, Fingerprint, HomeReport, Membership, Mode, RecentCopies};
 use super::home::{COPIES, Context, Home, Kept, Outlet, Request, Requester, StoreView, refuse, status};
 use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
@@ -856,7 +856,7 @@ impl JetStream {
         self.serve_queued(now, logs, out);
         self.purges.report_flushed(logs, out);
         self.report_commits(logs, out);
-        self.new_pauses.drain(..).for_each(|number| cluster::paused(out, number));
+        self.new_pauses.drain(..).for_each(|number| cluster::report(out, HomeReport::Paused(number)));
         let has_requests = self.requests.has_any_for_catalog();
         let mut deadline = self
             .with_cluster(now, logs, out, |cluster, context| cluster.turn(context, around.interest, has_requests))

@@ -11,6 +11,7 @@ use crate::auth::AccountNo;
 use crate::jetstream::advisories::{self, Leadership};
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::cluster;
+use crate::jetstream::cluster::HomeReport;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
 use crate::jetstream::home::{Context, Home, StreamEntry};
 use crate::jetstream::records::{KnownConsumer, KnownStream};
@@ -89,7 +90,7 @@ impl ConsumerHandler<'_> {
         }
         let opening = Opening { account, from: 0, unbound: Vec::new() };
         self.consumers.tenures.openings.entry(of).or_insert(opening).from = next.number;
-        cluster::prolong_pause(context.out, self.streams.assignments[of].number);
+        cluster::report(context.out, HomeReport::Opening(self.streams.assignments[of].number));
         let touched = self.consumers.touched.len();
         keys.into_iter().for_each(|key| self.open_consumer(context, key));
         let opening = self.consumers.tenures.openings.get_mut(&of).expect("it was entered above");

@@ -296,7 +296,7 @@ impl Forwarding {
         }
     }
 
-    /// See [`crate::jetstream::cluster::sync_shards`].
+    /// See [`crate::jetstream::cluster::HomeReport::SyncShards`].
     pub(in crate::jetstream) fn shards_synced(&mut self, number: u64) {
         self.numbered(number).into_iter().for_each(Forwarder::shards_synced);
     }

@@ -14,6 +14,7 @@ use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{self, Creation};
 use crate::jetstream::cluster;
+use crate::jetstream::cluster::HomeReport;
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Context, Requester, Timer, Timers, post};
 use crate::shard::service::{ServiceMessage, Subscription};
@@ -249,7 +250,9 @@ impl Restores {
         }
         match restore.owner {
             Owner::Catalog(creation) => catalog::abandon(context.out, &restore.requester, &restore.stream, creation),
-            Owner::Cluster { number } => cluster::abandon(context.out, number),
+            Owner::Cluster { number } => {
+                cluster::report(context.out, HomeReport::RestoreEnded { number, is_complete: false })
+            }
         }
     }
 
