@@ -758,12 +758,7 @@ impl Catalog {
         body: &[u8],
     ) -> Result<(), ApiError> {
         let config = Self::read(office, body)?;
-        if config.name != name {
-            return Err(errors::STREAM_MISMATCH);
-        }
-        if name.contains(['/', '\\']) {
-            return Err(errors::STREAM_PATH);
-        }
+        check_new_name(&config, name)?;
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed"));
         }
@@ -807,12 +802,7 @@ impl Catalog {
         if config.name.is_empty() {
             name.clone_into(&mut config.name);
         }
-        if config.name != name {
-            return Err(errors::STREAM_MISMATCH);
-        }
-        if name.contains(['/', '\\']) {
-            return Err(errors::STREAM_PATH);
-        }
+        check_new_name(&config, name)?;
         let mut config = config.checked(office.server().options.duplicate_window)?;
         if self.accounts.get(&*account.name).is_some_and(|streams| streams.by_name.contains_key(name)) {
             return Err(errors::NAME_IN_USE_FOR_RESTORE);
@@ -983,6 +973,16 @@ impl Catalog {
         let answer = answers::success(&requester.answer_type, &StreamList { page, streams, missing });
         office.post(&requester, &answer);
     }
+}
+
+fn check_new_name(config: &StreamConfig, name: &str) -> Result<(), ApiError> {
+    if config.name != name {
+        return Err(errors::STREAM_MISMATCH);
+    }
+    if name.contains(['/', '\\']) {
+        return Err(errors::STREAM_PATH);
+    }
+    Ok(())
 }
 
 fn is_clustered(office: &dyn Executive<'_>) -> bool {

@@ -255,6 +255,10 @@ impl Directory {
         self.streams.get(&number)?.assignment()
     }
 
+    pub(super) fn assignments(&self) -> impl Iterator<Item = &Assignment> {
+        self.streams.values().filter_map(|record| record.assignment())
+    }
+
     pub(super) fn stream_count(&self) -> usize {
         self.numbers.len()
     }

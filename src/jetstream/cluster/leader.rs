@@ -81,8 +81,7 @@ impl Waiting {
 impl Leader {
     /// After an election, from all that is committed.
     pub(super) fn new(of: StreamId, cluster: u32, committed: &Directory) -> Self {
-        let assignments = committed.records().filter_map(|(_, record)| record.assignment());
-        let catalog = Catalog::new(assignments.map(|it| (it.account.clone(), it.config.clone())));
+        let catalog = Catalog::new(committed.assignments().map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
         let (waiting, confirmed, unborn, pending_requests, writers) = Default::default();

@@ -101,8 +101,7 @@ impl Cluster {
         if let Some(away) = voters.iter().find(|id| !has_leader && !self.peers.is_online(**id)) {
             return Err(ApiError::recovery(format!("server {:?} is neither online nor named as lost", name_of(away))));
         }
-        let assignments = self.directory.records().filter_map(|(_, record)| record.assignment());
-        let stranded = Vec::from_iter(assignments.filter(|assignment| is_stranded(assignment, &self.peers, &lost)));
+        let stranded = Vec::from_iter(self.directory.assignments().filter(|it| is_stranded(it, &self.peers, &lost)));
         let streams = stranded.iter().take(STREAMS_MAX).map(|Assignment { account, config, servers, .. }| {
             let replicas_left = Vec::from_iter(remaining(servers, &lost).iter().map(name_of));
             let may_lose = match replicas_left[..] {
@@ -220,7 +219,7 @@ impl Session<'_, '_> {
     pub(super) fn give_up(&mut self, lost: &[ServerId]) {
         let lost = Vec::from_iter(lost.iter().copied().filter(|id| !self.peers.is_online(*id)));
         lost.iter().for_each(|id| self.record_removal(*id));
-        let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
+        let assignments = self.draft.directory.assignments();
         let stranded = Vec::from_iter(assignments.filter(|it| is_stranded(it, self.peers, &lost)).cloned());
         for Assignment { account, config, number, servers, members_version, .. } in stranded {
             let left = remaining(&servers, &lost);

@@ -64,7 +64,7 @@ impl Session<'_, '_> {
             let servers = assignment.destination();
             servers.len() < assignment.config.replicas().min(count) || directory.is_any_removed(servers)
         };
-        let short = directory.records().filter_map(|(_, record)| record.assignment()).filter(is_short);
+        let short = directory.assignments().filter(is_short);
         self.relocate_each(short.map(|it| it.number).collect(), |session, assignment| {
             session.without(assignment, None)
         });
@@ -98,7 +98,7 @@ impl Session<'_, '_> {
 
     /// The streams that a server has in the end.
     fn streams_of(&self, server: ServerId) -> impl Iterator<Item = &Assignment> {
-        let assignments = self.draft.directory.records().filter_map(|(_, record)| record.assignment());
+        let assignments = self.draft.directory.assignments();
         assignments.filter(move |assignment| assignment.destination().contains(&server))
     }
 

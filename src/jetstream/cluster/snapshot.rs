@@ -83,7 +83,7 @@ impl Cluster {
         let led: usize = self.peers.hellos().filter_map(|(id, _)| self.peers.member(id)).map(|it| it.leads.len()).sum();
         // Mostly there is none to look for.
         let count = self.directory.stream_count().saturating_sub(led).min(PLACES_AT_ONCE);
-        let streams = self.directory.records().filter_map(|(_, record)| record.assignment());
+        let streams = self.directory.assignments();
         let server = |id: &_| (self.membership.name_of(*id).unwrap_or_default().to_owned(), self.peers.is_online(*id));
         Vec::from_iter(streams.filter(|it| self.peers.leaders(it).next().is_none()).take(count).map(|it| {
             LeaderlessStream {
