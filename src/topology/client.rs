@@ -26,6 +26,8 @@ pub struct NatsClient<S = Box<dyn Socket>> {
     pub input: CommandReader<S>,
     /// Is written before the next wait.
     pub output: Vec<u8>,
+    /// Of `output`, which is cleared when that is all.
+    written: usize,
     /// The latest one.
     pub info: ServerInfo,
     /// For each single read and write.
@@ -83,7 +85,7 @@ impl<S: Socket> NatsClient<S> {
         loop {
             timeout(limit, input.receive()).await.map_err(|_| ClientError::ReadTimeout)??;
             if let Some(greeting) = input.take()? {
-                return Ok(Self { info: greeting.info()?, input, output: Vec::new(), timeout: limit });
+                return Ok(Self { info: greeting.info()?, input, output: Vec::new(), written: 0, timeout: limit });
             }
         }
     }
@@ -98,14 +100,18 @@ impl<S: Socket> NatsClient<S> {
     /// Writes the output, and then `more` without copying it. If the future is dropped, the unwritten output stays.
     pub async fn send(&mut self, mut more: &[u8]) -> Result<()> {
         while !self.output.is_empty() || !more.is_empty() {
-            let bytes = if self.output.is_empty() { more } else { &self.output };
+            let bytes = if self.output.is_empty() { more } else { &self.output[self.written..] };
             match timeout(self.timeout, self.input.socket.write(bytes))
                 .await
                 .map_err(|_| ClientError::WriteTimeout)??
             {
                 0 => return Err(ClientError::Closed),
                 written if self.output.is_empty() => more = &more[written..],
-                written => drop(self.output.drain(..written)),
+                written if written < bytes.len() => self.written += written,
+                _ => {
+                    self.output.clear();
+                    self.written = 0;
+                }
             }
         }
         Ok(self.input.socket.flush().await?)

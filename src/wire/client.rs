@@ -54,11 +54,17 @@ pub struct ServerInfo {
     pub go: String,
     pub cluster: String,
     pub jetstream: bool,
+    #[serde(deserialize_with = "payload_limit")]
     pub max_payload: usize,
     pub tls_required: bool,
     pub tls_available: bool,
     pub nonce: String,
     pub connect_urls: Vec<String>,
+}
+
+/// nats-server says -1 for no limit.
+fn payload_limit<'de, D: serde::Deserializer<'de>>(from: D) -> Result<usize, D::Error> {
+    Ok(usize::try_from(i64::deserialize(from)?).unwrap_or(MESSAGE_BYTES_MAX / 2))
 }
 
 impl ServerInfo {

@@ -88,7 +88,7 @@ impl Connection {
 
     /// Writes what is queued.
     pub(crate) async fn write(&mut self) -> Outcome<()> {
-        Ok(self.client.send(b"").await?)
+        Ok(timeout(TIMEOUT, self.client.send(b"")).await.map_err(|_| ClientError::WriteTimeout)??)
     }
 
     /// Writes what is queued, and waits until the server has read it.
@@ -198,11 +198,7 @@ pub(crate) async fn log_in(
     if client.info.tls_required {
         return Err(ClientError::NoTls);
     }
-    client.execute(&connect_line(url)).await?;
-    if !subs.is_empty() {
-        client.send(subs).await?;
-        client.execute(b"").await?;
-    }
+    client.execute(&[&connect_line(url), subs].concat()).await?;
     // Messages may arrive on a subject that others publish to; counting starts later.
     while client.take()?.is_some() {}
     client.send(b"").await?;
