@@ -106,6 +106,7 @@ impl Conn {
     #[inline]
     pub(super) fn reading(&self, now: u64) -> Reading {
         match &self.stops {
+            // This comes first: closing leaves a pause in force, and drops what was read ahead.
             _ if self.closing.is_some() || self.stage == Stage::Undecided => Reading::Stopped,
             stops if stops.is_paused => Reading::Ahead,
             stops if stops.is_held() || stops.is_suspended() => Reading::Stopped,
