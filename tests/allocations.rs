@@ -1,6 +1,7 @@
 //! In a steady flow of messages the shards allocate nothing: every buffer on the way from a publish to its subscribers,
 //! on the same shard and through the rings to another one, has been there before. Two shards run here on one thread,
-//! with sockets that are buffers; a global allocator counts what this thread asks it for.
+//! with sockets that are buffers; a global allocator counts what this thread asks it for. It also weighs
+//! the subscription index.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -9,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use leat::auth::{AccessTable, Check};
+use leat::base::subject::Index;
 use leat::config::Options;
 use leat::shard::io::{Io, Recv, Sent};
 use leat::shard::links::siblings;
@@ -18,6 +20,7 @@ use leat::wire::info::{ServerInfo, TlsNotice};
 
 thread_local! {
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+    static HELD_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 /// The system's allocator, with a count for each thread.
@@ -28,23 +31,32 @@ impl Counting {
         // A thread that is ending has no counter any more, and is none of those that are looked at.
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
     }
+
+    /// A block changes its size. It counts with an allocator's own share: a word of header, rounded up to 16 bytes.
+    fn resize(before: usize, after: usize) {
+        let block = |bytes: usize| if bytes == 0 { 0 } else { (bytes + 8).next_multiple_of(16).max(32) as isize };
+        let _ = HELD_BYTES.try_with(|held| held.set(held.get() + block(after) - block(before)));
+    }
 }
 
 // SAFETY: everything is handed to the system's allocator as it came; counting allocates nothing.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        Self::resize(0, layout.size());
         Self::count();
         // SAFETY: the caller keeps the contract, which is the same.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        Self::resize(layout.size(), new_size);
         Self::count();
         // SAFETY: as above; `ptr` came from the system's allocator.
         unsafe { System.realloc(ptr, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        Self::resize(layout.size(), 0);
         // SAFETY: as above.
         unsafe { System.dealloc(ptr, layout) }
     }
@@ -268,4 +280,28 @@ fn many_reads_allocate_nothing() {
     let (taken, _) = allocations(QUIET, &frame, &[&plain]);
     let reads = MEASURED * (frame.len() * MESSAGES).div_ceil(READ_BYTES);
     assert_eq!(taken, 0, "allocations in {reads} reads");
+}
+
+/// The written estimates: at most 150 bytes per literal inbox and 220 per wildcard below a name of its own, at sizes
+/// where the tables are emptiest, too; 60 for a further subscriber of a subject. An empty index owns no memory.
+#[test]
+fn memory_per_subscription() {
+    let check = |bytes_max: isize, queue: Option<&[u8]>, pattern: fn(isize) -> String| {
+        let mut index = Index::new();
+        let before = HELD_BYTES.get();
+        for id in 0..120_000 {
+            index.insert(pattern(id).as_bytes(), queue, id);
+            let bytes = (HELD_BYTES.get() - before) / (id + 1);
+            assert!(id < 10_000 || bytes <= bytes_max, "{bytes} bytes each at {}", pattern(id));
+        }
+        for id in 0..120_000 {
+            assert!(index.remove(pattern(id).as_bytes(), queue, id));
+        }
+        assert_eq!(HELD_BYTES.get(), before);
+    };
+    // A client's inbox: 35 bytes, of which the client's 22 are shared by its requests.
+    check(150, None, |id| format!("_INBOX.{:022x}.{:05x}", id / 1000, id % 1000));
+    check(220, None, |id| format!("tenants.{id:08}.*"));
+    check(60, None, |_| "news.all".to_owned());
+    check(60, Some(b"workers"), |_| "news.*".to_owned());
 }

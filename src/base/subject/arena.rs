@@ -53,12 +53,6 @@ impl<V> Arena<V> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &V> {
         self.chunks.iter().flatten()
     }
-
-    #[cfg(test)]
-    pub(crate) fn heap_bytes(&self) -> usize {
-        let values: usize = self.chunks.iter().map(Vec::capacity).sum();
-        values * size_of::<V>() + self.chunks.capacity() * size_of::<Vec<V>>()
-    }
 }
 
 impl<V> Index<usize> for Arena<V> {

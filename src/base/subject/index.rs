@@ -10,8 +10,8 @@
 //! Invariants: a pattern is in the table or the trie only while it has a subscription; a queue name is interned only
 //! while some pattern has that group; an empty index owns no memory.
 //!
-//! Cost per subscription in a large set, with targets of 8 bytes, the allocator's overhead included (`memory_bytes`
-//! counts in the same way); the spread is the fill of the tables:
+//! Cost per subscription in a large set, with targets of 8 bytes, the allocator's overhead included (checked in
+//! `tests/allocations.rs`); the spread is the fill of the tables:
 //!
 //! | subscription | bytes |
 //! |---|---|
@@ -22,14 +22,13 @@
 
 use std::fmt;
 use std::hash::Hash;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
 use super::matched::Matches;
 use super::table::{Hashed, Table, hash_of};
-use super::targets::{Heap, Left, Subs};
+use super::targets::{Left, Subs};
 use super::trie::Trie;
 use super::{has_wildcard, is_valid_subscription};
 
@@ -41,7 +40,6 @@ pub struct Index<T> {
     wildcards: Trie<T>,
     names: Table<Name>,
     len: usize,
-    heap: Heap,
     hasher: RandomState,
 }
 
@@ -67,7 +65,6 @@ impl<T: Copy + Eq + Hash> Index<T> {
             wildcards: Trie::new(),
             names: Table::new(),
             len: 0,
-            heap: Heap::default(),
             hasher: RandomState::default(),
         }
     }
@@ -75,57 +72,53 @@ impl<T: Copy + Eq + Hash> Index<T> {
     /// Adds a subscription, if it is not there yet.
     pub fn insert(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) {
         debug_assert!(is_valid_subscription(pattern), "validated where it was parsed");
-        let Self { literals, wildcards, names, heap, hasher, .. } = self;
+        let Self { literals, wildcards, names, hasher, .. } = self;
         let subs = if has_wildcard(pattern) {
-            let place = wildcards.find_or_insert(pattern, hasher, heap);
+            let place = wildcards.find_or_insert(pattern, hasher);
             wildcards.subs_mut(place)
         } else {
             let hash = hash_of(pattern, hasher);
-            let mut created_bytes = 0;
             let literal = literals.find_or_insert(
                 hash,
                 |literal| literal.is(hash, pattern),
-                || {
-                    created_bytes = pattern.len();
-                    Literal { hash, subject: pattern.into(), subs: Subs::None }
-                },
+                || Literal { hash, subject: pattern.into(), subs: Subs::None },
             );
-            heap.grow(created_bytes);
             &mut literal.subs
         };
         let is_new = match queue {
-            None => subs.insert_plain(target, heap),
-            Some(name) => subs.insert_queue(name, target, heap, |heap| intern(names, name, hasher, heap)),
+            None => subs.insert_plain(target),
+            Some(name) => subs.insert_queue(name, target, || intern(names, name, hasher)),
         };
         self.len += usize::from(is_new);
     }
 
     /// Removes a subscription. True if it was there.
     pub fn remove(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> bool {
-        let was_there = if has_wildcard(pattern) {
+        let left = if has_wildcard(pattern) {
             self.remove_wildcard(pattern, queue, target)
         } else {
             self.remove_literal(pattern, queue, target)
         };
+        if let Some(name) = queue
+            && left == Left::LastOfGroup
+        {
+            self.release_name(name);
+        }
+        let was_there = left != Left::Nothing;
         self.len -= usize::from(was_there);
+        debug_assert!(self.len > 0 || self.literals.is_empty() && self.wildcards.is_empty() && self.names.is_empty());
         was_there
     }
 
     /// Appends all matches of a published subject to `out`: plain targets, and by queue name the members. Groups of
     /// the same name on several matching patterns are one group, also across calls.
     pub fn matches(&self, subject: &[u8], out: &mut Matches<T>) {
-        let _ = self.walk(subject, |subs| {
-            subs.collect(out);
-            ControlFlow::Continue(())
-        });
+        self.walk(subject, |subs| subs.collect(out));
     }
 
     /// Calls `visit` for the target of each match of a published subject, in no particular order.
     pub(crate) fn visit(&self, subject: &[u8], mut visit: impl FnMut(T)) {
-        let _ = self.walk(subject, |subs| {
-            subs.for_each(|_, target| visit(target));
-            ControlFlow::Continue(())
-        });
+        self.walk(subject, |subs| subs.for_each(|_, target| visit(target)));
     }
 
     /// As [`Index::matches`], without the subscriptions that have wildcards.
@@ -134,16 +127,6 @@ impl<T: Copy + Eq + Hash> Index<T> {
         if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
             literal.subs.collect(out);
         }
-    }
-
-    /// Whether a published subject has any match; cheaper than [`Index::matches`].
-    #[cfg(test)]
-    pub(crate) fn has_match(&self, subject: &[u8]) -> bool {
-        let stop_at_first = |subs: &Subs<T>| match subs.is_empty() {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
-        };
-        self.walk(subject, stop_at_first).is_break()
     }
 
     /// The number of subscriptions.
@@ -157,13 +140,6 @@ impl<T: Copy + Eq + Hash> Index<T> {
         self.len == 0
     }
 
-    /// Bytes allocated by the index, estimated without walking it: tables, nodes, subjects, lists and names, each
-    /// allocation with an allocator's usual overhead. Zero for an empty index.
-    #[cfg(test)]
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.literals.heap_bytes() + self.wildcards.heap_bytes() + self.names.heap_bytes() + self.heap.bytes()
-    }
-
     /// Calls `f` with pattern, queue name and target of every subscription, in no particular order.
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], Option<&[u8]>, T)) {
         for literal in self.literals.iter() {
@@ -172,57 +148,50 @@ impl<T: Copy + Eq + Hash> Index<T> {
         self.wildcards.for_each(f);
     }
 
-    fn walk(&self, subject: &[u8], mut visit: impl FnMut(&Subs<T>) -> ControlFlow<()>) -> ControlFlow<()> {
+    fn walk(&self, subject: &[u8], mut visit: impl FnMut(&Subs<T>)) {
         // A subject with empty tokens equals no valid pattern, so it is not found here either. Nor is a published
         // `*` or `>`: patterns with such tokens are not in this table.
         if !self.literals.is_empty() {
             let hash = hash_of(subject, &self.hasher);
             if let Some(literal) = self.literals.find(hash, |literal| literal.is(hash, subject)) {
-                visit(&literal.subs)?;
+                visit(&literal.subs);
             }
         }
         self.wildcards.walk(subject, &self.hasher, visit)
     }
 
-    fn remove_literal(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> bool {
+    fn remove_literal(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> Left {
         let hash = hash_of(pattern, &self.hasher);
         let Some(literal) = self.literals.find_mut(hash, |literal| literal.is(hash, pattern)) else {
-            return false;
+            return Left::Nothing;
         };
-        let Removed { was_there, ended_group } = remove_from(&mut literal.subs, queue, target, &mut self.heap);
+        let left = literal.subs.remove(queue, target);
         if literal.subs.is_empty() {
             self.literals.remove(hash, |literal| literal.is(hash, pattern));
-            self.heap.shrink(pattern.len());
         }
-        self.release_name(ended_group);
-        was_there
+        left
     }
 
-    fn remove_wildcard(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> bool {
+    fn remove_wildcard(&mut self, pattern: &[u8], queue: Option<&[u8]>, target: T) -> Left {
         let Some(place) = self.wildcards.find(pattern, &self.hasher) else {
-            return false;
+            return Left::Nothing;
         };
         let subs = self.wildcards.subs_mut(place);
-        let Removed { was_there, ended_group } = remove_from(subs, queue, target, &mut self.heap);
+        let left = subs.remove(queue, target);
         if subs.is_empty() {
-            self.wildcards.prune(place, &self.hasher, &mut self.heap);
+            self.wildcards.prune(place, &self.hasher);
         }
-        self.release_name(ended_group);
-        was_there
+        left
     }
 
     /// Forgets a queue name whose last group has ended.
-    fn release_name(&mut self, ended_group: Option<&[u8]>) {
-        let Some(name) = ended_group else {
-            return;
-        };
+    fn release_name(&mut self, name: &[u8]) {
         let hash = hash_of(name, &self.hasher);
         let interned = self.names.find_mut(hash, |there| there.is(hash, name));
         let interned = interned.expect("the name of every group is interned");
         interned.group_count -= 1;
         if interned.group_count == 0 {
             self.names.remove(hash, |there| there.is(hash, name));
-            self.heap.shrink(shared_bytes(name));
         }
     }
 }
@@ -239,46 +208,13 @@ impl<T> fmt::Debug for Index<T> {
     }
 }
 
-struct Removed<'a> {
-    was_there: bool,
-    /// The name of a queue group that has lost its last member at this pattern.
-    ended_group: Option<&'a [u8]>,
-}
-
-fn remove_from<'a, T: Copy + Eq + Hash>(
-    subs: &mut Subs<T>,
-    queue: Option<&'a [u8]>,
-    target: T,
-    heap: &mut Heap,
-) -> Removed<'a> {
-    match queue {
-        None => Removed { was_there: subs.remove_plain(target, heap), ended_group: None },
-        Some(name) => match subs.remove_queue(name, target, heap) {
-            Left::Nothing => Removed { was_there: false, ended_group: None },
-            Left::Group => Removed { was_there: true, ended_group: None },
-            Left::LastOfGroup => Removed { was_there: true, ended_group: Some(name) },
-        },
-    }
-}
-
 /// The shared copy of a queue name, for one more group.
-fn intern(names: &mut Table<Name>, name: &[u8], hasher: &RandomState, heap: &mut Heap) -> Arc<[u8]> {
+fn intern(names: &mut Table<Name>, name: &[u8], hasher: &RandomState) -> Arc<[u8]> {
     let hash = hash_of(name, hasher);
-    let interned = names.find_or_insert(
-        hash,
-        |there| there.is(hash, name),
-        || {
-            heap.grow(shared_bytes(name));
-            Name { hash, name: name.into(), group_count: 0 }
-        },
-    );
+    let interned =
+        names.find_or_insert(hash, |there| there.is(hash, name), || Name { hash, name: name.into(), group_count: 0 });
     interned.group_count += 1;
     Arc::clone(&interned.name)
-}
-
-/// The size of a name behind an `Arc`, with its two counts.
-fn shared_bytes(name: &[u8]) -> usize {
-    2 * size_of::<usize>() + name.len()
 }
 
 impl<T> Literal<T> {

@@ -49,12 +49,6 @@ impl<T> Matches<T> {
         }
     }
 
-    /// Whether nobody gets the message.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.plain.is_empty() && self.queues.is_empty()
-    }
-
     /// Empties the result for the next match and keeps the memory.
     pub fn clear(&mut self) {
         self.plain.clear();

@@ -51,13 +51,6 @@ impl<V: Hashed> Table<V> {
         self.segments.iter().flatten()
     }
 
-    /// Bytes allocated for the parts.
-    #[cfg(test)]
-    pub(crate) fn heap_bytes(&self) -> usize {
-        let parts: usize = self.segments.iter().map(HashTable::allocation_size).sum();
-        parts + self.segments.capacity() * size_of::<HashTable<V>>()
-    }
-
     pub(crate) fn find(&self, hash: u64, eq: impl FnMut(&V) -> bool) -> Option<&V> {
         self.segments.get(segment_of(hash, self.segments.len()))?.find(hash, eq)
     }

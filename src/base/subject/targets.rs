@@ -4,9 +4,6 @@
 //! each a short vector up to [`FEW_MAX`] elements and an indexed set beyond, so that insertion and removal stay O(1)
 //! with 100,000 subscribers on one subject. Cost per further target: its size in a vector; 20 to 50 bytes more in
 //! a set.
-//!
-//! Changes report the bytes that they allocate or free to a [`Heap`] counter, so that the size of an index is known
-//! without walking it.
 
 use std::hash::Hash;
 use std::sync::Arc;
@@ -21,12 +18,6 @@ use crate::base::compact::First as _;
 const FEW_MAX: usize = 16;
 /// Elements down to which a set stays a set, so that a list does not change its form back and forth.
 const MANY_MIN: usize = FEW_MAX / 2;
-
-/// Bytes that an index has allocated besides its tables, as an allocator would account them.
-#[derive(Debug, Default)]
-pub(super) struct Heap {
-    bytes: usize,
-}
 
 /// The subscriptions to one pattern.
 pub(super) enum Subs<T> {
@@ -53,35 +44,15 @@ enum Groups<T> {
     Many(Box<IndexMap<Arc<[u8]>, Targets<T>, RandomState>>),
 }
 
-/// What the removal of a queue member changed.
+/// What a removal changed.
+#[derive(PartialEq)]
 pub(super) enum Left {
     /// The target was not there.
     Nothing,
-    /// Others remain in the group.
-    Group,
+    /// The target has gone, and no group with it.
+    Target,
     /// The target was the last of its group.
     LastOfGroup,
-}
-
-impl Heap {
-    #[cfg(test)]
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Counts one allocation of `bytes`.
-    pub(super) fn grow(&mut self, bytes: usize) {
-        self.bytes += accounted(bytes);
-    }
-
-    /// Takes back one allocation of `bytes`.
-    pub(super) fn shrink(&mut self, bytes: usize) {
-        self.bytes -= accounted(bytes);
-    }
-
-    fn replace(&mut self, before: usize, after: usize) {
-        self.bytes = self.bytes + after - before;
-    }
 }
 
 impl<T: Copy + Eq + Hash> Subs<T> {
@@ -90,36 +61,37 @@ impl<T: Copy + Eq + Hash> Subs<T> {
     }
 
     /// Returns whether the target is new.
-    pub(super) fn insert_plain(&mut self, target: T, heap: &mut Heap) -> bool {
+    pub(super) fn insert_plain(&mut self, target: T) -> bool {
         match self {
             Self::None => {
                 *self = Self::One(target);
                 true
             }
             Self::One(there) if *there == target => false,
-            Self::One(_) | Self::Many(_) => self.lists_mut(heap).plain.insert(target, heap),
+            Self::One(_) | Self::Many(_) => self.lists_mut().plain.insert(target),
         }
     }
 
     /// Returns whether the target is new in the group. `intern` is called for the name of a group that is new here.
-    pub(super) fn insert_queue(
-        &mut self,
-        name: &[u8],
-        target: T,
-        heap: &mut Heap,
-        intern: impl FnOnce(&mut Heap) -> Arc<[u8]>,
-    ) -> bool {
-        let groups = &mut self.lists_mut(heap).groups;
+    pub(super) fn insert_queue(&mut self, name: &[u8], target: T, intern: impl FnOnce() -> Arc<[u8]>) -> bool {
+        let groups = &mut self.lists_mut().groups;
         if let Some(members) = groups.get_mut(name) {
-            return members.insert(target, heap);
+            return members.insert(target);
         }
-        let name = intern(heap);
-        groups.insert(name, target, heap);
+        groups.insert(intern(), target);
         true
     }
 
+    pub(super) fn remove(&mut self, queue: Option<&[u8]>, target: T) -> Left {
+        match queue {
+            Some(name) => self.remove_queue(name, target),
+            None if self.remove_plain(target) => Left::Target,
+            None => Left::Nothing,
+        }
+    }
+
     /// Returns whether the target was there.
-    pub(super) fn remove_plain(&mut self, target: T, heap: &mut Heap) -> bool {
+    fn remove_plain(&mut self, target: T) -> bool {
         match self {
             Self::None => false,
             Self::One(there) => {
@@ -130,28 +102,28 @@ impl<T: Copy + Eq + Hash> Subs<T> {
                 found
             }
             Self::Many(lists) => {
-                let found = lists.plain.remove(target, heap);
-                self.simplify(heap);
+                let found = lists.plain.remove(target);
+                self.simplify();
                 found
             }
         }
     }
 
-    pub(super) fn remove_queue(&mut self, name: &[u8], target: T, heap: &mut Heap) -> Left {
+    fn remove_queue(&mut self, name: &[u8], target: T) -> Left {
         let Self::Many(lists) = self else {
             return Left::Nothing;
         };
         let Some(members) = lists.groups.get_mut(name) else {
             return Left::Nothing;
         };
-        if !members.remove(target, heap) {
+        if !members.remove(target) {
             return Left::Nothing;
         }
         if !members.is_empty() {
-            return Left::Group;
+            return Left::Target;
         }
-        lists.groups.remove(name, heap);
-        self.simplify(heap);
+        lists.groups.remove(name);
+        self.simplify();
         Left::LastOfGroup
     }
 
@@ -184,12 +156,11 @@ impl<T: Copy + Eq + Hash> Subs<T> {
     }
 
     /// Turns whatever is here into lists.
-    fn lists_mut(&mut self, heap: &mut Heap) -> &mut Lists<T> {
+    fn lists_mut(&mut self) -> &mut Lists<T> {
         if !matches!(self, Self::Many(_)) {
-            let mut lists = Box::new(Lists { plain: Targets::new(), groups: Groups::new() });
-            heap.grow(size_of::<Lists<T>>());
+            let mut lists = Box::new(Lists { plain: Targets::Few(Vec::new()), groups: Groups::Few(Vec::new()) });
             if let Self::One(target) = self {
-                lists.plain.insert(*target, heap);
+                lists.plain.insert(*target);
             }
             *self = Self::Many(lists);
         }
@@ -200,15 +171,13 @@ impl<T: Copy + Eq + Hash> Subs<T> {
     }
 
     /// Drops lists that hold no more than one plain target.
-    fn simplify(&mut self, heap: &mut Heap) {
+    fn simplify(&mut self) {
         let Self::Many(lists) = self else {
             return;
         };
         if !lists.groups.is_empty() || lists.plain.len() > 1 {
             return;
         }
-        heap.replace(lists.plain.heap_bytes() + lists.groups.heap_bytes(), 0);
-        heap.shrink(size_of::<Lists<T>>());
         *self = match lists.plain.first() {
             Some(target) => Self::One(target),
             None => Self::None,
@@ -217,16 +186,6 @@ impl<T: Copy + Eq + Hash> Subs<T> {
 }
 
 impl<T: Copy + Eq + Hash> Targets<T> {
-    fn new() -> Self {
-        Self::Few(Vec::new())
-    }
-
-    fn of(target: T, heap: &mut Heap) -> Self {
-        let targets = Self::Few(vec![target]);
-        heap.replace(0, targets.heap_bytes());
-        targets
-    }
-
     fn len(&self) -> usize {
         match self {
             Self::Few(list) => list.len(),
@@ -259,9 +218,8 @@ impl<T: Copy + Eq + Hash> Targets<T> {
         }
     }
 
-    fn insert(&mut self, target: T, heap: &mut Heap) -> bool {
-        let before = self.heap_bytes();
-        let is_new = match self {
+    fn insert(&mut self, target: T) -> bool {
+        match self {
             Self::Few(list) if list.contains(&target) => false,
             Self::Few(list) if list.len() < FEW_MAX => {
                 list.push(target);
@@ -273,13 +231,10 @@ impl<T: Copy + Eq + Hash> Targets<T> {
                 true
             }
             Self::Many(set) => set.insert(target),
-        };
-        heap.replace(before, self.heap_bytes());
-        is_new
+        }
     }
 
-    fn remove(&mut self, target: T, heap: &mut Heap) -> bool {
-        let before = self.heap_bytes();
+    fn remove(&mut self, target: T) -> bool {
         let found = match self {
             Self::Few(list) => match list.iter().position(|there| *there == target) {
                 Some(index) => {
@@ -297,25 +252,11 @@ impl<T: Copy + Eq + Hash> Targets<T> {
                 set.shrink_to(set.len() * 2);
             }
         }
-        heap.replace(before, self.heap_bytes());
         found
-    }
-
-    fn heap_bytes(&self) -> usize {
-        match self {
-            Self::Few(list) => accounted(list.capacity() * size_of::<T>()),
-            Self::Many(set) => {
-                accounted(size_of::<IndexSet<T, RandomState>>()) + indexed_bytes(set.capacity(), size_of::<(u64, T)>())
-            }
-        }
     }
 }
 
 impl<T: Copy + Eq + Hash> Groups<T> {
-    fn new() -> Self {
-        Self::Few(Vec::new())
-    }
-
     fn is_empty(&self) -> bool {
         match self {
             Self::Few(list) => list.is_empty(),
@@ -331,9 +272,8 @@ impl<T: Copy + Eq + Hash> Groups<T> {
     }
 
     /// Adds a group, which must be new here.
-    fn insert(&mut self, name: Arc<[u8]>, target: T, heap: &mut Heap) {
-        let members = Targets::of(target, heap);
-        let before = self.heap_bytes();
+    fn insert(&mut self, name: Arc<[u8]>, target: T) {
+        let members = Targets::Few(vec![target]);
         match self {
             Self::Few(list) if list.len() < FEW_MAX => {
                 list.reserve_first();
@@ -347,17 +287,17 @@ impl<T: Copy + Eq + Hash> Groups<T> {
                 map.insert(name, members);
             }
         }
-        heap.replace(before, self.heap_bytes());
     }
 
-    fn remove(&mut self, name: &[u8], heap: &mut Heap) {
-        let before = self.heap_bytes();
-        let removed = match self {
+    fn remove(&mut self, name: &[u8]) {
+        match self {
             Self::Few(list) => {
-                list.iter().position(|(there, _)| **there == *name).map(|index| list.swap_remove(index).1)
+                if let Some(index) = list.iter().position(|(there, _)| **there == *name) {
+                    list.swap_remove(index);
+                }
             }
-            Self::Many(map) => map.swap_remove(name),
-        };
+            Self::Many(map) => _ = map.swap_remove(name),
+        }
         if let Self::Many(map) = self {
             if map.len() < MANY_MIN {
                 *self = Self::Few(map.drain(..).collect());
@@ -365,8 +305,6 @@ impl<T: Copy + Eq + Hash> Groups<T> {
                 map.shrink_to(map.len() * 2);
             }
         }
-        heap.replace(before, self.heap_bytes());
-        heap.replace(removed.map_or(0, |members| members.heap_bytes()), 0);
     }
 
     fn for_each(&self, mut f: impl FnMut(&Arc<[u8]>, &Targets<T>)) {
@@ -375,26 +313,4 @@ impl<T: Copy + Eq + Hash> Groups<T> {
             Self::Many(map) => map.iter().for_each(|(name, members)| f(name, members)),
         }
     }
-
-    /// Without the members and the names.
-    fn heap_bytes(&self) -> usize {
-        match self {
-            Self::Few(list) => accounted(list.capacity() * size_of::<(Arc<[u8]>, Targets<T>)>()),
-            Self::Many(map) => {
-                accounted(size_of::<IndexMap<Arc<[u8]>, Targets<T>, RandomState>>())
-                    + indexed_bytes(map.capacity(), size_of::<(u64, Arc<[u8]>, Targets<T>)>())
-            }
-        }
-    }
-}
-
-/// An allocation with the allocator's own share: a word of header, rounded up to 16 bytes.
-fn accounted(bytes: usize) -> usize {
-    if bytes == 0 { 0 } else { (bytes + 8).next_multiple_of(16).max(32) }
-}
-
-/// The entries of an indexed set or map and its table of positions.
-fn indexed_bytes(capacity: usize, entry_bytes: usize) -> usize {
-    let buckets = (capacity * 8 / 7).next_power_of_two();
-    accounted(capacity * entry_bytes) + accounted(buckets * (size_of::<usize>() + 1))
 }

@@ -103,7 +103,6 @@ fn publishes_reach_what_the_reference_server_reaches() {
         index.matches(subject, &mut out);
         out.plain.sort_unstable();
         assert!(out.plain.iter().map(|target| &PATTERNS[*target]).eq(expected.iter()));
-        assert_eq!(index.has_match(subject), !expected.is_empty());
     }
 }
 
@@ -181,7 +180,6 @@ proptest! {
             out.clear();
             index.matches(&subject, &mut out);
             prop_assert_eq!(summary(&out), naive_summary(&model, &subject));
-            prop_assert_eq!(index.has_match(&subject), !out.is_empty());
         }
 
         prop_assert_eq!(all(&index), model.iter().cloned().collect::<Vec<_>>());
@@ -189,7 +187,6 @@ proptest! {
             prop_assert!(index.remove(pattern, queue.as_deref(), *target));
         }
         prop_assert!(index.is_empty());
-        prop_assert_eq!(index.memory_bytes(), 0);
     }
 }
 
@@ -235,32 +232,6 @@ fn inserting_twice_is_inserting_once() {
     assert_eq!(index.len(), 4);
 }
 
-/// The written estimates: at most 150 bytes per literal inbox and 220 per wildcard below a name of its own, at sizes
-/// where the tables are emptiest, too.
-#[test]
-fn memory_per_subscription() {
-    let mut inboxes = Index::new();
-    let mut tenants = Index::new();
-    let mut most = (0, 0);
-    for id in 0..120_000_u64 {
-        inboxes.insert(&inbox(id), None, id);
-        tenants.insert(format!("tenants.{id:08}.*").as_bytes(), None, id);
-        if id >= 10_000 {
-            let count = id as usize + 1;
-            most.0 = most.0.max(inboxes.memory_bytes() / count);
-            most.1 = most.1.max(tenants.memory_bytes() / count);
-        }
-    }
-    assert!(most.0 <= 150, "{} bytes per inbox", most.0);
-    assert!(most.1 <= 220, "{} bytes per wildcard", most.1);
-    for id in 0..120_000_u64 {
-        assert!(inboxes.remove(&inbox(id), None, id));
-        assert!(tenants.remove(format!("tenants.{id:08}.*").as_bytes(), None, id));
-        assert!(!inboxes.has_match(&inbox(id)));
-    }
-    assert_eq!((inboxes.memory_bytes(), tenants.memory_bytes()), (0, 0));
-}
-
 /// With linear lists this would take minutes: 100,000 subscribers come and go on one subject and in one group.
 #[test]
 fn many_subscribers_of_one_subject() {
@@ -274,13 +245,10 @@ fn many_subscribers_of_one_subject() {
     index.matches(b"news.all", &mut out);
     assert_eq!(out.plain.len(), COUNT as usize);
     assert_eq!(out.queues[0].members.len(), COUNT as usize);
-    let bytes = index.memory_bytes() / (2 * COUNT as usize);
-    assert!(bytes <= 60, "{bytes} bytes per subscriber");
     for target in 0..COUNT {
         assert!(index.remove(b"news.all", None, target));
         assert!(index.remove(b"news.*", Some(b"workers"), target));
     }
-    assert_eq!(index.memory_bytes(), 0);
 }
 
 /// A pattern of 2,000 tokens fits a control line. Nothing may recurse once per token: the stack here is small.
@@ -318,12 +286,12 @@ fn branching_is_bounded_by_the_number_of_nodes() {
         index.insert(pattern.as_bytes(), None, choice);
     }
     let subject = ["a"; 14].join(".");
-    assert!(!index.has_match(subject.as_bytes()));
+    index.visit(subject.as_bytes(), |target| panic!("{target} matches"));
 
     let mut chains = Index::new();
     chains.insert(format!("{}.end.*", ["*"; 1000].join(".")).as_bytes(), None, 1);
     chains.insert(format!("{}.end.*", ["a"; 1000].join(".")).as_bytes(), None, 2);
-    assert!(!chains.has_match(["a"; 1002].join(".").as_bytes()));
+    chains.visit(["a"; 1002].join(".").as_bytes(), |target| panic!("{target} matches"));
 }
 
 /// Any order of the tokens `a`, `b`, `*`, a token that only looks like a wildcard, and `>` at the end.
@@ -395,9 +363,4 @@ fn all(index: &Index<u32>) -> Vec<Subscription> {
     });
     subscriptions.sort();
     subscriptions
-}
-
-/// A client's inbox: 35 bytes, of which the client's 22 are shared by its requests.
-fn inbox(id: u64) -> Vec<u8> {
-    format!("_INBOX.{:022x}.{:05x}", id / 1000, id % 1000).into_bytes()
 }

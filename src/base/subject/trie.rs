@@ -15,14 +15,13 @@
 //! back when the last pattern goes.
 
 use std::hash::Hash;
-use std::ops::ControlFlow;
 
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::arena::Arena;
 use super::table::{Hashed, Table, hash_of};
-use super::targets::{Heap, Subs};
+use super::targets::Subs;
 use super::{ONE, REST, SEPARATOR, tokens};
 
 /// Tokens up to which matching a subject allocates nothing.
@@ -80,26 +79,19 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         Self { nodes: Arena::new(), edges: Table::new(), vacant: ROOT }
     }
 
-    /// Bytes allocated for nodes and edges; tokens and targets are counted by [`Heap`].
-    #[cfg(test)]
-    pub(super) fn heap_bytes(&self) -> usize {
-        self.nodes.heap_bytes() + self.edges.heap_bytes()
+    pub(super) fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
     }
 
-    /// Calls `visit` for all subscriptions that match `subject`, one pattern at a time, until it breaks.
-    pub(super) fn walk(
-        &self,
-        subject: &[u8],
-        hasher: &RandomState,
-        mut visit: impl FnMut(&Subs<T>) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
+    /// Calls `visit` for all subscriptions that match `subject`, one pattern at a time.
+    pub(super) fn walk(&self, subject: &[u8], hasher: &RandomState, mut visit: impl FnMut(&Subs<T>)) {
         if self.nodes.is_empty() {
-            return ControlFlow::Continue(());
+            return;
         }
         let mut path: SmallVec<[Token<'_>; TOKENS_INLINE]> = SmallVec::new();
         for bytes in tokens(subject) {
             if bytes.is_empty() {
-                return ControlFlow::Continue(());
+                return;
             }
             path.push(Token { bytes, hash: hash_of(bytes, hasher) });
         }
@@ -112,7 +104,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
             let node = &self.nodes[id.index()];
             let next = match path.get(depth as usize) {
                 Some(token) => {
-                    visit(&node.rest)?;
+                    visit(&node.rest);
                     depth += 1;
                     match (self.named(id, node, token), node.star) {
                         (Some(named), ROOT) => Some(named),
@@ -125,7 +117,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                     }
                 }
                 None => {
-                    visit(&node.here)?;
+                    visit(&node.here);
                     None
                 }
             };
@@ -133,7 +125,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                 Some(child) => id = child,
                 None => match waiting.pop() {
                     Some(branch) => (id, depth) = branch,
-                    None => return ControlFlow::Continue(()),
+                    None => return,
                 },
             }
         }
@@ -158,7 +150,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         Some(PatternPlace { node: id, ends_with_rest: false })
     }
 
-    pub(super) fn find_or_insert(&mut self, pattern: &[u8], hasher: &RandomState, heap: &mut Heap) -> PatternPlace {
+    pub(super) fn find_or_insert(&mut self, pattern: &[u8], hasher: &RandomState) -> PatternPlace {
         if self.nodes.is_empty() {
             self.nodes.push(Node::new(ROOT, Box::default()));
         }
@@ -169,7 +161,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
                     return PatternPlace { node: id, ends_with_rest: true };
                 }
                 ONE => self.star_or_insert(id),
-                _ => self.named_or_insert(id, bytes, hasher, heap),
+                _ => self.named_or_insert(id, bytes, hasher),
             };
         }
         PatternPlace { node: id, ends_with_rest: false }
@@ -181,7 +173,7 @@ impl<T: Copy + Eq + Hash> Trie<T> {
     }
 
     /// Removes the node of `place` and those above it that have become useless.
-    pub(super) fn prune(&mut self, place: PatternPlace, hasher: &RandomState, heap: &mut Heap) {
+    pub(super) fn prune(&mut self, place: PatternPlace, hasher: &RandomState) {
         let mut id = place.node;
         while self.nodes[id.index()].is_useless() {
             if id == ROOT {
@@ -192,7 +184,6 @@ impl<T: Copy + Eq + Hash> Trie<T> {
             let token = std::mem::take(&mut node.token);
             let parent = std::mem::replace(&mut node.parent, self.vacant);
             self.vacant = id;
-            heap.shrink(token.len());
             let above = &mut self.nodes[parent.index()];
             if above.star == id {
                 above.star = ROOT;
@@ -251,13 +242,12 @@ impl<T: Copy + Eq + Hash> Trie<T> {
         Some(edge.child)
     }
 
-    fn named_or_insert(&mut self, id: NodeId, bytes: &[u8], hasher: &RandomState, heap: &mut Heap) -> NodeId {
+    fn named_or_insert(&mut self, id: NodeId, bytes: &[u8], hasher: &RandomState) -> NodeId {
         let token = Token { bytes, hash: hash_of(bytes, hasher) };
         if let Some(child) = self.named(id, &self.nodes[id.index()], &token) {
             return child;
         }
         let child = self.add(Node::new(id, bytes.into()));
-        heap.grow(bytes.len());
         self.nodes[id.index()].named_count += 1;
         let hash = edge_hash(id, token.hash);
         self.edges.find_or_insert(hash, |_| false, || Edge { hash, child });
