@@ -1,7 +1,7 @@
 //! What monitoring asks of JetStream and NATS Streaming, and what they answer. Both pass the shard as [`Opaque`].
 
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant};
-use crate::shard::snapshot::{Opaque, ShardSnapshot};
+use crate::shard::snapshot::{Opaque, ShardSnapshot, Want};
 use crate::storage::log::{LogId, Written};
 use crate::storage::replication::Elections;
 use crate::storage::shared::SharedLog;
@@ -68,6 +68,12 @@ impl LogReport {
 impl From<ServiceWant> for Opaque {
     fn from(want: ServiceWant) -> Self {
         Self::new(want)
+    }
+}
+
+impl From<JetStreamWant> for Want {
+    fn from(want: JetStreamWant) -> Self {
+        Self { service: ServiceWant { jetstream: Some(want), ..ServiceWant::default() }.into(), ..Self::default() }
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct ChannelSnapshot {
 }
 
 /// A subscription to a channel, as `/streaming/channelsz?subs=1` shows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct SubscriptionSnapshot {
     /// Client id.
     pub(crate) client_id: String,
@@ -66,8 +66,10 @@ pub(crate) struct SubscriptionSnapshot {
     /// Where acknowledgements go.
     pub(crate) ack_inbox: String,
     /// Name of the durable subscription; empty for others and for durable groups.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) durable_name: String,
     /// Name of the group; `durable:group` for durable ones; empty for plain subscriptions.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) queue_name: String,
     /// It outlives its client.
     pub(crate) is_durable: bool,

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::config::consumer::ConsumerConfig;
 use super::config::origins::StreamSourceInfo;
-use super::config::stream::StreamConfig;
+use super::config::stream::{StreamConfig, is_default};
 use super::errors::ApiError;
 use super::time::WireTime;
 use crate::config::jetstream::StorageLimits;
@@ -153,23 +153,15 @@ pub(crate) struct StreamState {
     pub(crate) first_ts: WireTime,
     pub(crate) last_seq: u64,
     pub(crate) last_ts: WireTime,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) num_subjects: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) subjects: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) num_deleted: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) deleted: Option<Vec<u64>>,
     pub(crate) consumer_count: usize,
-}
-
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
-fn is_nothing(nanoseconds: &i64) -> bool {
-    *nanoseconds == 0
 }
 
 /// Who leads a stream, and who else has a replica of it.
@@ -235,7 +227,7 @@ pub(crate) struct PeerInfo {
     /// Nanoseconds since it was heard from.
     pub(crate) active: i64,
     /// Committed entries that it lacks.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) lag: u64,
     pub(crate) peer: String,
 }
@@ -299,7 +291,7 @@ pub(crate) struct ConsumerInfo<'a> {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) paused: bool,
     /// Nanoseconds.
-    #[serde(skip_serializing_if = "is_nothing")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) pause_remaining: i64,
     pub(crate) ts: WireTime,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -325,7 +317,7 @@ pub(crate) struct PauseAnswer {
     pub(crate) paused: bool,
     pub(crate) pause_until: WireTime,
     /// Nanoseconds.
-    #[serde(skip_serializing_if = "is_nothing")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) pause_remaining: i64,
 }
 

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::config::stream::is_zero;
+use super::config::stream::is_default;
 use super::filestore::backup::{BEGINNINGS, Backup};
 use super::time::WireTime;
 use crate::base::clock::Time;
@@ -75,7 +75,7 @@ pub(crate) struct ArchivedConsumer<C> {
     #[serde(default)]
     pub(crate) created: WireTime,
     /// In a migration: for how long its inactive threshold waits for a first client.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) keep_ns: i64,
 }
 

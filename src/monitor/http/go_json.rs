@@ -58,10 +58,11 @@ impl<F: Formatter> Formatter for GoFormatter<F> {
     }
 
     fn write_string_fragment<W: ?Sized + Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
+        const ESCAPED: [char; 5] = ['<', '>', '&', '\u{2028}', '\u{2029}'];
         let mut rest = fragment;
-        while let Some((at, found)) = rest.char_indices().find(|(_, c)| escape(*c).is_some()) {
+        while let Some((at, found)) = rest.char_indices().find(|(_, c)| ESCAPED.contains(c)) {
             writer.write_all(&rest.as_bytes()[..at])?;
-            writer.write_all(escape(found).unwrap_or_default().as_bytes())?;
+            write!(writer, "\\u{:04x}", u32::from(found))?;
             rest = &rest[at + found.len_utf8()..];
         }
         writer.write_all(rest.as_bytes())
@@ -101,17 +102,6 @@ impl<F: Formatter> Formatter for GoFormatter<F> {
 
     fn end_object_value<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
         self.layout.end_object_value(writer)
-    }
-}
-
-fn escape(c: char) -> Option<&'static str> {
-    match c {
-        '<' => Some("\\u003c"),
-        '>' => Some("\\u003e"),
-        '&' => Some("\\u0026"),
-        '\u{2028}' => Some("\\u2028"),
-        '\u{2029}' => Some("\\u2029"),
-        _ => None,
     }
 }
 

@@ -142,14 +142,14 @@ impl MonitorServer {
     }
 }
 
-fn run(runtime: Runtime, listener: BoundedListener, router: Router, mut stopped: oneshot::Receiver<()>) {
+fn run(runtime: Runtime, listener: BoundedListener, router: Router, stopped: oneshot::Receiver<()>) {
     runtime.block_on(async move {
         let (finish, finishing) = oneshot::channel::<()>();
         let server = axum::serve(listener, router).with_graceful_shutdown(async {
             let _ = finishing.await;
         });
         let server = tokio::spawn(server.into_future());
-        let _ = (&mut stopped).await;
+        let _ = stopped.await;
         drop(finish);
         let _ = timeout(STOP_TIMEOUT, server).await;
     });

@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::connz_params::{ConnzParams, SortBy, State, Subs};
 use crate::auth::Proxy;
 use crate::base::clock::{Moment, timestamp};
+use crate::base::subject::overlaps;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
@@ -62,8 +63,8 @@ pub(super) struct Connection<'a> {
     tls_version: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls_cipher_suite: Option<&'a str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    tls_peer_certs: Vec<PeerCertificate<'a>>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    tls_peer_certs: &'a [tls::PeerCertificate],
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     tls_first: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -104,13 +105,6 @@ impl<'a> Lists<'a> {
         }
         lists
     }
-}
-
-#[derive(Serialize)]
-struct PeerCertificate<'a> {
-    subject: &'a str,
-    spki_sha256: &'a str,
-    cert_sha256: &'a str,
 }
 
 #[derive(Serialize)]
@@ -165,7 +159,8 @@ pub(crate) fn connz<'a>(facts: &'a Facts, shards: &'a [ShardSnapshot], params: &
 /// Whether a connection passes the filters that do not count for `total`.
 fn selected(conn: &ConnSnapshot, params: &ConnzParams) -> bool {
     let by_user = || params.user.is_none() || params.user == conn.authorized_user;
-    let by_subject = |filter: &String| conn.subscriptions.iter().any(|sub| subjects_collide(filter, &sub.subject));
+    let by_subject =
+        |filter: &String| conn.subscriptions.iter().any(|sub| overlaps(filter.as_bytes(), sub.subject.as_bytes()));
     params.cid.is_none_or(|cid| conn.cid == cid)
         && by_user()
         && params.filter_subject.as_ref().is_none_or(by_subject)
@@ -200,7 +195,6 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
     let is_global = conn.account == GLOBAL_ACCOUNT;
     let token_user = conn.token_user.as_deref().filter(|_| auth);
     let tls = conn.tls.as_deref();
-    let peer_certificates = tls.filter(|_| auth).map_or(&[][..], |tls| &tls.peer_certificates);
     Connection {
         cid: conn.cid,
         kind: conn.kind.name(),
@@ -226,7 +220,7 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
         version: &conn.version,
         tls_version: tls.map(|tls| tls.version),
         tls_cipher_suite: tls.map(|tls| tls.cipher_suite.as_str()),
-        tls_peer_certs: peer_certificates.iter().map(describe_certificate).collect(),
+        tls_peer_certs: tls.filter(|_| auth).map_or(&[], |tls| &tls.peer_certificates),
         tls_first: tls.is_some_and(|tls| tls.first),
         authorized_user: conn.authorized_user.as_deref().filter(|user| auth && !user.is_empty()),
         account: Some(conn.account.as_str()).filter(|_| auth && !is_global),
@@ -240,14 +234,6 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
     }
 }
 
-fn describe_certificate(certificate: &tls::PeerCertificate) -> PeerCertificate<'_> {
-    PeerCertificate {
-        subject: &certificate.subject,
-        spki_sha256: &certificate.spki_sha256,
-        cert_sha256: &certificate.cert_sha256,
-    }
-}
-
 fn describe_sub(sub: &SubSnapshot, cid: u64) -> Subscription<'_> {
     Subscription {
         subject: &sub.subject,
@@ -256,19 +242,6 @@ fn describe_sub(sub: &SubSnapshot, cid: u64) -> Subscription<'_> {
         msgs: sub.msgs,
         max: sub.max,
         cid,
-    }
-}
-
-/// Whether some subject matches both patterns.
-fn subjects_collide(a: &str, b: &str) -> bool {
-    let (mut left, mut right) = (a.split('.'), b.split('.'));
-    loop {
-        match (left.next(), right.next()) {
-            (None, None) => return true,
-            (Some(">"), Some(_)) | (Some(_), Some(">")) => return true,
-            (Some(x), Some(y)) if x == y || x == "*" || y == "*" => {}
-            _ => return false,
-        }
     }
 }
 

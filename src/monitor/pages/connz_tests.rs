@@ -161,7 +161,7 @@ fn collisions() {
         (">", "x", true),
     ];
     for (a, b, collide) in cases {
-        assert_eq!(subjects_collide(a, b), collide, "{a} {b}");
-        assert_eq!(subjects_collide(b, a), collide, "{b} {a}");
+        assert_eq!(overlaps(a.as_bytes(), b.as_bytes()), collide, "{a} {b}");
+        assert_eq!(overlaps(b.as_bytes(), a.as_bytes()), collide, "{b} {a}");
     }
 }

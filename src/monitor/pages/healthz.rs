@@ -12,7 +12,7 @@ use super::jsz::{self, Everything};
 use crate::jetstream::cluster::ClusterSnapshot;
 use crate::jetstream::report::{JetStreamSnapshot, JetStreamWant, LAGGING_MAX, Sought};
 use crate::monitor::http::query::Query;
-use crate::monitor::{Readiness, ServiceReport, ServiceWant};
+use crate::monitor::{Readiness, ServiceReport};
 use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 
 /// Parameters of `/healthz`. Those about JetStream change nothing while there is none, but bad ones are refused.
@@ -45,7 +45,7 @@ pub(crate) struct Health {
     pub(crate) body: HealthzBody,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct HealthzBody {
     status: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -182,9 +182,7 @@ impl HealthzParams {
         if problem.is_some() || if cluster.is_some() { self.only_meta } else { !is_named } {
             return Ok(Vec::from_iter(problem));
         }
-        let jetstream = Some(JetStreamWant::Find(self.sought.clone()));
-        let service = ServiceWant { jetstream, ..ServiceWant::default() }.into();
-        let shards = ask(Want { service, ..Want::default() })?;
+        let shards = ask(JetStreamWant::Find(self.sought.clone()).into())?;
         let absent = cluster
             .iter()
             .flat_map(|cluster| &cluster.missing)
@@ -276,20 +274,13 @@ pub(crate) fn while_importing(params: &HealthzParams) -> Health {
 fn answer(params: &HealthzParams, problems: Vec<Problem>) -> Health {
     let mut problems = problems.into_iter();
     let Some(Problem { http, status, error }) = problems.next() else {
-        return Health {
-            status: 200,
-            body: HealthzBody { status: "ok", error: None, errors: Vec::new(), warnings: Vec::new() },
-        };
+        return Health { status: 200, body: HealthzBody { status: "ok", ..HealthzBody::default() } };
     };
     let body = if params.details {
-        HealthzBody {
-            status: "error",
-            error: None,
-            errors: [error].into_iter().chain(problems.map(|it| it.error)).collect(),
-            warnings: Vec::new(),
-        }
+        let errors = [error].into_iter().chain(problems.map(|it| it.error)).collect();
+        HealthzBody { status: "error", errors, ..HealthzBody::default() }
     } else {
-        HealthzBody { status, error: Some(error.error), errors: Vec::new(), warnings: Vec::new() }
+        HealthzBody { status, error: Some(error.error), ..HealthzBody::default() }
     };
     Health { status: http, body }
 }

@@ -20,7 +20,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::ClusterSnapshot;
 use crate::jetstream::report::{ConsumerSnapshot, JetStreamWant, ListWant, Place, StreamSnapshot};
 use crate::monitor::http::query::Query;
-use crate::monitor::{Facts, ServiceReport, ServiceWant};
+use crate::monitor::{Facts, ServiceReport};
 use crate::shard::snapshot::{ShardSnapshot, Want};
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::{Role, Status};
@@ -373,10 +373,7 @@ fn served(accounts: &AccountMap<Account>) -> Vec<&Account> {
 
 /// What shards say of JetStream for `/varz`.
 pub(crate) fn want() -> Want {
-    Want {
-        service: ServiceWant { jetstream: Some(JetStreamWant::Accounts), ..ServiceWant::default() }.into(),
-        ..Want::default()
-    }
+    JetStreamWant::Accounts.into()
 }
 
 /// The part of `/varz` about JetStream; without it an object without members.
@@ -492,9 +489,7 @@ impl Everything {
         };
         let (start, mut count) = (Instant::now(), 0);
         loop {
-            let service =
-                ServiceWant { jetstream: Some(JetStreamWant::List(want.clone())), ..ServiceWant::default() }.into();
-            let shards = ask(Want { service, ..Want::default() });
+            let shards = ask(JetStreamWant::List(want.clone()).into());
             if shards.len() < count || start.elapsed() >= LISTING_TIME {
                 return None;
             }

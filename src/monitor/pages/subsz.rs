@@ -90,19 +90,20 @@ pub(crate) struct IndexStats {
 }
 
 impl IndexStats {
-    pub(crate) fn new<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot>) -> Self {
-        let sum = sum(indexes);
-        let matches = sum.hits + sum.misses;
+    /// Of all shards and accounts together; the largest fan-out is that of one shard.
+    pub(crate) fn new<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot> + Clone) -> Self {
+        let sum = |count: fn(&IndexSnapshot) -> u64| indexes.clone().map(count).sum::<u64>();
+        let matches = sum(|it| it.hits + it.misses);
         let ratio = |part: u64, whole: u64| if whole == 0 { 0.0 } else { part as f64 / whole as f64 };
         Self {
-            num_subscriptions: sum.subscriptions,
-            num_cache: sum.memo_entries,
-            num_inserts: sum.inserts,
-            num_removes: sum.removes,
+            num_subscriptions: sum(|it| it.subscriptions),
+            num_cache: sum(|it| it.memo_entries),
+            num_inserts: sum(|it| it.inserts),
+            num_removes: sum(|it| it.removes),
             num_matches: matches,
-            cache_hit_rate: ratio(sum.hits, matches),
-            max_fanout: sum.fanout_max,
-            avg_fanout: ratio(sum.fanout_sum, sum.fanout_entries),
+            cache_hit_rate: ratio(sum(|it| it.hits), matches),
+            max_fanout: indexes.clone().map(|it| it.fanout_max).max().unwrap_or(0),
+            avg_fanout: ratio(sum(|it| it.fanout_sum), sum(|it| it.fanout_entries)),
         }
     }
 }
@@ -179,22 +180,6 @@ fn add_streaming(shards: &mut [ShardSnapshot]) {
         }
         shard.indexes.push(index);
     }
-}
-
-/// Of all shards and accounts together; the largest fan-out is that of one shard.
-fn sum<'a>(indexes: impl Iterator<Item = &'a IndexSnapshot>) -> IndexSnapshot {
-    indexes.fold(IndexSnapshot::default(), |sum, index| IndexSnapshot {
-        account: sum.account,
-        subscriptions: sum.subscriptions + index.subscriptions,
-        inserts: sum.inserts + index.inserts,
-        removes: sum.removes + index.removes,
-        hits: sum.hits + index.hits,
-        misses: sum.misses + index.misses,
-        memo_entries: sum.memo_entries + index.memo_entries,
-        fanout_entries: sum.fanout_entries + index.fanout_entries,
-        fanout_sum: sum.fanout_sum + index.fanout_sum,
-        fanout_max: sum.fanout_max.max(index.fanout_max),
-    })
 }
 
 /// How many subscriptions are selected, and those on the page, in the order of their places: one that stays keeps its

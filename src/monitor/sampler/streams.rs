@@ -8,8 +8,7 @@ use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::cluster::Membership;
 use crate::jetstream::report::{ConsumerSummary, JetStreamWant, LeaderlessStream, StreamSummary};
 use crate::monitor::reporter::all_shards;
-use crate::monitor::{ServiceReport, ServiceWant, Source};
-use crate::shard::snapshot::Want;
+use crate::monitor::{ServiceReport, Source};
 
 /// The streams with a replica here, and the consumers of those that are led here.
 #[derive(Debug, Default)]
@@ -78,8 +77,7 @@ impl Streams {
         let (mut all, mut membership, mut streams) = (Self::default(), Membership::default(), Vec::new());
         let mut resumed = None;
         while resumed.as_ref().is_none_or(|logs: &Vec<_>| !logs.is_empty()) {
-            let service = ServiceWant { jetstream: Some(JetStreamWant::Summaries(resumed)), ..ServiceWant::default() };
-            let mut shards = all_shards(source, Want { service: service.into(), ..Want::default() }).ok()?;
+            let mut shards = all_shards(source, JetStreamWant::Summaries(resumed).into()).ok()?;
             let mut more = Vec::new();
             for part in shards.iter_mut().filter_map(|shard| ServiceReport::take(shard)?.jetstream) {
                 membership = part.cluster.map_or(membership, |cluster| cluster.membership);

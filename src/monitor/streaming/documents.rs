@@ -116,7 +116,7 @@ pub(super) struct Client<'a> {
     subs_count: usize,
     /// By channel.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    subscriptions: BTreeMap<&'a str, Vec<Subscription<'a>>>,
+    subscriptions: BTreeMap<&'a str, Vec<&'a SubscriptionSnapshot>>,
 }
 
 #[derive(Serialize)]
@@ -128,7 +128,7 @@ pub(super) struct Channel<'a> {
     last_seq: u64,
     subs_count: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    subscriptions: Vec<Subscription<'a>>,
+    subscriptions: Vec<&'a SubscriptionSnapshot>,
 }
 
 /// Whose document it is.
@@ -173,24 +173,6 @@ struct LimitsOfOne {
     max_age: u128,
     max_subscriptions: u64,
     max_inactivity: u128,
-}
-
-#[derive(Serialize)]
-struct Subscription<'a> {
-    client_id: &'a str,
-    inbox: &'a str,
-    ack_inbox: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    durable_name: &'a str,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    queue_name: &'a str,
-    is_durable: bool,
-    is_offline: bool,
-    max_inflight: u32,
-    ack_wait: u32,
-    last_sent: u64,
-    pending_count: u64,
-    is_stalled: bool,
 }
 
 impl<'a> Service<'a> {
@@ -349,29 +331,10 @@ impl<'a> Channel<'a> {
 }
 
 /// One channel's subscriptions: those of no group first, groups together, those without a client behind the others.
-fn ordered(mut list: Vec<&SubscriptionSnapshot>) -> Vec<Subscription<'_>> {
+fn ordered(mut list: Vec<&SubscriptionSnapshot>) -> Vec<&SubscriptionSnapshot> {
     // Inboxes end with a number that grows from one subscription to the next.
     list.sort_by_key(|one| (&one.queue_name, one.is_offline, one.ack_inbox.len(), &one.ack_inbox));
-    list.into_iter().map(Subscription::from).collect()
-}
-
-impl<'a> From<&'a SubscriptionSnapshot> for Subscription<'a> {
-    fn from(of: &'a SubscriptionSnapshot) -> Self {
-        Self {
-            client_id: &of.client_id,
-            inbox: &of.inbox,
-            ack_inbox: &of.ack_inbox,
-            durable_name: &of.durable_name,
-            queue_name: &of.queue_name,
-            is_durable: of.is_durable,
-            is_offline: of.is_offline,
-            max_inflight: of.max_inflight,
-            ack_wait: of.ack_wait,
-            last_sent: of.last_sent,
-            pending_count: of.pending_count,
-            is_stalled: of.is_stalled,
-        }
-    }
+    list
 }
 
 impl<'a> From<&'a StoreLimits> for Limits<'a> {

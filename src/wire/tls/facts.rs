@@ -56,7 +56,7 @@ impl PartialEq for PeerChain {
 impl Eq for PeerChain {}
 
 /// A certificate that a client has presented, as `/connz` shows it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
 pub(crate) struct PeerCertificate {
     /// Whom it names.
     pub(crate) subject: String,

@@ -5,7 +5,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use serde::{Deserialize, Serialize};
 
-use super::stream::{is_default, is_false, is_zero, is_zero_seq};
+use super::stream::is_default;
 use crate::jetstream::api::document::{Inner, Members};
 use crate::jetstream::api::time::WireTime;
 use crate::storage::consumer::{self, Counts, OnReturn, Pace, Rate, RestartDeadline, Start};
@@ -78,14 +78,14 @@ pub(crate) struct ConsumerConfig {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) description: String,
     pub(crate) deliver_policy: DeliverPolicy,
-    #[serde(skip_serializing_if = "is_zero_seq")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) opt_start_seq: u64,
     #[serde(skip_serializing_if = "WireTime::is_none", deserialize_with = "WireTime::deserialize_given")]
     pub(crate) opt_start_time: WireTime,
     pub(crate) ack_policy: AckPolicy,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) ack_wait: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_deliver: i64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) backoff: Vec<i64>,
@@ -94,40 +94,40 @@ pub(crate) struct ConsumerConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) filter_subjects: Vec<String>,
     pub(crate) replay_policy: ReplayPolicy,
-    #[serde(skip_serializing_if = "is_zero_seq")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) rate_limit_bps: u64,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) sample_freq: String,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_waiting: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_ack_pending: i64,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) flow_control: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) headers_only: bool,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_batch: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_expires: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_bytes: i64,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) deliver_subject: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) deliver_group: String,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) idle_heartbeat: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) inactive_threshold: i64,
     pub(crate) num_replicas: i64,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) mem_storage: bool,
     /// It makes a copy of the stream, and is not listed unless it is durable.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) direct: bool,
     /// It makes a copy of the stream, and its kind is left to the server.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) sourcing: bool,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) metadata: BTreeMap<String, String>,
@@ -137,7 +137,7 @@ pub(crate) struct ConsumerConfig {
     pub(crate) priority_groups: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) priority_policy: PriorityPolicy,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) priority_timeout: i64,
 }
 

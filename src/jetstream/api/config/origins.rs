@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::stream::{StreamConfig, is_zero_seq};
+use super::stream::{StreamConfig, is_default};
 use super::stream_rules::is_valid_name;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::server_id::name_hash;
@@ -53,7 +53,7 @@ pub(crate) struct OriginConsumer {
 #[serde(default)]
 pub(crate) struct StreamSource {
     pub(crate) name: String,
-    #[serde(skip_serializing_if = "is_zero_seq")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) opt_start_seq: u64,
     #[serde(skip_serializing_if = "WireTime::is_none")]
     pub(crate) opt_start_time: WireTime,

@@ -78,7 +78,7 @@ pub(crate) struct Republish {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) src: String,
     pub(crate) dest: String,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) headers_only: bool,
 }
 
@@ -86,9 +86,9 @@ pub(crate) struct Republish {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ConsumerLimits {
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) inactive_threshold: i64,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) max_ack_pending: i64,
 }
 
@@ -112,9 +112,9 @@ pub(crate) struct StreamConfig {
     pub(crate) discard: DiscardPolicy,
     pub(crate) storage: StorageType,
     pub(crate) num_replicas: i64,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) no_ack: bool,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) duplicate_window: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) placement: Option<Placement>,
@@ -123,7 +123,7 @@ pub(crate) struct StreamConfig {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) sources: Vec<StreamSource>,
     pub(crate) compression: Compression,
-    #[serde(skip_serializing_if = "is_zero_seq")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) first_seq: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) subject_transform: Option<SubjectTransform>,
@@ -131,7 +131,7 @@ pub(crate) struct StreamConfig {
     pub(crate) republish: Option<Republish>,
     pub(crate) allow_direct: bool,
     pub(crate) mirror_direct: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) discard_new_per_subject: bool,
     pub(crate) sealed: bool,
     pub(crate) deny_delete: bool,
@@ -139,22 +139,22 @@ pub(crate) struct StreamConfig {
     pub(crate) allow_rollup_hdrs: bool,
     pub(crate) consumer_limits: ConsumerLimits,
     pub(crate) allow_msg_ttl: bool,
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) subject_delete_marker_ttl: i64,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) allow_msg_counter: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) allow_atomic: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) allow_batched: bool,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) allow_msg_schedules: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) persist_mode: PersistMode,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) metadata: BTreeMap<String, String>,
     /// Of requests only: nothing is to be corrected without a word.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(crate) pedantic: bool,
 }
 
@@ -280,16 +280,4 @@ fn of_32_bits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Erro
 
 pub(in crate::jetstream::api) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-pub(in crate::jetstream::api) fn is_zero(number: &i64) -> bool {
-    *number == 0
-}
-
-pub(in crate::jetstream::api) fn is_zero_seq(number: &u64) -> bool {
-    *number == 0
-}
-
-pub(in crate::jetstream::api) fn is_false(value: &bool) -> bool {
-    !*value
 }
