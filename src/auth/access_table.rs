@@ -101,7 +101,7 @@ pub(super) struct LoginPolicy {
 pub(super) type NamedBySubject = HashMap<SubjectKey, Vec<(Subject, String)>>;
 
 /// Settings and counts of an account.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct AccountFacts {
     /// Its name; the public nkey of one that an operator vouches for.
     pub(crate) name: Arc<str>,
@@ -591,22 +591,7 @@ impl User {
 
 impl AccountFacts {
     fn new(name: &str) -> Self {
-        Self {
-            name: name.into(),
-            name_tag: name.into(),
-            is_system: false,
-            limits: AccountLimits::default(),
-            storage: None,
-            tiers: Arc::default(),
-            crossings: None,
-            serves_others: false,
-            connections: Arc::default(),
-            elsewhere: Arc::default(),
-            is_count_heard: Arc::default(),
-            load: Arc::default(),
-            settings: None,
-            token: None,
-        }
+        Self { name: name.into(), name_tag: name.into(), ..Self::default() }
     }
 
     /// Whether it is not gone. Its JWT may have expired.

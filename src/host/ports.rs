@@ -101,14 +101,6 @@ fn local_v6(if_inet6: &str) -> impl Iterator<Item = Ipv6Addr> {
     addresses.filter(|ip| !ip.is_unicast_link_local())
 }
 
-impl PortsFile {
-    /// Where it is.
-    #[cfg(test)]
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-}
-
 impl Drop for PortsFile {
     fn drop(&mut self) {
         // Somebody may have removed it already; at exit there is nothing left to do about it.
@@ -161,16 +153,16 @@ mod tests {
         let nats = || Ports { nats: vec!["nats://127.0.0.1:4222".to_owned()], ..Ports::default() };
         let monitoring = vec!["http://127.0.0.1:8222".to_owned()];
         let file = write(dir.path(), 42, &Ports { monitoring, ..nats() }).unwrap();
-        assert_eq!(file.path(), dir.path().join("nats-server_42.ports"));
+        assert_eq!(file.path, dir.path().join("nats-server_42.ports"));
         assert_eq!(
-            fs::read_to_string(file.path()).unwrap(),
+            fs::read_to_string(&file.path).unwrap(),
             r#"{"nats":["nats://127.0.0.1:4222"],"monitoring":["http://127.0.0.1:8222"]}"#
         );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         drop(file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
         let file = write(dir.path(), 42, &nats()).unwrap();
-        assert_eq!(fs::read_to_string(file.path()).unwrap(), r#"{"nats":["nats://127.0.0.1:4222"]}"#);
+        assert_eq!(fs::read_to_string(&file.path).unwrap(), r#"{"nats":["nats://127.0.0.1:4222"]}"#);
         assert!(write(&dir.path().join("none"), 42, &nats()).is_err());
     }
 }

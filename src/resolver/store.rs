@@ -155,6 +155,7 @@ fn revokes_all_of(token: &AccountToken, other: &AccountToken) -> bool {
 }
 
 /// All JWTs here are signed by a trusted operator.
+#[derive(Default)]
 pub(super) struct Store {
     directory: Option<Directory>,
     issuers: HashSet<String>,
@@ -179,21 +180,13 @@ pub(super) struct Store {
 impl Store {
     /// One without accounts; see [`Store::read_directory`].
     pub(super) fn new(directory: Option<Directory>, issuers: HashSet<String>, system_account: Option<String>) -> Self {
-        let (entries, deleted, files, wanted, missing_exporters, tokens) = Default::default();
         Self {
             directory,
             issuers,
             // A stand-in for it may have to be put in force.
             changed: system_account.iter().cloned().collect(),
             system_account,
-            entries,
-            hash: Hash::default(),
-            deleted,
-            files,
-            wanted,
-            missing_exporters,
-            tokens,
-            wants_all_with_jetstream: false,
+            ..Self::default()
         }
     }
 

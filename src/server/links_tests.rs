@@ -53,7 +53,7 @@ impl Node {
     }
 
     fn route(&self, host: &str) -> String {
-        format!("nats://{host}:{}", self.server.overview().borrow().route_port.unwrap())
+        format!("nats://{host}:{}", self.server.topology.overview().borrow().route_port.unwrap())
     }
 
     fn await_all(&self, what: &str, is_so: impl Fn(&Told) -> bool) {
@@ -76,7 +76,7 @@ impl Node {
             wait_until("all frames have come", || count() >= expected.len());
             let told = receiver.lock().unwrap();
             assert!(told.frames.iter().filter(is_of_sender).map(|(_, frame)| frame).eq(&expected));
-            assert!(told.frames.iter().all(|(from, _)| *from == ServerId::of(&other.server.info().server_name)));
+            assert!(told.frames.iter().all(|(from, _)| *from == ServerId::of(&other.server.info.server_name)));
         }
     }
 }

@@ -30,7 +30,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 pub use start::{StartError, store_options};
 #[cfg(test)]
@@ -38,7 +38,6 @@ pub(crate) use start::{jetstream_options, server_info};
 pub(crate) use start::{store_directory, store_keys};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use tokio::sync::watch;
 
 use crate::auth::AccessTable;
 use crate::auth::accounts::trust::AccountTokens;
@@ -53,7 +52,7 @@ use crate::io::poller::doorbell::Doorbell;
 use crate::shard::memory::Budget;
 use crate::shard::snapshot::{Fault, ShardSnapshot, Want};
 use crate::shard::{Config, ServerState};
-use crate::topology::{Certificates, Outer, Overview, Settings, Topology};
+use crate::topology::{Certificates, Outer, Settings, Topology};
 use crate::wire::info::{ServerInfo, TlsNotice};
 use crate::wire::tls::{Context, Current, HandshakeFirst, LoadError, TlsOptions};
 
@@ -81,6 +80,7 @@ pub struct Server {
     /// Disconnects when all shards have let go of the store of the services that were removed last.
     closing: Option<Receiver<()>>,
     budget: Arc<Budget>,
+    /// Empty if there is no listener for WebSocket clients.
     websocket_addresses: Vec<SocketAddr>,
     threads: Vec<JoinHandle<io::Result<()>>>,
     /// Where clients connect: for each host of the options the addresses that it means, at least one.
@@ -105,36 +105,6 @@ impl Server {
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         first_address(&self.addresses)
-    }
-
-    /// Where clients connect: for each host of the options the addresses that it means, at least one.
-    #[must_use]
-    pub(crate) fn addresses(&self) -> &[Vec<SocketAddr>] {
-        &self.addresses
-    }
-
-    /// Where WebSocket clients connect; nowhere if there is no listener for them.
-    #[must_use]
-    pub(crate) fn websocket_addresses(&self) -> &[SocketAddr] {
-        &self.websocket_addresses
-    }
-
-    /// When it was started.
-    #[must_use]
-    pub(crate) fn started(&self) -> Moment {
-        self.started
-    }
-
-    /// Facts and counters that all shards share.
-    #[must_use]
-    pub(crate) fn shared(&self) -> &Arc<ServerState> {
-        &self.shared
-    }
-
-    /// What INFO says of the server.
-    #[must_use]
-    pub(crate) fn info(&self) -> &Arc<ServerInfo> {
-        &self.info
     }
 
     /// Works by other options from now on; nothing in them may need a restart. Returns when all shards do so; gives the
@@ -181,22 +151,10 @@ impl Server {
         excess
     }
 
-    /// When accounts change by themselves, because a token begins or ceases to be in force. A reload makes it so.
-    #[must_use]
-    pub(crate) fn next_change(&self) -> Option<SystemTime> {
-        self.access.next_change()
-    }
-
     /// A handle that asks shards for monitoring values from any thread.
     #[must_use]
     pub fn monitor(&self) -> MonitorHandle {
-        MonitorHandle { orders: self.orders.clone(), bells: self.bells.clone(), has_services: self.has_services }
-    }
-
-    /// What is known of other servers, to be read from any thread.
-    #[must_use]
-    pub(crate) fn overview(&self) -> watch::Receiver<Overview> {
-        self.topology.overview()
+        MonitorHandle { orders: self.orders.clone(), bells: self.bells.clone() }
     }
 
     /// The TLS of clients, if they have any by these options.
@@ -365,7 +323,6 @@ fn gather<T>(answers: &Receiver<T>, count: usize, deadline: Instant) -> Vec<T> {
 pub struct MonitorHandle {
     orders: Arc<[Sender<Order>]>,
     bells: Arc<[Doorbell]>,
-    has_services: bool,
 }
 
 impl MonitorHandle {
@@ -373,12 +330,6 @@ impl MonitorHandle {
     #[must_use]
     pub(crate) fn snapshots(&self, want: Want) -> Vec<ShardSnapshot> {
         self.snapshots_until(want, answer_deadline())
-    }
-
-    /// Whether there were services in the shards when this handle was made.
-    #[must_use]
-    pub fn has_services(&self) -> bool {
-        self.has_services
     }
 
     /// What is wrong with the logs of the shards' services; waits for at most half a second.

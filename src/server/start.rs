@@ -217,11 +217,7 @@ impl Server {
     /// # Errors
     /// When the thread for other servers cannot be started.
     pub fn open(&mut self) -> Result<(), StartError> {
-        for (orders, bell) in self.orders.iter().zip(self.bells.iter()) {
-            if orders.send(Order::StartAccepting).is_ok() {
-                bell.ring();
-            }
-        }
+        self.order_all(|| Order::StartAccepting);
         self.topology.start().map_err(StartError::Thread)
     }
 

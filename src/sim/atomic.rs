@@ -32,7 +32,7 @@ impl AtomicBool {
 }
 
 /// See [`atomic::AtomicU64`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct AtomicU64(atomic::AtomicU64);
 
 impl AtomicU64 {

@@ -199,7 +199,6 @@ fn a_service_stores_and_answers() {
     assert_eq!(last, [MESSAGES; SHARDS as usize]);
     client.expect_nothing();
 
-    assert!(server.monitor().has_services());
     assert_eq!(server.monitor().faults(), []);
     notices.lock().expect("nobody panics with it").push("the disk is tired".into());
     let faults = Vec::from_iter(server.monitor().faults().into_iter().map(|fault| fault.text));

@@ -9,17 +9,12 @@ use super::sync::{AtomicU64, Ordering};
 /// The horizon of one producer, read by all of its consumers. It only grows.
 // On cache lines of its own: it is read by every consumer in each of their looks.
 #[repr(align(128))]
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Horizon {
     mark: AtomicU64,
 }
 
 impl Horizon {
-    /// Shows nothing.
-    pub(crate) fn new() -> Self {
-        Self { mark: AtomicU64::new(0) }
-    }
-
     /// Shows everything up to `mark`, all of which has been pushed before.
     pub(crate) fn show(&self, mark: u64) {
         self.mark.store(mark, Ordering::Release);
@@ -28,11 +23,5 @@ impl Horizon {
     /// Everything up to this can be taken from the rings without waiting.
     pub(crate) fn mark(&self) -> u64 {
         self.mark.load(Ordering::Acquire)
-    }
-}
-
-impl Default for Horizon {
-    fn default() -> Self {
-        Self::new()
     }
 }

@@ -8,7 +8,7 @@ use super::sync::{AtomicU64, Ordering};
 /// The producers that have pushed something since their consumer last asked, a bit for each.
 // On cache lines of its own: it is read in each look, and written by others.
 #[repr(align(128))]
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Senders {
     bits: AtomicU64,
 }
@@ -24,11 +24,5 @@ impl Senders {
     pub(crate) fn take(&self) -> u64 {
         // The line is written only when there is something to take.
         if self.bits.load(Ordering::Relaxed) == 0 { 0 } else { self.bits.swap(0, Ordering::Acquire) }
-    }
-}
-
-impl Default for Senders {
-    fn default() -> Self {
-        Self { bits: AtomicU64::new(0) }
     }
 }

@@ -146,9 +146,7 @@ impl LogFile {
         self.reopen()?;
         Ok(backup)
     }
-}
 
-impl LogFile {
     fn purge(&self) -> Vec<Result<String, String>> {
         let failed = |what: &Path, error: io::Error| format!("Unable to purge log files: {}: {error}", what.display());
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -1,6 +1,5 @@
 //! The logger thread: takes lines from the queue and writes them in batches.
 
-use std::io;
 use std::sync::Arc;
 use std::thread::Builder;
 use std::time::{Instant, SystemTime};
@@ -153,7 +152,9 @@ impl Writer {
             }
             Output::File(log) => match log.reopen() {
                 Ok(()) => (Level::Info, "File log re-opened".to_owned()),
-                Err(error) => (Level::Error, reopen_failed(&error)),
+                Err(error) => {
+                    (Level::Error, format!("File log could not be re-opened, the old file stays in use: {error}"))
+                }
             },
         };
         let said = self.say(level, &text);
@@ -172,10 +173,6 @@ impl Writer {
             self.queue.count_dropped(dropped);
         }
     }
-}
-
-fn reopen_failed(error: &io::Error) -> String {
-    format!("File log could not be re-opened, the old file stays in use: {error}")
 }
 
 /// Bytes after which a batch is written although more lines wait.

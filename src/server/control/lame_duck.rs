@@ -21,7 +21,7 @@ impl Running {
         self.server.stop_listening();
         self.server.announce_lame_duck();
         self.server.hand_over(HANDOVER_TIME);
-        if self.server.shared().connections() == 0 {
+        if self.server.shared.connections() == 0 {
             return;
         }
         let grace_end = Instant::now() + self.options.lame_duck_grace_period;
@@ -32,7 +32,7 @@ impl Running {
         let time = self.options.lame_duck_duration.saturating_sub(self.options.lame_duck_grace_period);
         let deadline = Instant::now() + time;
         loop {
-            let left = self.server.shared().connections();
+            let left = self.server.shared.connections();
             let time = deadline.saturating_duration_since(Instant::now());
             if left == 0 || time.is_zero() {
                 return;
@@ -51,7 +51,7 @@ impl Running {
     /// `false` if the server shall stop at once: SIGINT, or nobody is left. SIGTERM and reloads are ignored here, but
     /// accounts still change: a client that is revoked must not stay for minutes.
     fn wait_until(&mut self, end: Instant, logging: &Logging) -> bool {
-        while self.server.shared().connections() > 0 {
+        while self.server.shared.connections() > 0 {
             self.follow_calendar();
             let left = end.saturating_duration_since(Instant::now());
             if left.is_zero() {

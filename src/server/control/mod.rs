@@ -165,21 +165,21 @@ fn start(
         });
     }
     let options = Arc::new(options);
-    let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started().label)));
+    let in_force = Arc::new(Mutex::new(InForce::now(&options, &server, server.started.label)));
     let monitoring_tls = monitoring.as_ref().and_then(|monitoring| monitoring.tls.clone());
     monitoring_tls.iter().for_each(|tls| server.ocsp.share_staples(&tls.get()));
     let monitoring_at = monitoring.as_ref().map(|found| (found.scheme, found.listens_on.clone()));
     let addresses = client_addresses(&options, &server);
     let source = Arc::new(BrokerSource {
-        shared: server.shared().clone(),
+        shared: server.shared.clone(),
         shards: server.monitor(),
         is_connected: server.outer.as_ref().map(Outer::is_connected),
         in_force: in_force.clone(),
-        overview: server.overview(),
-        started: server.started(),
+        overview: server.topology.overview(),
+        started: server.started,
         more_addresses: addresses.iter().skip(1).cloned().collect(),
         monitoring_port: monitoring.as_ref().map_or(0, |monitoring| monitoring.listens_on[0].port()),
-        websocket_port: server.websocket_addresses().first().map(SocketAddr::port),
+        websocket_port: server.websocket_addresses.first().map(SocketAddr::port),
         ocsp_cache: server.ocsp.cache(),
     });
     let reporter = Arc::new(Reporter::new(source.clone()));
@@ -201,21 +201,21 @@ fn start(
             tracing::warn!("Clients that are not using \"TLS Handshake First\" option will fail to connect");
         }
     }
-    tracing::info!("  ID:       {}", server.info().server_id);
+    tracing::info!("  ID:       {}", server.info.server_id);
     if let Some(path) = &options.pid_file {
         let wrote = host::write_pid_file(path);
         wrote.map_err(|error| format!("could not write pid file {}: {error}", path.display()))?;
     }
-    let websocket_addresses = server.websocket_addresses();
+    let websocket_addresses = &server.websocket_addresses;
     let websocket = options.websocket.as_ref().zip(websocket_addresses.first()).map(|(websocket, address)| {
         let scheme = if websocket.tls.is_some() { "wss" } else { "ws" };
         let shown = host_and_port(websocket.host(), address.port());
         tracing::info!("Listening for websocket clients on {scheme}://{shown}");
         (scheme, websocket_addresses.to_vec())
     });
-    let routes = options.routing().zip(server.overview().borrow().route_port);
+    let routes = options.routing().zip(server.topology.overview().borrow().route_port);
     let routes = routes.and_then(|(cluster, port)| listen::resolve(cluster.link.host(), port).ok()).unwrap_or_default();
-    let urls = Urls { clients: server.addresses().concat(), routes, monitoring: monitoring_at, websocket };
+    let urls = Urls { clients: server.addresses.concat(), routes, monitoring: monitoring_at, websocket };
     let ports_file = urls.write(&options)?;
     tracing::info!("Server is ready");
     if options.streaming.is_some() && !role.is_standby() {
@@ -245,7 +245,7 @@ fn measure_disk(options: &mut Options) {
 fn client_addresses(options: &Options, server: &Server) -> Vec<String> {
     let more = options.also_listen.iter().map(|address| address.host.as_deref().unwrap_or(&options.host));
     let hosts = std::iter::once(options.host.as_str()).chain(more);
-    hosts.zip(server.addresses()).map(|(host, means)| host_and_port(host, means[0].port())).collect()
+    hosts.zip(&server.addresses).map(|(host, means)| host_and_port(host, means[0].port())).collect()
 }
 
 /// What the ports file says.
@@ -429,7 +429,7 @@ impl Running {
     /// Lets accounts come and go whose time it is, and gives how long it is until the next.
     fn follow_calendar(&mut self) -> Option<Duration> {
         loop {
-            let left = self.server.next_change()?.duration_since(SystemTime::now()).unwrap_or_default();
+            let left = self.server.access.next_change()?.duration_since(SystemTime::now()).unwrap_or_default();
             if !left.is_zero() {
                 return Some(left);
             }
@@ -470,7 +470,7 @@ impl InForce {
     fn now(options: &Arc<Options>, server: &Server, since: SystemTime) -> Self {
         Self {
             options: options.clone(),
-            info: server.info().clone(),
+            info: server.info.clone(),
             access: server.access.clone(),
             tls: server.tls(options),
             since,
@@ -495,16 +495,11 @@ struct BrokerSource {
     ocsp_cache: ocsp::Cache,
 }
 
-impl BrokerSource {
-    fn now(&self) -> InForce {
-        // Nobody panics while he holds it: it is cloned or replaced.
-        self.in_force.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
-
 impl Source for BrokerSource {
     fn facts(&self) -> Facts {
-        let InForce { options, info, access, tls, since, is_standby, has_services } = self.now();
+        // Nobody panics while he holds it: it is cloned or replaced.
+        let InForce { options, info, access, tls, since, is_standby, has_services } =
+            self.in_force.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let lame_duck = self.shared.lame_duck.load(Ordering::Relaxed);
         let store_dir = super::store_directory(&options);
         Facts {

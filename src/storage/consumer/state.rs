@@ -73,8 +73,6 @@ pub struct Info {
     pub(crate) num_pending: u64,
     /// Pull requests that wait.
     pub(crate) num_waiting: u64,
-    /// Members.
-    pub(crate) num_members: u64,
 }
 
 /// One delivery cursor over a stream. See the module's documentation for how it is driven.
@@ -220,7 +218,6 @@ impl Consumer {
             num_redelivered,
             num_pending: self.num_pending,
             num_waiting: self.requests.as_ref().map_or(0, |requests| requests.len() as u64),
-            num_members: self.members.len() as u64,
         }
     }
 
@@ -281,12 +278,6 @@ impl Consumer {
     pub(crate) fn awaits_messages(&self) -> bool {
         let has_conditions = self.requests.as_ref().is_some_and(|requests| requests.have_conditions());
         (self.num_pending == 0 || has_conditions) && !self.is_idle()
-    }
-
-    /// Whether a message waits for its acknowledgement.
-    #[must_use]
-    pub fn is_ack_pending(&self, seq: u64) -> bool {
-        self.ledger.find(seq).is_some()
     }
 
     /// The messages that wait for their acknowledgement: sequence number, how often delivered, who holds it.

@@ -14,7 +14,7 @@ use crate::storage::store::{ConsumerSlot, decode_meta};
 use crate::storage::stream::Stream;
 
 /// See the module. Only replay changes it, also on the leader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::storage::store) struct Committed {
     pub(super) meta: Box<[u8]>,
     /// They are never opened.
@@ -40,19 +40,7 @@ pub(in crate::storage::store) struct Committed {
 
 impl Committed {
     pub(super) fn new(meta: &[u8]) -> Self {
-        Self {
-            meta: meta.into(),
-            consumers: BTreeMap::new(),
-            consumer_bytes: 0,
-            next_consumer: 1,
-            doubtful: Candidates::default(),
-            values: Set::new(),
-            last_erasure: 0,
-            may_owe_less: false,
-            owes_more: false,
-            lacks_ids: false,
-            changed: None,
-        }
+        Self { meta: meta.into(), next_consumer: 1, ..Self::default() }
     }
 
     /// Applies a record of an entry that the stream has gone through. `None` if it makes no sense.
