@@ -139,7 +139,6 @@ pub(crate) struct ConsumerSummary {
     pub(crate) stream: Arc<StreamConfig>,
     pub(crate) name: Arc<str>,
     pub(crate) config: Arc<ConsumerConfig>,
-    pub(crate) is_durable: bool,
     pub(crate) is_paused: bool,
     pub(crate) push_bound: bool,
     pub(crate) delivered: Pair,

@@ -87,7 +87,6 @@ impl Inspector<'_> {
             config: entry.config.clone(),
             is_paused: entry.config.pause_until.0.is_some_and(|until| until > context.now.time()),
             push_bound: entry.push.as_ref().is_some_and(|push| push.member.is_some()),
-            is_durable: entry.config.is_durable(),
             delivered: info.delivered,
             ack_floor: info.ack_floor,
             since_delivery_ns: info.delivered_at.map(|at| context.now.tick() - at),

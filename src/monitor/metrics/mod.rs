@@ -109,6 +109,6 @@ impl Scrape {
     /// The consumers that get series. Each ephemeral one would leave some behind in Prometheus.
     fn chosen_consumers(&self) -> impl Iterator<Item = &ConsumerSummary> {
         let all = self.streams().into_iter().flat_map(|all| &all.consumers);
-        all.filter(|consumer| consumer.is_durable).take(self.params.limit)
+        all.filter(|consumer| consumer.config.is_durable()).take(self.params.limit)
     }
 }

@@ -101,10 +101,10 @@ impl Streams {
         all.is_edge = source.facts().options.extending_remotes().next().is_some() && !membership.edges.is_empty();
         all.servers = membership.names.into_iter().map(|(_, name)| name).collect();
         all.consumer_count = all.consumers.len();
-        all.durable_count = all.consumers.iter().filter(|consumer| consumer.is_durable).count();
+        all.durable_count = all.consumers.iter().filter(|consumer| consumer.config.is_durable()).count();
         all.pending = all.consumers.iter().map(|consumer| consumer.num_pending).sum();
         keep_highest(&mut all.streams, |row| (row.state, row.summary.bytes));
-        keep_highest(&mut all.consumers, |it| (it.is_durable, it.num_pending + it.num_ack_pending));
+        keep_highest(&mut all.consumers, |it| (it.config.is_durable(), it.num_pending + it.num_ack_pending));
         Some(all)
     }
 

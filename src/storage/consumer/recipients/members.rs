@@ -66,10 +66,6 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub(crate) fn len(&self) -> usize {
-        usize::from(self.online)
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.online == 0
     }
