@@ -114,6 +114,11 @@ pub(super) enum StreamRecord {
 }
 
 impl StreamRecord {
+    fn deletion(&self) -> Option<(String, Time)> {
+        let Self::Tombstone { account, deleted_at, .. } = self else { return None };
+        Some((account.clone(), (*deleted_at)?))
+    }
+
     pub(super) fn assignment(&self) -> Option<&Assignment> {
         match self {
             Self::Assigned { assignment, .. } => Some(assignment),
@@ -162,7 +167,8 @@ pub(super) struct Directory {
     streams: BTreeMap<u64, Arc<StreamRecord>>,
     numbers: HashMap<StreamName, u64>,
     tombstones: BTreeSet<u64>,
-    tombstones_by_name: BTreeSet<(StreamName, u64)>,
+    /// The same by account and time.
+    deletions: BTreeSet<((String, Time), u64)>,
     loads: HashMap<ServerId, Load>,
     /// How many streams with several replicas each account has, if any.
     replicating: HashMap<String, i64>,
@@ -174,8 +180,9 @@ impl Directory {
     /// Replaces or removes the record of a stream, and returns the old one.
     pub(super) fn set_stream(&mut self, number: u64, record: Option<Arc<StreamRecord>>) -> Option<Arc<StreamRecord>> {
         let old = self.streams.remove(&number);
-        if let Some(tombstone) = old.as_ref().filter(|_| self.tombstones.remove(&number)) {
-            self.tombstones_by_name.remove(&(tombstone.name(), number));
+        self.tombstones.remove(&number);
+        if let Some(deletion) = old.as_deref().and_then(StreamRecord::deletion) {
+            self.deletions.remove(&(deletion, number));
         }
         if let Some(assignment) = old.as_deref().and_then(StreamRecord::assignment) {
             self.count(assignment, -1);
@@ -200,7 +207,7 @@ impl Directory {
                 }
             } else {
                 self.tombstones.insert(number);
-                self.tombstones_by_name.insert((record.name(), number));
+                self.deletions.extend(record.deletion().map(|deletion| (deletion, number)));
             }
             self.streams.insert(number, record);
         }
@@ -233,14 +240,14 @@ impl Directory {
         oldest.filter(|oldest| self.tombstones.len() >= TOMBSTONES_MAX && !is_awaited(*oldest))
     }
 
-    /// The tombstones of the streams that had a name before the one with this number, the latest first.
-    pub(super) fn predecessors(
+    /// The tombstones of an account from a time on, the latest first.
+    pub(super) fn deleted_since(
         &self,
-        name: StreamName,
-        number: u64,
+        account: String,
+        since: Time,
     ) -> impl Iterator<Item = (u64, &Arc<StreamRecord>)> {
-        let earlier = self.tombstones_by_name.range((name.clone(), 0)..(name, number)).rev();
-        earlier.map(|(_, number)| (*number, &self.streams[number]))
+        let recent = self.deletions.range(((account.clone(), since), 0)..=((account, Time::MAX), u64::MAX)).rev();
+        recent.map(|(_, number)| (*number, &self.streams[number]))
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {

@@ -7,7 +7,7 @@
 //! leader waits for it, but not for long. If it does not know it by then, the meta leader sends the answer.
 //!
 //! A server that has not heard of a deletion still acknowledges publishes, and deletes them if it hears within [`DELETE_NS`].
-//! So neither the deletion nor a new stream of that name is answered for before that server has confirmed, or that time is over.
+//! So neither the deletion nor a later creation or update in its account is answered before that server has confirmed, or that time is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub(super) enum Purpose {
     CancelMove(Requester),
     Restore(Requester),
     Delete(Requester),
-    /// The deletion of an earlier stream, for which the creation with this ticket is held.
+    /// The deletion of an earlier stream, for which the request with this ticket is held.
     Predecessor(u64),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
@@ -114,8 +114,8 @@ struct Running {
     deadline: Tick,
     /// For a deletion, the servers that it waits for.
     awaited: Vec<ServerId>,
-    /// See [`Purpose::Predecessor`].
-    is_held: bool,
+    /// How many [deletions](Purpose::Predecessor) it is held for.
+    holds: usize,
 }
 
 /// The pending requests. Those of clients go on when this server has ceased to lead.
@@ -126,7 +126,7 @@ pub(super) struct PendingRequests {
     by_stream: BTreeSet<(u64, u64)>,
     deadlines: BTreeSet<(Tick, u64)>,
     last_ticket: u64,
-    /// Tickets that are held no longer, until their leaders are asked.
+    /// A ticket for each hold that has ended in this turn.
     released: Vec<u64>,
     /// For the catalog.
     pub(super) parts: Vec<Part>,
@@ -151,19 +151,23 @@ fn awaited_servers(peers: &Peers, draft: &Draft, number: u64, record: &StreamRec
     })
 }
 
-/// The deletion that a request for a new stream is held for. It may be part of an account's purge, or of another leader.
-fn awaited_predecessor(
+/// The deletions that a request is held for, since it may take their names or subjects: the latest one of each awaited server. They may be
+/// part of an account's purge, or of another leader.
+fn awaited_predecessors(
     context: &MetaContext<'_>,
     peers: &Peers,
     draft: &Draft,
     request: &PendingRequest,
-) -> Option<(u64, Arc<StreamRecord>)> {
-    let (Purpose::Create(_) | Purpose::Restore(_)) = request.purpose else { return None };
-    let since = Some(context.now.time() - DELETE_NS);
-    (draft.directory.predecessors(request.record.name(), request.number))
-        .take_while(|(_, record)| matches!(***record, StreamRecord::Tombstone { deleted_at, .. } if deleted_at > since))
-        .find(|(number, record)| awaited_servers(peers, draft, *number, record).next().is_some())
-        .map(|(number, record)| (number, record.clone()))
+) -> Vec<(u64, Arc<StreamRecord>)> {
+    let (Purpose::Create(_) | Purpose::Update(_) | Purpose::Restore(_)) = request.purpose else { return Vec::new() };
+    let (mut servers, mut predecessors) = (BTreeSet::new(), Vec::new());
+    let recent = draft.directory.deleted_since(request.record.name().0, context.now.time() - DELETE_NS);
+    for (number, record) in recent.filter(|(number, _)| *number != request.number) {
+        let known = servers.len();
+        servers.extend(awaited_servers(peers, draft, number, record));
+        predecessors.extend((servers.len() > known).then(|| (number, record.clone())));
+    }
+    predecessors
 }
 
 impl PendingRequests {
@@ -198,9 +202,9 @@ impl PendingRequests {
         self.deadlines.insert((deadline, ticket));
         let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &record));
         let is_awaiting = !awaited.is_empty();
-        let predecessor = awaited_predecessor(context, peers, draft, &request);
-        self.running.insert(ticket, Running { request, deadline, awaited, is_held: predecessor.is_some() });
-        if let Some((number, record)) = predecessor {
+        let predecessors = awaited_predecessors(context, peers, draft, &request);
+        self.running.insert(ticket, Running { request, deadline, awaited, holds: predecessors.len() });
+        for (number, record) in predecessors {
             self.begin(context, peers, draft, PendingRequest { number, record, purpose: Purpose::Predecessor(ticket) });
         }
         match record.assignment() {
@@ -214,8 +218,8 @@ impl PendingRequests {
     }
 
     fn ask(&self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
-        let Running { request: PendingRequest { record, purpose, .. }, is_held, .. } = &self.running[&ticket];
-        let Some(assignment) = record.assignment().filter(|_| !is_held) else { return };
+        let Running { request: PendingRequest { record, purpose, .. }, holds, .. } = &self.running[&ticket];
+        let Some(assignment) = record.assignment().filter(|_| *holds == 0) else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
             peers.send(
@@ -377,10 +381,10 @@ impl PendingRequests {
         }
         for ticket in std::mem::take(&mut self.released) {
             let Some(running) = self.running.get_mut(&ticket) else { continue };
-            running.is_held = false;
+            running.holds -= 1;
             // Another meta leader may have deleted it meanwhile.
             let number = running.request.number;
-            if number <= directory.last_number && directory.assignment(number).is_none() {
+            if running.holds == 0 && number <= directory.last_number && directory.assignment(number).is_none() {
                 self.overtaken(context, ticket);
                 continue;
             }

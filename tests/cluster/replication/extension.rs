@@ -366,7 +366,7 @@ fn a_replica_keeps_what_it_has_acknowledged_after_a_deletion_and_just_before_a_c
 }
 
 #[test]
-fn a_name_is_not_given_again_while_its_deletion_waits_for_a_silent_edge() {
+fn neither_name_nor_subject_is_given_again_while_a_deletion_waits_for_a_silent_edge() {
     skip_on_peer("only the edge answers the deletion");
     let mut cluster = start(&[1]);
     create(&mut cluster.caller(3), "S", &json!({"num_replicas": 1}));
@@ -374,8 +374,11 @@ fn a_name_is_not_given_again_while_its_deletion_waits_for_a_silent_edge() {
     client.subscribe("answer.*", "1");
     cluster.pause(3);
     client.send("PUB $JS.API.STREAM.DELETE.S answer.deleted 0\r\n\r\n");
-    client.send("PUB $JS.API.STREAM.CREATE.S answer.created 12\r\n{\"name\":\"S\"}\r\n");
-    assert_eq!([(); 2].map(|()| client.next_msg().subject), ["answer.deleted", "answer.created"]);
+    for (name, subject) in [("S", "other"), ("T", "S")] {
+        let body = json!({"name": name, "subjects": [subject]}).to_string();
+        client.send(format!("PUB $JS.API.STREAM.CREATE.{name} answer.created {}\r\n{body}\r\n", body.len()));
+    }
+    assert_eq!([(); 3].map(|()| client.next_msg().subject), ["answer.deleted", "answer.created", "answer.created"]);
     cluster.resume(3);
 }
 
