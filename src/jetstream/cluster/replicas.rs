@@ -48,8 +48,13 @@ pub(in crate::jetstream) fn is_question(number: u64) -> bool {
 /// restored volume may be older than any tombstone.
 fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
     let missed = match record {
-        StreamRecord::Tombstone { absent, deleted_at, .. } => {
-            deleted_at.filter(|at| absent.contains(&me) || *at < context.now.time() - DELETE_NS)
+        StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
+        StreamRecord::Tombstone { servers, deleted_at, .. } => {
+            // Any other is as a rule a slow follower, with what its leader stored before the deletion was committed.
+            let membership = &context.server.membership;
+            let may_serve_apart = servers.len() == 1 || membership.edges.contains(&*membership.cluster_name);
+            let missed = deleted_at.filter(|at| *at < context.now.time() - DELETE_NS);
+            missed.map(|at| if may_serve_apart { at } else { at + DELETE_NS })
         }
         StreamRecord::Assigned { .. } => None,
     };
