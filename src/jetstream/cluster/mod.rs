@@ -943,6 +943,9 @@ impl Cluster {
                 if assignment.is_none() {
                     self.failovers.stream_deleted(number);
                 }
+                if new.is_none() {
+                    self.pending_requests.stream_gone(context, number);
+                }
                 self.needs_review |= assignment.is_some_and(|it| self.directory.is_any_removed(it.destination()));
                 if former.zip(assignment).is_some_and(|(old, new)| old.relocation.is_some() && new.relocation.is_none())
                 {

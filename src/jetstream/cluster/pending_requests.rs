@@ -293,6 +293,16 @@ impl PendingRequests {
         }
     }
 
+    /// The tombstone of a stream has gone, so none of its servers answers any more. No request here may have asked for that deletion.
+    pub(super) fn stream_gone(&mut self, context: &mut MetaContext<'_>, number: u64) {
+        for ticket in self.tickets(number) {
+            let Running { request, holds, .. } = &self.running[&ticket];
+            if *holds == 0 && request.record.assignment().is_some() {
+                self.overtaken(context, ticket);
+            }
+        }
+    }
+
     /// The link to a server has gone down.
     pub(super) fn server_lost(&mut self, context: &mut MetaContext<'_>, peers: &Peers) {
         for ticket in self.running.keys().copied().collect::<Vec<_>>() {
