@@ -143,6 +143,14 @@ impl Home {
         let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
         let (meta, engine) =
             (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
+        let is_only_server = servers[..] == [ServerId::of(&context.server.name)];
+        if is_only_server && birth != Birth::Fresh && !engine.is_memory() && !is_restoring {
+            tracing::warn!(
+                "JetStream stream '{account} > {}' has no other replica and is not in this store, so it starts empty; \
+                 if it had messages or consumers, restore it from a backup",
+                config.name
+            );
+        }
         if assignment.has_group() {
             // What is damaged or set aside may have been a replica of it.
             let mut aside = context
@@ -155,13 +163,6 @@ impl Home {
             let group = (group_of(context, assignment), &servers[..], birth);
             let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
             return (of, context.store.log().pending());
-        }
-        if birth == Birth::Late && !engine.is_memory() && !is_restoring {
-            tracing::warn!(
-                "JetStream stream '{account} > {}' has no other replica and is not in this store, so it starts empty; \
-                 if it had messages or consumers, restore it from a backup",
-                config.name
-            );
         }
         let applied = context.store.force(context.now, Operation::CreateStream { config: engine, meta });
         self.open_assigned(context, applied.created());
