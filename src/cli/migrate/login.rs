@@ -68,6 +68,7 @@ impl Endpoint {
         let mut client = self.tls.open(socket, &url.host).await?;
         let mut options = json!({
             "name": "leat migrate", "lang": "rust", "version": VERSION, "headers": true, "no_responders": true,
+            "protocol": 1,
         });
         if let Some(signer) = &self.signer {
             signer.sign_options(&mut options, &client.info.nonce)?;
@@ -75,6 +76,8 @@ impl Endpoint {
         // The login in one URL is that for all.
         let login = url.login().or_else(|| self.urls.iter().find_map(ServerUrl::login));
         client.execute(&connect_line(options, login)).await?;
+        // The INFO with the account's max_payload follows the first PONG.
+        client.execute(b"").await?;
         Ok(client)
     }
 }
