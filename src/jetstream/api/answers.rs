@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::config::consumer::ConsumerConfig;
 use super::config::origins::StreamSourceInfo;
 use super::config::stream::{StreamConfig, is_default};
-use super::errors::ApiError;
+use super::errors::{ApiError, STREAM_NOT_FOUND};
 use super::time::WireTime;
 use crate::config::jetstream::StorageLimits;
 
@@ -51,12 +51,16 @@ pub(crate) fn publish_failure(stream: &str, error: &ApiError) -> Vec<u8> {
     format!("{{\"error\":{error},\"stream\":{name},\"seq\":0}}").into_bytes()
 }
 
-/// The failure that takes the place of an answer to a request or to a publish. Other replies have no form for errors.
-pub(crate) fn failure_instead_of(answer: &[u8], stream: &str, error: &ApiError) -> Option<Vec<u8>> {
+/// What becomes of a waiting answer to a request or a publish when its stream is deleted. Other replies have no form for errors.
+pub(crate) fn after_deletion(answer: &[u8], stream: &str) -> Option<Vec<u8>> {
     let (member, rest) = str::from_utf8(answer).ok()?.strip_prefix("{\"")?.split_once("\":")?;
     match member {
-        "type" => Some(failure(rest.split('"').nth(1)?.strip_prefix(TYPES)?, error)),
-        "stream" | "error" => Some(publish_failure(stream, error)),
+        "type" => match rest.split('"').nth(1)?.strip_prefix(TYPES)? {
+            // The meta group has committed these before the deletion.
+            "stream_create_response" | "stream_update_response" => Some(answer.to_vec()),
+            kind => Some(failure(kind, &STREAM_NOT_FOUND)),
+        },
+        "stream" | "error" => Some(publish_failure(stream, &STREAM_NOT_FOUND)),
         _ => None,
     }
 }

@@ -14,7 +14,7 @@ use super::{Context, Requester};
 use crate::auth::AccountNo;
 use crate::jetstream::advisories::{Advisory, StreamEvent};
 use crate::jetstream::api::answers;
-use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::{advisories, reply_address};
 use crate::shard::service::{Letter, Outbox, Purpose};
 use crate::storage::log::{Pending, StreamId};
@@ -73,15 +73,10 @@ impl Answers {
         self.replicated.withdraw(of, |head, text| {
             let (to, body) = text.split_at(head.subject_bytes as usize);
             let answer = &body[head.header_bytes as usize..];
-            if head.purpose != Purpose::Reply {
-                return;
-            }
-            // The meta group has committed these before the deletion.
-            let kind = answer.strip_prefix(br#"{"type":"io.nats.jetstream.api.v1.stream_"#).unwrap_or_default();
-            if kind.starts_with(b"create_") || kind.starts_with(b"update_") {
-                post(out, head.account, to, 0, answer);
-            } else if let Some(refusal) = answers::failure_instead_of(answer, name, &errors::STREAM_NOT_FOUND) {
-                post(out, head.account, to, 0, &refusal);
+            if head.purpose == Purpose::Reply
+                && let Some(answer) = answers::after_deletion(answer, name)
+            {
+                post(out, head.account, to, 0, &answer);
             }
         });
     }
