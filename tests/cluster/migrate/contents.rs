@@ -6,6 +6,7 @@ use super::{Sides, consume, consumer_info, create, create_consumer, fetch, fill,
 use crate::cluster::nodes::reference_version;
 use crate::harness::skip;
 use crate::support::cluster::Caller;
+use crate::support::config::Config;
 use crate::support::{TIMEOUT, wait_until};
 
 /// A stream as a client sees it, but for what differs between any two servers.
@@ -93,6 +94,23 @@ fn more_messages_than_one_request_stores_are_copied_across_irregular_gaps() {
     assert!(output.contains(&format!("S: copied and compared {} messages", kept.len())), "{output}");
     let state = new.expect("STREAM.INFO.S", &json!({"deleted_details": true}))["state"].take();
     assert_eq!(state["deleted"], json!(Vec::from_iter((1..=4001).filter(|seq| kept.binary_search(seq).is_err()))));
+}
+
+#[test]
+fn a_copy_keeps_to_the_max_payload_of_the_account() {
+    let config = Config::new(
+        "no_auth_user: a
+        accounts { A { jetstream: on, limits { max_payload: 4096 }, users: [{user: a, password: x}] } }",
+    );
+    let sides = Sides::start_with(|origin| origin, |target| target.args(&["-c", config.path()]));
+    let [mut old, _] = sides.callers();
+    create(&mut old, "S", &json!({}));
+    let mut random = fastrand::Rng::with_seed(1);
+    for _ in 0..50 {
+        old.store("S.a", &String::from_iter((0..1000).map(|_| random.alphanumeric())));
+    }
+    let output = sides.switch();
+    assert!(output.contains("S: copied and compared 50 messages"), "{output}");
 }
 
 #[test]
