@@ -52,7 +52,8 @@ fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) 
         StreamRecord::Tombstone { servers, deleted_at, .. } => {
             // Any other is as a rule a slow follower, with what its leader stored before the deletion was committed.
             let membership = &context.server.membership;
-            let may_serve_apart = servers.len() == 1 || membership.edges.contains(&*membership.cluster_name);
+            let has_far_voters = membership.elsewhere.iter().any(|(_, cluster)| !membership.edges.contains(cluster));
+            let may_serve_apart = servers.len() == 1 || has_far_voters;
             let missed = deleted_at.filter(|at| *at < context.now.time() - DELETE_NS);
             missed.map(|at| if may_serve_apart { at } else { at + DELETE_NS })
         }
