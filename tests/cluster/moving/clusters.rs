@@ -22,7 +22,10 @@ fn both(dirs: &[TempDir; 3]) -> (Cluster, Cluster) {
 }
 
 fn create(caller: &mut Caller, name: &str, messages: u64) {
-    caller.expect(&format!("STREAM.CREATE.{name}"), &json!({ "name": name, "num_replicas": 3 }));
+    // A new meta leader of nats-server takes running servers for offline until it has heard of them.
+    wait_until("the stream is placed", ELECTION, || {
+        caller.request(&format!("STREAM.CREATE.{name}"), &json!({ "name": name, "num_replicas": 3 }))["error"].is_null()
+    });
     (0..messages).for_each(|number| _ = caller.store(name, &format!("{messages}-{number}")));
 }
 
