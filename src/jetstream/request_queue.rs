@@ -147,11 +147,17 @@ impl RequestQueue {
         self.queue.push((request.waiting.request().passed.account, request.target == Target::Catalog), request);
     }
 
-    /// Takes an update back whose turn has come. Returns the barrier that it waits for.
-    pub(super) fn begin_barrier(&mut self, now: Tick, server: &Server, update: Request<'_>) -> BarrierId {
-        let work = work_of(&update.call, update.passed.payload.len());
-        let update = self.count(server, update, Target::Catalog, work, Clearance::First);
-        self.barriers.begin(now, update)
+    /// Takes a request back whose turn has come. Returns the barrier that it waits for, and that gives it the `clearance`.
+    pub(super) fn begin_barrier(
+        &mut self,
+        now: Tick,
+        server: &Server,
+        request: Request<'_>,
+        clearance: Clearance,
+    ) -> BarrierId {
+        let work = work_of(&request.call, request.passed.payload.len());
+        let request = self.count(server, request, Target::Catalog, work, clearance);
+        self.barriers.begin(now, request)
     }
 
     pub(super) fn end_barrier(&mut self, number: u64, has_passed: bool) {

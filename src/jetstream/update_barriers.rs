@@ -3,6 +3,8 @@
 //! It removes what no consumer wants. A creation may wait at the stream's leader, and is lost if that fails, whereas an update that is
 //! decided outlasts every failure. So the catalog's shard holds the update and sends a *barrier* after the creations. If that does not
 //! pass, the update is refused, and nothing has changed. Later requests to the catalog about the same stream keep their order.
+//!
+//! In a cluster, a request waits in the same way for the deletion of a stream whose name or subjects it takes (`cluster/deletions.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -91,7 +93,7 @@ impl UpdateBarriers {
         held.expect("others wait on its stream").push_back(request);
     }
 
-    /// Holds an update that nothing is ahead of. Returns the barrier to send.
+    /// Holds a request that nothing is ahead of, with the clearance that it has if the barrier passes. Returns the barrier to send.
     pub(super) fn begin(&mut self, now: Tick, update: QueuedRequest) -> BarrierId {
         let key = key_of(&update.waiting.request()).expect("an update names its stream");
         self.count += 1;
@@ -104,9 +106,7 @@ impl UpdateBarriers {
     /// Takes the outcome of a barrier, and releases its update.
     pub(super) fn end(&mut self, number: u64, has_passed: bool) -> Option<QueuedRequest> {
         let held = self.held.get_mut(&self.awaited.remove(&number)?.0).expect("an update waits for it");
-        if has_passed {
-            held[0].clearance = Clearance::Passed;
-        } else {
+        if !has_passed {
             held.iter_mut().for_each(|request| request.clearance = Clearance::Failed);
         }
         held.pop_front()

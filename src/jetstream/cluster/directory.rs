@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Assignment;
 use super::definitions::Usage;
+use super::deletions::ReservedSubjects;
 use super::succession::Phase;
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
@@ -110,6 +111,9 @@ pub(super) enum StreamRecord {
         absent: Vec<ServerId>,
         /// Leat 0.1.0 does not tell.
         deleted_at: Option<Time>,
+        /// Only the meta leader that has deleted the stream knows them.
+        #[serde(skip)]
+        subjects: ReservedSubjects,
     },
 }
 
@@ -240,14 +244,15 @@ impl Directory {
         oldest.filter(|oldest| self.tombstones.len() >= TOMBSTONES_MAX && !is_awaited(*oldest))
     }
 
-    /// The tombstones of an account from a time on, the latest first.
-    pub(super) fn deleted_since(
+    /// The tombstones of an account, the latest first.
+    pub(super) fn deleted_between(
         &self,
-        account: String,
-        since: Time,
-    ) -> impl Iterator<Item = (u64, &Arc<StreamRecord>)> {
-        let recent = self.deletions.range(((account.clone(), since), 0)..=((account, Time::MAX), u64::MAX)).rev();
-        recent.map(|(_, number)| (*number, &self.streams[number]))
+        account: &str,
+        from: Time,
+        to: Time,
+    ) -> impl Iterator<Item = (u64, &StreamRecord)> {
+        let [from, to] = [from, to].map(|time| ((account.to_owned(), time), 0));
+        self.deletions.range(from..to).rev().map(|(_, number)| (*number, &*self.streams[number]))
     }
 
     pub(super) fn record(&self, number: u64) -> Option<&Arc<StreamRecord>> {
@@ -334,6 +339,7 @@ mod tests {
             servers: Vec::new(),
             absent: Vec::new(),
             deleted_at: None,
+            subjects: ReservedSubjects::default(),
         };
         let (mut directory, tombstone) = (Directory::default(), Arc::new(tombstone));
         (1..=TOMBSTONES_MAX as u64).for_each(|number| _ = directory.set_stream(number, Some(tombstone.clone())));

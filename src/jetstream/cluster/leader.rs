@@ -6,6 +6,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use super::deletions::ReservedSubjects;
 use super::directory::{Directory, Key, ServerRecord, StreamRecord, successor};
 use super::messages::{Message, Offer};
 use super::peers::Peers;
@@ -296,6 +297,9 @@ impl Session<'_, '_> {
     fn delete(&mut self, number: u64) {
         let record = self.draft.directory.record(number).expect("the caller has found the stream");
         let ((account, name), servers) = (record.name(), record.servers().to_vec());
+        // A silent server may also have missed an update.
+        let unchanged = record.assignment().filter(|it| it.revision == 0);
+        let subjects = unchanged.map(|it| ReservedSubjects::new(&it.config.subjects)).unwrap_or_default();
         self.draft.unborn.remove(&number);
         self.draft.barrier_tokens.remove(&number);
         let peers = self.peers;
@@ -307,7 +311,7 @@ impl Session<'_, '_> {
         self.delete_definitions(number);
         let absent = servers.iter().copied().filter(|id| !peers.is_online(*id)).collect();
         let deleted_at = Some(self.context.now.time());
-        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at }));
+        self.record(number, Some(StreamRecord::Tombstone { account, name, servers, absent, deleted_at, subjects }));
     }
 
     /// Deletes streams of an account that the catalog has forgotten.

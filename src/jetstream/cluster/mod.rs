@@ -22,6 +22,7 @@
 //! | `directory.rs`, `assignment.rs` | the state of the meta group |
 //! | `definitions.rs` | what that keeps of the consumers of streams in memory |
 //! | `leader.rs`, `placement.rs`, `pending_requests.rs` | the meta leader: it records, places, and waits for streams' leaders |
+//! | `deletions.rs` | when the name and the subjects of a deleted stream are free |
 //! | `relocation.rs`, `servers.rs` | the meta leader changes the servers of a stream, and of the cluster |
 //! | `recovery.rs`, `rescue.rs` | going on without a majority, when an operator says so |
 //! | `succession/` | taking over from a cluster of nats-server |
@@ -43,6 +44,7 @@ mod claims;
 mod confirmation;
 pub(super) mod definitions;
 mod deleted_copies;
+mod deletions;
 mod directory;
 mod expiring;
 mod failovers;
@@ -807,7 +809,7 @@ impl Cluster {
                 self.pending_requests.begin(context, &self.peers, &leader.draft, request);
             }
         }
-        let pending_requests = self.pending_requests.advance(context, &self.peers, &self.directory);
+        let pending_requests = self.pending_requests.expire(context);
         if let Some(leader) = &mut self.leader {
             let (catalog, mut session) = leader.split(context, &self.peers);
             for Part { gather, index, info } in self.pending_requests.parts.drain(..) {

@@ -5,15 +5,13 @@
 //!
 //! The client's subscription to the answer travels on another route than its request, and may be later. The stream's
 //! leader waits for it, but not for long. If it does not know it by then, the meta leader sends the answer.
-//!
-//! A server that has not heard of a deletion still acknowledges publishes, and deletes them if it hears within [`DELETE_NS`].
-//! So neither the deletion nor a later creation or update in its account is answered before that server has confirmed, or that time is over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::bridge;
-use super::directory::{Directory, StreamRecord};
+use super::deletions::{DELETE_NS, awaited_servers};
+use super::directory::StreamRecord;
 use super::leader::Draft;
 use super::messages::{Message, Question};
 use super::peers::Peers;
@@ -31,8 +29,6 @@ use crate::jetstream::update_barriers::{BarrierId, PASSED};
 const CHANGE_NS: i64 = 10_000_000_000;
 /// How long a list waits for a stream: clients give up after five seconds.
 const DESCRIBE_NS: i64 = 3_000_000_000;
-/// How long a deletion waits for a server that seems to be online.
-pub(super) const DELETE_NS: i64 = 1_500_000_000;
 
 /// Pending requests. Further requests are refused.
 const REQUESTS_MAX: usize = 200_000;
@@ -54,8 +50,8 @@ pub(super) enum Purpose {
     CancelMove(Requester),
     Restore(Requester),
     Delete(Requester),
-    /// The deletion of an earlier stream, for which the request with this ticket is held.
-    Predecessor(u64),
+    /// A [deletion](super::deletions) that holds up another request.
+    Predecessor(BarrierId),
     /// Of an update that is not decided yet. See [`Command::Barrier`](crate::jetstream::catalog::Command::Barrier).
     Barrier {
         id: BarrierId,
@@ -114,8 +110,6 @@ struct Running {
     deadline: Tick,
     /// For a deletion, the servers that it waits for.
     awaited: Vec<ServerId>,
-    /// How many [deletions](Purpose::Predecessor) it is held for.
-    holds: usize,
 }
 
 /// The pending requests. Those of clients go on when this server has ceased to lead.
@@ -126,8 +120,6 @@ pub(super) struct PendingRequests {
     by_stream: BTreeSet<(u64, u64)>,
     deadlines: BTreeSet<(Tick, u64)>,
     last_ticket: u64,
-    /// A ticket for each hold that has ended in this turn.
-    released: Vec<u64>,
     /// For the catalog.
     pub(super) parts: Vec<Part>,
 }
@@ -141,33 +133,6 @@ pub(super) fn unreachable(peers: &Peers, assignment: &Assignment) -> Option<ApiE
         0 => Some(errors::STREAM_OFFLINE),
         online => (online <= assignment.voters().len() / 2).then_some(errors::UNAVAILABLE),
     }
-}
-
-/// The servers that a deletion waits for. One that its tombstone does not call absent takes the deadline for the time of the answer,
-/// even if its link is lost.
-fn awaited_servers(peers: &Peers, draft: &Draft, number: u64, record: &StreamRecord) -> impl Iterator<Item = ServerId> {
-    draft.unconfirmed(number).filter(move |server| {
-        matches!(record, StreamRecord::Tombstone { absent, .. } if peers.is_online(*server) || !absent.contains(server))
-    })
-}
-
-/// The deletions that a request is held for, since it may take their names or subjects: the latest one of each awaited server. They may be
-/// part of an account's purge, or of another leader.
-fn awaited_predecessors(
-    context: &MetaContext<'_>,
-    peers: &Peers,
-    draft: &Draft,
-    request: &PendingRequest,
-) -> Vec<(u64, Arc<StreamRecord>)> {
-    let (Purpose::Create(_) | Purpose::Update(_) | Purpose::Restore(_)) = request.purpose else { return Vec::new() };
-    let (mut servers, mut predecessors) = (BTreeSet::new(), Vec::new());
-    let recent = draft.directory.deleted_since(request.record.name().0, context.now.time() - DELETE_NS);
-    for (number, record) in recent.filter(|(number, _)| *number != request.number) {
-        let known = servers.len();
-        servers.extend(awaited_servers(peers, draft, number, record));
-        predecessors.extend((servers.len() > known).then(|| (number, record.clone())));
-    }
-    predecessors
 }
 
 impl PendingRequests {
@@ -202,11 +167,7 @@ impl PendingRequests {
         self.deadlines.insert((deadline, ticket));
         let awaited = Vec::from_iter(awaited_servers(peers, draft, request.number, &record));
         let is_awaiting = !awaited.is_empty();
-        let predecessors = awaited_predecessors(context, peers, draft, &request);
-        self.running.insert(ticket, Running { request, deadline, awaited, holds: predecessors.len() });
-        for (number, record) in predecessors {
-            self.begin(context, peers, draft, PendingRequest { number, record, purpose: Purpose::Predecessor(ticket) });
-        }
+        self.running.insert(ticket, Running { request, deadline, awaited });
         match record.assignment() {
             None if is_awaiting => {}
             None => self.give_up(context, ticket, &errors::UNAVAILABLE),
@@ -218,8 +179,8 @@ impl PendingRequests {
     }
 
     fn ask(&self, context: &mut MetaContext<'_>, peers: &Peers, leader: ServerId, ticket: u64) {
-        let Running { request: PendingRequest { record, purpose, .. }, holds, .. } = &self.running[&ticket];
-        let Some(assignment) = record.assignment().filter(|_| *holds == 0) else { return };
+        let PendingRequest { record, purpose, .. } = &self.running[&ticket].request;
+        let Some(assignment) = record.assignment() else { return };
         let reply = |requester: &Requester| bridge::reply_at(peers, leader, &assignment.account, &requester.reply);
         if let Some(question) = purpose.question(reply) {
             peers.send(
@@ -250,9 +211,6 @@ impl PendingRequests {
         let Running { request, deadline, .. } = self.running.remove(&ticket)?;
         self.by_stream.remove(&(request.number, ticket));
         self.deadlines.remove(&(deadline, ticket));
-        if let Purpose::Predecessor(held) = request.purpose {
-            self.released.push(held);
-        }
         Some(request)
     }
 
@@ -296,8 +254,7 @@ impl PendingRequests {
     /// The tombstone of a stream has gone, so none of its servers answers any more. No request here may have asked for that deletion.
     pub(super) fn stream_gone(&mut self, context: &mut MetaContext<'_>, number: u64) {
         for ticket in self.tickets(number) {
-            let Running { request, holds, .. } = &self.running[&ticket];
-            if *holds == 0 && request.record.assignment().is_some() {
+            if self.running[&ticket].request.record.assignment().is_some() {
                 self.overtaken(context, ticket);
             }
         }
@@ -325,6 +282,7 @@ impl PendingRequests {
             }
             Purpose::Describe { gather, index } => self.parts.push(Part { gather, index, info: Err(record.name().1) }),
             Purpose::Barrier { id, .. } => id.answer(context.out, false),
+            Purpose::Predecessor(id) => id.answer(context.out, true),
             other => other.into_requester().iter().for_each(|requester| context.refuse(requester, error)),
         }
     }
@@ -360,7 +318,7 @@ impl PendingRequests {
                     &answers::success(&requester.answer_type, &info),
                 );
             }
-            (Purpose::Barrier { id, .. }, _) => id.answer(context.out, true),
+            (Purpose::Barrier { id, .. } | Purpose::Predecessor(id), _) => id.answer(context.out, true),
             (other, _) => {
                 other.into_requester().iter().for_each(|requester| context.refuse(requester, &errors::STREAM_NOT_FOUND))
             }
@@ -369,8 +327,9 @@ impl PendingRequests {
 
     /// The catalog has gone, and its lists and barriers with it.
     pub(super) fn catalog_lost(&mut self, context: &mut MetaContext<'_>) {
-        let is_for_catalog =
-            |it: &Running| matches!(it.request.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. });
+        let is_for_catalog = |it: &Running| {
+            matches!(it.request.purpose, Purpose::Describe { .. } | Purpose::Barrier { .. } | Purpose::Predecessor(_))
+        };
         for ticket in
             Vec::from_iter(self.running.iter().filter(|(_, it)| is_for_catalog(it)).map(|(ticket, _)| *ticket))
         {
@@ -379,28 +338,10 @@ impl PendingRequests {
         self.parts.clear();
     }
 
-    /// Ends those that have taken too long, and goes on with those that were held. Returns the next deadline.
-    pub(super) fn advance(
-        &mut self,
-        context: &mut MetaContext<'_>,
-        peers: &Peers,
-        directory: &Directory,
-    ) -> Option<Tick> {
+    /// Ends those that have taken too long. Returns the next deadline.
+    pub(super) fn expire(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
         while let Some((_, ticket)) = self.deadlines.first().filter(|(due, _)| *due <= context.now.tick()) {
             self.give_up(context, *ticket, &errors::UNAVAILABLE);
-        }
-        for ticket in std::mem::take(&mut self.released) {
-            let Some(running) = self.running.get_mut(&ticket) else { continue };
-            running.holds -= 1;
-            // Another meta leader may have deleted it meanwhile.
-            let number = running.request.number;
-            if running.holds == 0 && number <= directory.last_number && directory.assignment(number).is_none() {
-                self.overtaken(context, ticket);
-                continue;
-            }
-            let leaders =
-                self.running[&ticket].request.record.assignment().into_iter().flat_map(|it| peers.leaders(it));
-            leaders.for_each(|leader| self.ask(context, peers, leader, ticket));
         }
         self.deadlines.first().map(|(due, _)| *due)
     }

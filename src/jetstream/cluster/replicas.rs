@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::deletions::absent_since;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question};
 use super::peers::Peers;
-use super::pending_requests::DELETE_NS;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
-use crate::base::clock::{Tick, Time};
+use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::subjects::{Call, PeerAction};
 use crate::jetstream::catalog::{CATALOG, Command, Departure, ReplicaCommand};
@@ -42,24 +42,6 @@ struct Asked {
 /// Whether the number of an audited request, or of a list, is that of another server's question.
 pub(in crate::jetstream) fn is_question(number: u64) -> bool {
     number & QUESTION != 0
-}
-
-/// The time of a deletion that was answered before this server heard of it; or when the server started without its cluster, since a
-/// restored volume may be older than any tombstone.
-fn absent_since(context: &MetaContext<'_>, me: ServerId, record: &StreamRecord) -> Option<Time> {
-    let missed = match record {
-        StreamRecord::Tombstone { absent, deleted_at, .. } if absent.contains(&me) => *deleted_at,
-        StreamRecord::Tombstone { servers, deleted_at, .. } => {
-            // Any other is as a rule a slow follower, with what its leader stored before the deletion was committed.
-            let membership = &context.server.membership;
-            let has_far_voters = membership.elsewhere.iter().any(|(_, cluster)| !membership.edges.contains(cluster));
-            let may_serve_apart = servers.len() == 1 || has_far_voters;
-            let missed = deleted_at.filter(|at| *at < context.now.time() - DELETE_NS);
-            missed.map(|at| if may_serve_apart { at } else { at + DELETE_NS })
-        }
-        StreamRecord::Assigned { .. } => None,
-    };
-    missed.into_iter().chain(context.log.unconfirmed_since()).min()
 }
 
 /// How far the directory is believed since the start.

@@ -68,6 +68,13 @@ impl JetStream {
         clearance: Clearance,
         out: &mut Outbox,
     ) {
+        if let Some((cluster, account)) = self.cluster.as_ref().zip(self.server.accounts.get(request.passed.account))
+            && let Some(number) = cluster.predecessor(now.time(), &account.name, &request)
+        {
+            let id = self.requests.begin_barrier(now.tick(), &self.server, request, Clearance::First);
+            self.with_cluster(now, logs, out, |cluster, context| cluster.await_deletion(context, id, number));
+            return;
+        }
         match request.call {
             Call::UpdateStream(name) if clearance != Clearance::Passed && self.needs_barrier(name, &request) => {
                 if clearance != Clearance::Failed {
@@ -93,7 +100,7 @@ impl JetStream {
     }
 
     fn send_barrier(&mut self, now: &Clock, logs: &mut [SharedLog], name: &str, update: Request<'_>, out: &mut Outbox) {
-        let id = self.requests.begin_barrier(now.tick(), &self.server, update);
+        let id = self.requests.begin_barrier(now.tick(), &self.server, update, Clearance::Passed);
         if self.server.membership.mode == Mode::Standalone {
             let command = Command::Barrier { id, name: name.to_owned(), token: None, is_older: false };
             command.send(now.tick(), &self.server, &self.places, None, out);

@@ -374,11 +374,16 @@ fn neither_name_nor_subject_is_given_again_while_a_deletion_waits_for_a_silent_e
     client.subscribe("answer.*", "1");
     cluster.pause(3);
     client.send("PUB $JS.API.STREAM.DELETE.S answer.deleted 0\r\n\r\n");
-    for (name, subject) in [("S", "other"), ("T", "S")] {
+    for (name, subject) in [("S", "other"), ("T", "S"), ("UNRELATED", "U")] {
         let body = json!({"name": name, "subjects": [subject]}).to_string();
-        client.send(format!("PUB $JS.API.STREAM.CREATE.{name} answer.created {}\r\n{body}\r\n", body.len()));
+        client.send(format!("PUB $JS.API.STREAM.CREATE.{name} answer.{name} {}\r\n{body}\r\n", body.len()));
     }
-    assert_eq!([(); 3].map(|()| client.next_msg().subject), ["answer.deleted", "answer.created", "answer.created"]);
+    client.send("PUB $JS.API.STREAM.NAMES answer.names 0\r\n\r\n");
+    for answer in [(); 5].map(|()| client.next_msg()) {
+        let document: Value = serde_json::from_slice(&answer.payload).expect("a document");
+        let listed = if answer.subject == "answer.names" { json!(["UNRELATED"]) } else { Value::Null };
+        assert_eq!([&document["error"], &document["streams"]], [&Value::Null, &listed], "{}", answer.subject);
+    }
     cluster.resume(3);
 }
 
