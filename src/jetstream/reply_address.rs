@@ -41,6 +41,11 @@ pub(super) fn portable(reply: &[u8]) -> &[u8] {
     split(reply).filter(|(shard, ..)| *shard != OTHER_SERVER).map_or(reply, |(.., rest)| rest)
 }
 
+/// Whether the request is a question of the meta leader.
+pub(super) fn is_question(reply: &[u8]) -> bool {
+    split(reply).is_some_and(|(shard, number, _)| shard != OTHER_SERVER && cluster::is_question(number))
+}
+
 /// Tells an answer to the shard that wants a copy. Returns the rest of the reply subject.
 #[inline]
 pub(super) fn send_copy<'a>(out: &mut Outbox, reply: &'a [u8], answer: &[u8]) -> &'a [u8] {

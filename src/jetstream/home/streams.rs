@@ -27,6 +27,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, ReplicaCommand, is_channel};
 use crate::jetstream::cluster::Fence;
 use crate::jetstream::records::{KnownStream, StreamRecord};
+use crate::jetstream::reply_address;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Barrier;
 use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
@@ -528,7 +529,11 @@ impl Home {
     ) {
         let (Some(entry), Ok(state)) = (self.streams.get(of), context.store.state_after(of, &mut options.barrier))
         else {
-            return self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+            // The meta leader answers a creation or an update that a deletion has overtaken.
+            if !reply_address::is_question(&requester.reply) {
+                self.agenda.answers.refuse(context, &requester, &errors::STREAM_NOT_FOUND);
+            }
+            return;
         };
         options.config.get_or_insert_with(|| Arc::clone(&entry.config));
         options.after = options.after.max(self.agenda.answers.consumers_pending(requester.account, &requester.stream));
