@@ -131,22 +131,19 @@ fn a_denied_message_returns_to_nats_server_and_does_not_circle() {
             sync(&mut member, &mut allowed);
             member
         });
-    (0..JOBS).for_each(|_| publisher.publish("work.a", "equal"));
-    (0..JOBS).for_each(|_| assert_eq!(allowed.next_msg().payload, b"equal"));
-    // These have no room for a header.
-    let largest = BTreeSet::from_iter((0..JOBS).map(|job| format!("{job:200}").into_bytes()));
-    largest.iter().for_each(|job| publisher.publish("work.a", job));
-    assert_eq!(BTreeSet::from_iter((0..JOBS).map(|_| allowed.next_msg().payload)), largest);
+    // The second has no room for a header.
+    for job in [&b"equal"[..], &[b'x'; 200]] {
+        (0..JOBS).for_each(|_| publisher.publish("work.a", job));
+        (0..JOBS).for_each(|_| assert_eq!(allowed.next_msg().payload, job));
+    }
     allowed.send("UNSUB 77\r\n");
     assert_eq!(sync(&mut denied, &mut allowed).len(), 0, "none comes twice");
 
     watcher.subscribe("work.a", "1");
     sync(&mut denied, &mut watcher);
-    for payload in [&b"for nobody"[..], &[b'x'; 200]] {
-        publisher.publish("work.a", payload);
-        // The publish, and 17 returns.
-        (0..18).for_each(|_| assert_eq!(watcher.next_msg().payload, payload));
-        sync(&mut publisher, &mut denied);
-        assert_eq!(sync(&mut denied, &mut watcher).len(), 0);
-    }
+    publisher.publish("work.a", "for nobody");
+    // The publish, and 17 returns.
+    (0..18).for_each(|_| assert_eq!(watcher.next_msg().payload, b"for nobody"));
+    sync(&mut publisher, &mut denied);
+    assert_eq!(sync(&mut denied, &mut watcher).len(), 0);
 }

@@ -60,7 +60,6 @@ use self::handover::{Event, Role, RouteAccounts};
 use self::pings::Unanswered;
 use self::received_interest::Heard;
 use self::replies::Replies;
-use self::returns::Returns;
 use self::sent_interest::Audience;
 use super::service::Purpose;
 use super::slots::ConnSlot;
@@ -78,7 +77,6 @@ pub(crate) struct Neighbours {
     audiences: AccountMap<Vec<Audience>>,
     pub(super) replies: Replies,
     pub(super) pulls: ForwardedPulls,
-    returns: Returns,
 }
 
 impl Neighbours {

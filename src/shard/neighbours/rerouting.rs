@@ -8,7 +8,7 @@
 
 use super::delivery::{GROUPS_ONLY, Names};
 use super::descriptor::{Holder, Provenance, Side};
-use super::returns::Returning;
+use super::returns;
 use crate::shard::links::batch::QueueNames;
 use crate::shard::routing::account::Destinations;
 use crate::shard::routing::deliver::{Publisher, Transit};
@@ -118,8 +118,8 @@ impl Router {
         if let Some(next) = group.choose_among(is_left, &mut self.rng) {
             return self.send_to_neighbours(local, passed, std::iter::once(next));
         }
-        let returning = Returning { group, name, account, message, max_payload: self.config.max_payload_of(account) };
-        self.neighbours.returns.next(local.now, &returning, &onward, &mut self.rng).is_some_and(|(next, counted)| {
+        let max_payload = self.config.max_payload_of(account);
+        returns::next(group, message, max_payload, &onward, &mut self.rng).is_some_and(|(next, counted)| {
             let counted = counted.as_ref().map(|it| it.message(message.subject, message.to));
             let message = counted.as_ref().unwrap_or(message);
             self.send_to_neighbours(local, Transit { message, ..passed }, std::iter::once(next))
