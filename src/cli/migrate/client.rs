@@ -111,6 +111,10 @@ impl Client {
         body: &[u8],
         limit: Duration,
     ) -> Result<OwnedMessage> {
+        let (bytes, most) = (headers.len() + body.len(), self.info().max_payload);
+        if bytes > most {
+            return Err(format!("{}: {subject} needs a max_payload of {bytes}, not {most}", self.side()).into());
+        }
         let (id, (sender, answer)) = (self.new_id(), oneshot::channel());
         self.0.requests.borrow_mut().insert(id, (subject.to_owned(), sender));
         let reply = format!("{}.{id}", self.0.inbox).into_bytes();

@@ -149,7 +149,10 @@ impl StreamPlan {
                 config.origins().any(|origin| origin.external.is_some()),
                 "its way to external streams: Leat needs a link or import of its own",
             ),
-            (has_less_payload, "messages above the max_payload of Leat, which is lower: the copy stops at one"),
+            (
+                has_less_payload,
+                "the max_payload, which is lower in Leat: the copy stops at a message above that of the server",
+            ),
         ];
         self.not_kept.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
         Ok(())
