@@ -82,7 +82,10 @@ impl fmt::Display for IdentityError {
             Self::Io(path, error) => write!(f, "{}: {error}", path.display()),
             Self::Later(path, format) => {
                 let path = path.display();
-                write!(f, "{path}: format {format} is later than {LINEAGES_ENCRYPTED}, which this version knows")
+                write!(
+                    f,
+                    "{path}: format {format} is later than {LINEAGES_ENCRYPTED}, which this version knows; upgrade Leat"
+                )
             }
         }
     }
@@ -381,6 +384,9 @@ mod tests {
         later.checksum = later.sum();
         later.write(dir.path()).unwrap();
         let untold = read(dir.path()).unwrap_err().to_string();
-        assert!(untold.ends_with("store.json: format 11 is later than 10, which this version knows"), "{untold}");
+        assert!(
+            untold.ends_with("store.json: format 11 is later than 10, which this version knows; upgrade Leat"),
+            "{untold}"
+        );
     }
 }

@@ -116,7 +116,7 @@ fn a_store_that_is_not_whole_is_not_opened() {
     let (name, checksum) = ("01".repeat(16), crc32fast::hash(format!("11 {} 3", "01".repeat(16)).as_bytes()));
     let later = format!(r#"{{"format":11,"store":"{name}","logs":3,"checksum":{checksum}}}"#);
     fs::write(path.join("store.json"), later).unwrap();
-    assert_eq!(refusal(path), "store/store.json: format 11 is later than 10, which this version knows");
+    assert_eq!(refusal(path), "store/store.json: format 11 is later than 10, which this version knows; upgrade Leat");
     fs::write(path.join("store.json"), &sound).unwrap();
     open(path);
 }
