@@ -180,6 +180,7 @@ impl Replicas {
 
     /// The directory is current for the first time since the start.
     pub(super) fn trust_fully(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
+        tracing::info!("JetStream cluster metadata has caught up; /healthz tells when the streams have");
         self.unseen_after.get_or_insert(directory.last_number);
         self.raise_trust(Trust::Full, context, me, directory);
         context.log.set_unconfirmed(context.now, false);
