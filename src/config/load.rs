@@ -1,6 +1,5 @@
 //! From a configuration file to options.
 
-use std::fmt;
 use std::path::Path;
 
 use crate::config::Options;
@@ -23,32 +22,15 @@ pub struct Loaded {
 }
 
 /// Error of a configuration file. Shown as one line for each error.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// It is not well-formed, or cannot be read.
+    #[error(transparent)]
     Grammar(GrammarError),
     /// It is well-formed and wrong.
+    #[error("{}", .0.iter().map(Diagnostic::to_string).collect::<Vec<_>>().join("\n"))]
     Diagnostics(Vec<Diagnostic>),
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Grammar(error) => error.fmt(f),
-            Self::Diagnostics(findings) => {
-                for (i, finding) in findings.iter().enumerate() {
-                    if i > 0 {
-                        f.write_str("\n")?;
-                    }
-                    finding.fmt(f)?;
-                }
-                Ok(())
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// Reads a configuration file.
 ///

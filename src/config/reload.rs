@@ -26,20 +26,13 @@ impl fmt::Display for Change {
 }
 
 /// A change that needs a restart.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("config reload not supported for {field}: old={old}, new={new}")]
 pub(crate) struct NotReloadable {
     field: String,
     old: String,
     new: String,
 }
-
-impl fmt::Display for NotReloadable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "config reload not supported for {}: old={}, new={}", self.field, self.old, self.new)
-    }
-}
-
-impl std::error::Error for NotReloadable {}
 
 /// Changes from `old` to `new`.
 ///

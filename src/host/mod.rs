@@ -27,14 +27,13 @@ pub(crate) use process_list::hide_values_of;
 pub(crate) use sandbox::lower_priority;
 pub(crate) use sandbox::may_wait_precisely;
 
-use std::fmt;
-
 use crate::base::sys;
 use crate::config::{IoMethod, Options};
 use cpus::Reason;
 
 /// Something about the machine that prevents or harms a run, and how to mend it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{what}: {remedy}")]
 pub struct Problem {
     /// What is wrong.
     pub(crate) what: String,
@@ -47,14 +46,6 @@ impl Problem {
         Self { what: what.into(), remedy: remedy.into() }
     }
 }
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.remedy)
-    }
-}
-
-impl std::error::Error for Problem {}
 
 /// The answer to one question about the machine.
 #[derive(Debug)]

@@ -196,11 +196,13 @@ pub(crate) fn redacted(json: &[u8]) -> Option<String> {
 const SECRETS: [&str; 6] = ["pass", "auth_token", "sig", "jwt", "nkey", "proxy_sig"];
 
 /// The CONNECT document is unusable.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
     /// No JSON object.
+    #[error("malformed CONNECT: {0}")]
     Malformed(serde_json::Error),
     /// A member has a value that it cannot have.
+    #[error("malformed CONNECT: {name:?} should be {expected}")]
     WrongType {
         /// Its name.
         name: String,
@@ -208,17 +210,6 @@ pub(crate) enum ConnectError {
         expected: &'static str,
     },
 }
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(error) => write!(f, "malformed CONNECT: {error}"),
-            Self::WrongType { name, expected } => write!(f, "malformed CONNECT: {name:?} should be {expected}"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectError {}
 
 fn boolean(value: &str) -> Result<bool, &'static str> {
     value.parse().map_err(|_| "a boolean")

@@ -18,7 +18,6 @@ mod syslog;
 mod thread;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
-use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -112,29 +111,18 @@ impl From<&Options> for LogConfig {
 }
 
 /// The log could not be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     /// The log file.
+    #[error("error opening file: open {0}: {1}")]
     File(PathBuf, io::Error),
     /// The logger thread could not be started.
+    #[error("cannot start the logger thread: {0}")]
     Thread(io::Error),
     /// The process has a log already.
+    #[error("logging is set up already")]
     AlreadyInstalled,
 }
-
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path, error) => {
-                write!(f, "error opening file: open {}: {error}", path.display())
-            }
-            Self::Thread(error) => write!(f, "cannot start the logger thread: {error}"),
-            Self::AlreadyInstalled => f.write_str("logging is set up already"),
-        }
-    }
-}
-
-impl std::error::Error for LogError {}
 
 /// The running log. Dropping it leaves the log running; an exit path calls [`Logging::flush`].
 #[derive(Debug)]

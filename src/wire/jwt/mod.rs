@@ -10,7 +10,6 @@
 pub(crate) mod claims;
 mod template;
 
-use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
@@ -118,39 +117,30 @@ impl Document {
 }
 
 /// Why a text is no token that can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
     /// Longer than [`TOKEN_BYTES_MAX`].
+    #[error("the JWT is longer than {TOKEN_BYTES_MAX} bytes")]
     TooLong,
     /// A part that cannot be read.
+    #[error("the {0} of the JWT cannot be read")]
     Malformed(&'static str),
     /// Another type or algorithm than that of nkeys.
+    #[error("the JWT is of another type or algorithm than ed25519-nkey")]
     Algorithm,
     /// Claims in a layout of another version.
+    #[error("the claims of the JWT are not of version {} or {}", VERSIONS[1], VERSIONS[0])]
     Version,
     /// Claims about something else.
+    #[error("the JWT is not about {0}")]
     Kind(&'static str),
     /// A subject or an issuer that is not a key of the kind it has to be.
+    #[error("the {0} of the JWT is not a public key of the right kind")]
     Key(&'static str),
     /// The issuer has not signed this.
+    #[error("the signature of the JWT does not fit")]
     Signature,
 }
-
-impl fmt::Display for TokenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong => write!(f, "the JWT is longer than {TOKEN_BYTES_MAX} bytes"),
-            Self::Malformed(part) => write!(f, "the {part} of the JWT cannot be read"),
-            Self::Algorithm => f.write_str("the JWT is of another type or algorithm than ed25519-nkey"),
-            Self::Version => write!(f, "the claims of the JWT are not of version {} or {}", VERSIONS[1], VERSIONS[0]),
-            Self::Kind(expected) => write!(f, "the JWT is not about {expected}"),
-            Self::Key(whose) => write!(f, "the {whose} of the JWT is not a public key of the right kind"),
-            Self::Signature => f.write_str("the signature of the JWT does not fit"),
-        }
-    }
-}
-
-impl std::error::Error for TokenError {}
 
 impl<C: Claims> Token<C> {
     /// Reads a token and checks its signature.

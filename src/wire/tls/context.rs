@@ -60,7 +60,8 @@ impl Current {
 }
 
 /// Why options cannot be used. Shown as one line, after the reference's.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct LoadError(pub(crate) String);
 
 impl LoadError {
@@ -68,14 +69,6 @@ impl LoadError {
         Self(format!("error parsing {what} {}: {error}", file.display()))
     }
 }
-
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for LoadError {}
 
 impl From<rustls::Error> for LoadError {
     fn from(error: rustls::Error) -> Self {
