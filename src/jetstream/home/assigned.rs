@@ -7,8 +7,7 @@
 use super::assignments::Assigned;
 use super::consumers::tenures::Tenures;
 use super::forwarding::Forwarding;
-use super::operations::Operation;
-use super::relocation::{group_of, has_stored_since};
+use super::relocation::has_stored_since;
 use super::restore::{Owner, while_restoring};
 use super::sourcing::Occasion;
 use super::table::Streams;
@@ -141,8 +140,7 @@ impl Home {
         // Replicas all begin alike. A single one must not pass for an interrupted restore at the next start.
         let is_restoring = origin == Origin::Restoring || origin == Origin::Restored && assignment.has_group();
         let record = StreamRecord { number: Some(number), is_restoring, ..StreamRecord::new(account, created, config) };
-        let (meta, engine) =
-            (&record.encode(), if is_restoring { while_restoring(config) } else { config.engine(None) });
+        let engine = if is_restoring { while_restoring(config) } else { config.engine(None) };
         let is_only_server = servers[..] == [ServerId::of(&context.server.name)];
         if is_only_server && birth != Birth::Fresh && !engine.is_memory() && !is_restoring {
             tracing::warn!(
@@ -160,13 +158,12 @@ impl Home {
                 .filter_map(|of| KnownStream::decode(context.store.meta_before_aside(*of)?));
             let mut may_have_lost = || context.store.was_damaged() || aside.any(|known| known.number == Some(number));
             let birth = if birth == Birth::Delayed && may_have_lost() { Birth::Late } else { birth };
-            let group = (group_of(context, assignment), &servers[..], birth);
-            let of = context.store.create_replica(context.now, context.groups, group, engine, meta);
+            let of = context.create_replica(assignment, birth, engine, &record.encode());
             return (of, context.store.log().pending());
         }
-        let applied = context.store.force(context.now, Operation::CreateStream { config: engine, meta });
-        self.open_assigned(context, applied.created());
-        (applied.created(), applied.after)
+        let (of, pending) = context.create_stream(engine, &record);
+        self.open_assigned(context, of);
+        (of, pending)
     }
 
     /// Makes the entry of a stream that this server is to answer for.
@@ -194,8 +191,7 @@ impl Home {
             // That is no failed restore: deleting it would also take it from a store that was only not mounted.
             Some(Origin::Restored) if entry.recorded.is_restoring && !self.restores.has(of) => {
                 entry.recorded.is_restoring = false;
-                let (config, meta) = (entry.config.engine(None), &entry.record().encode());
-                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+                context.update_stream(of, entry.config.engine(None), &entry.record().encode());
             }
             Some(Origin::Restored) if entry.account.is_some() => {
                 if let Some(requester) = entry.intake.restorer.take() {
@@ -324,7 +320,7 @@ impl Home {
         self.consumers.held.abandon(context, of);
         self.throttles.end(context, of);
         context.groups.remove(of);
-        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        let pending = context.delete_stream(of);
         for key in self.streams.consumers_of(of) {
             let entry = self.consumer_handler().forget_consumer(context, key).expect("the stream has named it");
             self.consumer_handler().announce_deletion(context, key, &entry, entry.requests.keys().copied(), pending);
@@ -337,5 +333,5 @@ impl Home {
 /// Stores the record of a stream whose configuration stays. Returns what commits that.
 pub(super) fn save_record(context: &mut Context<'_>, of: StreamId, entry: &StreamEntry) -> Pending {
     let config = context.draft(of).config().clone();
-    context.store.force(context.now, Operation::UpdateStream { of, config, meta: &entry.record().encode() }).after
+    context.update_stream(of, config, &entry.record().encode())
 }

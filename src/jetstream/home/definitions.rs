@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use super::assigned::save_record;
 use super::consumers::ConsumerHandler;
-use super::operations::{Applied, Operation, Outcome};
 use super::table::Streams;
 use super::{Agenda, Context, Home, Requester, StreamEntry, Task, Timer};
 use crate::base::clock::{Tick, Time};
@@ -440,14 +439,13 @@ impl Definitions {
     /// Of a stream that is not served.
     fn delete(&mut self, context: &mut Context<'_>, of: StreamId, name: &str) {
         if let Some(number) = self.own.remove(name) {
-            context.store.force(context.now, Operation::DeleteConsumer(ConsumerKey { stream: of, number }));
+            context.delete_consumer(ConsumerKey { stream: of, number });
         }
     }
 
     fn note_serial(&self, context: &mut Context<'_>, of: StreamId) {
         if context.is_replica(of) {
-            let (key, serial) = (SERIAL.as_bytes(), self.serial.to_string());
-            context.store.force(context.now, Operation::Note { set: of, key, value: Some(serial.as_bytes()) });
+            context.write_note(of, SERIAL.as_bytes(), Some(self.serial.to_string().as_bytes()));
         }
     }
 
@@ -470,10 +468,10 @@ impl Definitions {
 }
 
 /// Gives a consumer a later record, unless that is of another one with its name.
-fn update(context: &mut Context<'_>, key: ConsumerKey, meta: &[u8]) -> Option<Applied> {
+fn update(context: &mut Context<'_>, key: ConsumerKey, meta: &[u8]) -> Option<Pending> {
     let created = KnownConsumer::decode(context.store.consumer_meta(key)?)?.created;
     let config = KnownConsumer::decode(meta).filter(|later| later.created == created)?.config.engine();
-    context.store.apply(context.now, Operation::UpdateConsumer { key, config, meta }).ok()
+    context.update_consumer(key, config, meta).ok()
 }
 
 /// Creates a consumer from its record. It begins with the first message, unless its user has named a later one.
@@ -486,8 +484,5 @@ fn restore(context: &mut Context<'_>, of: StreamId, retention: RetentionPolicy, 
     }
     let start = if config.copies() { 0 } else { config.opt_start_seq };
     let (config, origin) = (config.engine(), Origin::at(context.draft(of).first_seq().max(start)));
-    match context.store.apply(context.now, Operation::CreateConsumer { of, config, origin, meta }) {
-        Ok(Applied { result: Outcome::ConsumerCreated(key), .. }) => Some(key),
-        _ => None,
-    }
+    context.create_consumer(of, config, origin, meta).ok().map(|(key, _)| key)
 }

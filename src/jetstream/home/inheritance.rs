@@ -7,7 +7,6 @@ use std::collections::HashSet;
 
 use super::assignments::Assigned;
 use super::consumers::start::StartSearch;
-use super::operations::{Denied, Operation};
 use super::{Context, Home, Task};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::archive::ConsumerState;
@@ -105,8 +104,7 @@ impl Home {
         let Assignment { account, config, created, .. } = assignment;
         let record =
             StreamRecord { salt: Some(salt), is_candidate: true, ..StreamRecord::new(account, *created, config) };
-        let operation = Operation::CreateStream { config: config.engine(None), meta: &record.encode() };
-        let of = context.store.force(context.now, operation).created();
+        let (of, _) = context.create_stream(config.engine(None), &record);
         self.open_assigned(context, of);
         of
     }
@@ -145,9 +143,7 @@ impl Home {
         // When it gets its retention back, the store removes what these consumers have no interest in.
         let unswept = stream::Config { retention: Retention::Limits, ..context.draft(of).config().clone() };
         let engine = config.engine(Some(unswept.first_seq));
-        context
-            .store
-            .force(context.now, Operation::UpdateStream { of, config: unswept, meta: &entry.record().encode() });
+        context.update_stream(of, unswept, &entry.record().encode());
         let known =
             context.store.consumers(of).filter_map(|key| KnownConsumer::decode(context.store.consumer_meta(key)?));
         let known: HashSet<_> = known.map(|known| known.name).collect();
@@ -155,13 +151,13 @@ impl Home {
             let (name, engine) = (&consumer.name, consumer.engine());
             let meta = &ConsumerRecord::new(name, created, &consumer).encode();
             let progress = state.map(|state| state.progress(&engine));
-            let operation = match &progress {
+            let made = match &progress {
                 _ if known.contains(name) => continue,
-                Some(progress) => Operation::ResumeConsumer { of, config: engine, progress, meta },
-                None => Operation::CreateConsumer { of, config: engine, origin, meta },
+                Some(progress) => context.resume_consumer(of, engine, progress, meta),
+                None => context.create_consumer(of, engine, origin, meta),
             };
-            if let Err(denied) = context.store.apply(context.now, operation) {
-                let (stream, why) = (&config.name, denied.of_consumer());
+            if let Err(why) = made {
+                let stream = &config.name;
                 tracing::error!(
                     "JetStream consumer '{account} > {stream} > {name}' is left out: {why}; create it again"
                 );
@@ -175,11 +171,10 @@ impl Home {
             revision: Some(revision),
             ..StreamRecord::new(account, created, config)
         };
-        let updated =
-            context.store.force(context.now, Operation::UpdateStream { of, config: engine, meta: &record.encode() });
+        let updated = context.update_stream(of, engine, &record.encode());
         tracing::info!("JetStream stream '{account} > {}' of the former cluster goes on from here", config.name);
         self.open_assigned(context, of);
-        updated.after
+        updated
     }
 }
 
@@ -216,10 +211,8 @@ fn remove_done_jobs(
                 Search::Found(_) | Search::Nothing | Search::Failed(_) => break,
             };
             let is_done = !state.pending.contains_key(&seq) && !state.redelivered.contains_key(&seq);
-            if is_done && matches!(context.store.apply(context.now, Operation::Remove { of, seq }), Err(Denied::Later))
-            {
-                context.store.wake_stream(of);
-                return None;
+            if is_done {
+                _ = context.store.remove(context.now, of, seq);
             }
             *from = seq + 1;
         }

@@ -7,7 +7,6 @@ use foldhash::fast::RandomState;
 use super::answers::Answers;
 use super::batches::Batch;
 use super::consumers::pull::status;
-use super::operations::{Denied, Operation};
 use super::pacing::Pacing;
 use super::requests::{Request, Served};
 use super::scans::Lane;
@@ -26,6 +25,7 @@ use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Message, Pending, StreamId};
 use crate::storage::store::{Backwards, Barrier, Got, ReadError, Search};
+use crate::storage::stream::Refused;
 
 /// A client is not read while its gets wait behind so many.
 const WAITING_GETS_MAX: usize = 1024;
@@ -307,15 +307,15 @@ impl Home {
             return self.agenda.answers.refuse(context, requester, &error);
         }
         let kept = draft.first_seq()..=draft.last_seq();
-        let operation = if erases { Operation::Erase { of, seq } } else { Operation::Remove { of, seq } };
-        match context.store.apply(context.now, operation) {
-            Ok(applied) => {
+        let (store, now) = (&mut context.store, context.now);
+        let removed = if erases { store.erase(now, of, seq) } else { store.remove(now, of, seq).map(Some) };
+        match removed {
+            Ok(Some(after)) => {
                 self.streams.note_growth(of);
-                self.agenda.answers.answer(context, of, applied.after, requester, &Done { success: true });
+                self.agenda.answers.answer(context, of, after, requester, &Done { success: true });
             }
-            Err(Denied::Later) => self.agenda.tasks.push(Task::Erase(requester.clone(), of, seq)),
-            Err(Denied::Invalid(_)) => unreachable!("no consumer is configured"),
-            Err(Denied::Refused { after, .. }) => {
+            Ok(None) => self.agenda.tasks.push(Task::Erase(requester.clone(), of, seq)),
+            Err(Refused { after, .. }) => {
                 // The reference's files tell more than its memory.
                 let error = match seq {
                     _ if entry.config.storage == StorageType::Memory || kept.contains(&seq) => {

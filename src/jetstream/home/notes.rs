@@ -9,7 +9,6 @@
 use smallvec::SmallVec;
 
 use super::Context;
-use super::operations::Operation;
 use crate::storage::log::StreamId;
 use crate::storage::store::{Store, Values};
 
@@ -52,7 +51,7 @@ impl Notes {
     pub(super) fn drop_unreplicated(&self, context: &mut Context<'_>, of: StreamId) {
         let prefix = of.get().to_be_bytes();
         if let Some(set) = self.set.filter(|set| context.store.values_under(*set, prefix).next().is_some()) {
-            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &prefix });
+            context.delete_notes(set, &prefix);
         }
     }
 
@@ -95,7 +94,7 @@ impl Notes {
     /// Sets or removes a note where no message is stored with that.
     pub(super) fn write(&mut self, context: &mut Context<'_>, of: StreamId, name: &[u8], value: Option<&[u8]>) {
         if let Some((set, prefix)) = self.place_for(context, of) {
-            put(context, set, &key_of(prefix, name), value);
+            context.write_note(set, &key_of(prefix, name), value);
         }
     }
 
@@ -105,11 +104,11 @@ impl Notes {
         let names = self.of_stream(&context.store, of).map(|(name, _)| name);
         let (kept, gone): (Vec<_>, Vec<_>) = names.partition(|name| keeps(name));
         if kept.is_empty() && !gone.is_empty() {
-            context.store.force(context.now, Operation::DeleteNotes { set, prefix: &prefix });
+            context.delete_notes(set, &prefix);
             return;
         }
         for key in gone.into_iter().map(|name| key_of(prefix, name)).collect::<Vec<_>>() {
-            put(context, set, &key, None);
+            context.write_note(set, &key, None);
         }
     }
 
@@ -120,8 +119,8 @@ impl Notes {
                 return None;
             }
             self.set.get_or_insert_with(|| {
-                let set = context.store.force(context.now, Operation::CreateSet).created();
-                put(context, set, self.identity, Some(b""));
+                let set = context.store.create_set();
+                context.write_note(set, self.identity, Some(b""));
                 set
             });
         }
@@ -131,8 +130,4 @@ impl Notes {
 
 fn key_of(prefix: Prefix, name: &[u8]) -> SmallVec<[u8; 32]> {
     prefix.iter().chain(name).copied().collect()
-}
-
-fn put(context: &mut Context<'_>, set: StreamId, key: &[u8], value: Option<&[u8]>) {
-    context.store.force(context.now, Operation::Note { set, key, value });
 }

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 
 use super::assignments::Assignments;
 use super::notes::Notes;
-use super::operations::Operation;
 use super::positions::Positions;
 use super::publish::schedules::{self, Schedules};
 use super::sourcing::Occasion;
@@ -77,7 +76,7 @@ impl Home {
     /// Serves the streams of the accounts that there are now, and no others.
     pub(in crate::jetstream) fn learn_accounts(&mut self, context: &mut Context<'_>, changed: &[AccountNo]) {
         for of in std::mem::take(&mut self.unfinished) {
-            context.store.force(context.now, Operation::DeleteStream(of));
+            context.delete_stream(of);
         }
         if !std::mem::replace(&mut self.has_started, true) {
             self.streams.assignments.await_members(context.groups, context.now.tick() + CONFIRMATION_TIMEOUT_NS);

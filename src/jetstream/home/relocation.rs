@@ -1,7 +1,6 @@
 //! Streams of a cluster that get other servers: a plain stream becomes a replica, a leader changes the members of its
 //! group, and a server that is needed no longer deletes its replica.
 
-use super::operations::Operation;
 use super::positions::Positions;
 use super::{Context, Home, Task, Timer};
 use crate::base::clock::Time;
@@ -67,7 +66,7 @@ impl Home {
         };
         if context.is_replica(of) {
             let members = Members::new(assignment.members_version, assignment.voters(), &assignment.servers);
-            context.store.learn_members(context.now, context.groups, of, members);
+            context.learn_members(of, members);
             // New members end a lead, and the event comes only after this command.
             if self.streams.contains(of) && context.store.replica(of).is_some_and(|it| !it.is_leading()) {
                 self.close(context, of);
@@ -123,8 +122,7 @@ impl Home {
     pub(super) fn go_on_converting(&mut self, context: &mut Context<'_>, of: StreamId) {
         let notes = self.streams.assignments.get(of).and_then(|assigned| assigned.conversion.as_ref());
         let Some((assignment, notes)) = self.streams.assignments.latest(of).zip(notes) else { return };
-        let stream = (of, group_of(context, assignment));
-        if !context.store.convert(context.now, context.groups, stream, &assignment.servers, notes) {
+        if !context.convert(of, assignment, notes) {
             return self.agenda.tasks.push(Task::Convert(of));
         }
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = None;
@@ -179,7 +177,7 @@ impl Home {
             self.delete_quietly(context, of);
             return;
         }
-        context.store.set_aside(context.now, context.groups, of);
+        context.set_aside(of);
         self.drop_unreplicated_notes(context, of);
         let name = context.store.meta_before_aside(of).and_then(crate::jetstream::name_in_meta).unwrap_or_default();
         tracing::error!("JetStream {}", describe_superseded(&name, self.log, of));
@@ -204,7 +202,7 @@ impl Home {
 
     fn delete_quietly(&self, context: &mut Context<'_>, of: StreamId) -> Pending {
         context.groups.remove(of);
-        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        let pending = context.delete_stream(of);
         self.drop_unreplicated_notes(context, of);
         pending
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::operations::{Applied, Denied, Operation, Outcome};
 use super::publish::Writer;
 use super::publish::republish::Republisher;
 use super::purge_queues::RunningPurge;
@@ -30,7 +29,9 @@ use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::jetstream::reply_address;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Barrier;
-use crate::storage::stream::{Purge, RefusalReason, Retention, Scanned, Stamp, State, Stream, SubjectScan};
+use crate::storage::stream::{
+    Purge, Purged, RefusalReason, Refused, Retention, Scanned, Stamp, State, Stream, SubjectScan,
+};
 
 /// Subjects that one answer tells the numbers of.
 const SUBJECTS_PER_PAGE: usize = 100_000;
@@ -216,7 +217,7 @@ impl Context<'_> {
     pub(super) fn begin_at_one(&mut self, of: StreamId) {
         let config = crate::storage::stream::Config { first_seq: 1, ..self.draft(of).config().clone() };
         let meta = self.store.stream_meta(of).expect("the store has each stream of the home").to_vec();
-        self.store.force(self.now, Operation::UpdateStream { of, config, meta: &meta });
+        self.update_stream(of, config, &meta);
     }
 }
 
@@ -237,8 +238,8 @@ impl Writer<'_> {
         let meter = WorkMeter::start();
         // A slice may go whatever the answer is.
         self.streams.note_growth(of);
-        match context.store.apply(context.now, Operation::Purge { of, purge }) {
-            Ok(Applied { mut after, result: Outcome::Purged(purged) }) => {
+        match context.store.purge(context.now, of, &purge) {
+            Ok(Some(Purged { count: purged, mut after })) => {
                 if let Some(next) = options.next_seq.filter(|_| context.draft(of).messages() == 0) {
                     let last = Stamp { seq: next - 1, time: context.now.time() };
                     after = self.skip_to(context, of, last).unwrap_or(after);
@@ -246,12 +247,12 @@ impl Writer<'_> {
                 self.sweep_schedules(context, of);
                 self.agenda.answers.answer(context, of, after, &requester, &PurgeAnswer { success: true, purged });
             }
-            Err(Denied::Later) => {
+            Ok(None) => {
                 // From then on it is tried in each turn, or its search would be given up.
                 options.running.iter().filter(|_| !meter.is_step_done()).for_each(RunningPurge::await_disk);
                 self.agenda.tasks.push(Task::Purge(requester, of, options));
             }
-            Err(Denied::Refused { why: RefusalReason::Full, .. }) => {
+            Err(Refused { why: RefusalReason::Full, .. }) => {
                 self.agenda.answers.refuse(context, &requester, &errors::INSUFFICIENT_RESOURCES);
             }
             other => unreachable!("a purge has ended with {other:?}"),
@@ -338,10 +339,7 @@ impl Home {
         let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord::new(&name, created, &config);
-        let applied = context
-            .store
-            .force(context.now, Operation::CreateStream { config: config.engine(None), meta: &record.encode() });
-        let (of, pending) = (applied.created(), applied.after);
+        let (of, pending) = context.create_stream(config.engine(None), &record);
         context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(requester.account), name, config, created, domain);
@@ -399,8 +397,7 @@ impl Home {
             engine.retention = Retention::Limits;
         }
         assert!(engine.validate().is_ok(), "no replica and no restart could read {engine:?}");
-        let operation = Operation::UpdateStream { of, config: engine, meta: &record.encode() };
-        let pending = context.store.force(context.now, operation).after;
+        let pending = context.update_stream(of, engine, &record.encode());
         context.store.set_compression(of, config.is_compressed());
         let old = std::mem::replace(&mut entry.config, Arc::new(config));
         entry.learn_config();
@@ -480,7 +477,7 @@ impl Home {
         for key in self.streams.consumers_of(of) {
             self.consumer_handler().remove_consumer(context, key);
         }
-        let pending = context.store.force(context.now, Operation::DeleteStream(of)).after;
+        let pending = context.delete_stream(of);
         self.forget_stream(context, of, pending);
         pending
     }

@@ -6,7 +6,6 @@ use std::ops::{Index, IndexMut};
 use foldhash::fast::RandomState;
 
 use super::assignments::Assignments;
-use super::operations::Operation;
 use super::quota::memory_of_record;
 use super::requests::Request;
 use super::{COPIES, Context, Intake, StreamEntry};
@@ -262,7 +261,8 @@ impl Streams {
 
     /// Removes all messages that a stream has, without a word to anybody.
     pub(super) fn clear(&mut self, context: &mut Context<'_>, of: StreamId) {
-        context.store.force(context.now, Operation::Purge { of, purge: Purge::default() });
+        let purged = context.store.purge(context.now, of, &Purge::default());
+        assert!(matches!(purged, Ok(Some(_))), "it depends on no limit and no read: {purged:?}");
         self.note_growth(of);
     }
 }

@@ -3,7 +3,6 @@
 
 use super::assigned::save_record;
 use super::forwarding::{FenceWait, Forwarding};
-use super::operations::Operation;
 use super::publish::Undecided;
 use super::table::Streams;
 use super::{Context, Home, StreamEntry};
@@ -76,7 +75,7 @@ impl Streams {
             return;
         }
         let config = stream::Config { retention: Retention::Interest, ..context.draft(of).config().clone() };
-        context.store.force(context.now, Operation::UpdateStream { of, config, meta: &self[of].record().encode() });
+        context.update_stream(of, config, &self[of].record().encode());
         if self[of].consumers.is_empty() {
             self.clear(context, of);
         }

@@ -13,7 +13,6 @@ use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::Context;
-use crate::jetstream::home::operations::Operation;
 use crate::jetstream::records::ConsumerRecord;
 use crate::storage::consumer::progress::{Progress, Unacknowledged};
 use crate::storage::consumer::{self, Pair};
@@ -225,9 +224,9 @@ fn kept_until(context: &Context<'_>, key: ConsumerKey) -> Option<Time> {
 fn resume(context: &mut Context<'_>, of: StreamId, consumers: Vec<Restored>) -> Result<Pending, String> {
     let mut pending = Pending::NONE;
     for Restored { name, config, progress, record } in consumers {
-        let operation = Operation::ResumeConsumer { of, config: config.engine(), progress: &progress, meta: &record };
-        let applied = context.store.apply(context.now, operation);
-        pending = pending.max(applied.map_err(|denied| format!("consumer {name}: {}", denied.of_consumer()))?.after);
+        let resumed = context.resume_consumer(of, config.engine(), &progress, &record);
+        let (_, after) = resumed.map_err(|why| format!("consumer {name}: {why}"))?;
+        pending = pending.max(after);
     }
     Ok(pending)
 }

@@ -22,7 +22,6 @@ use crate::jetstream::api::config::origins::{COPIED_METADATA, IDENTITY_HEADER, r
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::errors::ApiError;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, StreamEntry};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Pending, StreamId};
@@ -103,7 +102,7 @@ impl Consumers {
             entry.push = Some(Box::new(Push::new(&entry.config)));
             self.bind(context, key);
         }
-        context.store.force(context.now, Operation::ResetConsumer { key, seq }).after
+        context.reset_consumer(key, seq)
     }
 
     /// A copier that asks for its consumer again gets all that it has not acknowledged once more, and in order. One

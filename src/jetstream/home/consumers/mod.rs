@@ -52,7 +52,6 @@ use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::Mode;
 use crate::jetstream::config_growth::Allowance;
-use crate::jetstream::home::operations::{Applied, Operation, Outcome};
 use crate::jetstream::home::pacing::Receivers;
 use crate::jetstream::listening::ack_scope;
 use crate::jetstream::records::ConsumerRecord;
@@ -595,12 +594,7 @@ impl ConsumerHandler<'_> {
     ) -> Result<(ConsumerKey, Pending), ApiError> {
         let (created, first_seq) = (context.now.time(), origin.from);
         let record = ConsumerRecord::new(name, created, &config).encode();
-        let operation = Operation::CreateConsumer { of, config: config.engine(), origin, meta: &record };
-        let (key, pending) = match context.store.apply(context.now, operation) {
-            Ok(Applied { after, result: Outcome::ConsumerCreated(key) }) => (key, after),
-            Ok(other) => unreachable!("{other:?} has created no consumer"),
-            Err(denied) => return Err(ApiError::consumer(denied.of_consumer())),
-        };
+        let (key, pending) = context.create_consumer(of, config.engine(), origin, &record)?;
         self.add_consumer(context, key, name, config, created);
         self.consumers.entries.get_mut(&key).expect("it has just been added").first_seq = first_seq;
         self.note_definition(context, key, true);
@@ -625,7 +619,7 @@ impl ConsumerHandler<'_> {
                     ConsumerConfig { num_replicas: stream.num_replicas, ..ConsumerConfig::clone(&entry.config) };
                 let meta = &entry.record(context, key, &config);
                 let engine = context.store.consumer(key).expect("the store has each consumer").config().clone();
-                context.store.force(context.now, Operation::UpdateConsumer { key, config: engine, meta });
+                context.update_consumer(key, engine, meta).expect("it has this configuration already");
                 entry.config = Arc::new(config);
                 await_first_client(context, key);
                 self.note_definition(context, key, true);
@@ -714,9 +708,7 @@ impl ConsumerHandler<'_> {
         if !is_admitted {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let updated =
-            context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
-        let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
+        let pending = context.update_consumer(key, config.engine(), &record)?;
         self.agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
         if moves {
             self.consumers.unbind(context, key);
@@ -826,8 +818,7 @@ impl ConsumerHandler<'_> {
     pub(super) fn remove_consumer(&mut self, context: &mut Context<'_>, key: ConsumerKey) -> Pending {
         self.note_definition(context, key, false);
         let entry = self.forget_consumer(context, key).expect("the caller has found the consumer");
-        let Applied { after: pending, result } = context.store.force(context.now, Operation::DeleteConsumer(key));
-        let Outcome::ConsumerDeleted(requests) = result else { unreachable!("{result:?} has deleted no consumer") };
+        let (pending, requests) = context.delete_consumer(key);
         self.announce_deletion(context, key, &entry, requests.iter().map(|request| request.0), pending)
     }
 

@@ -7,11 +7,10 @@ use super::{ConsumerEntry, ConsumerHandler, Consumers, admit_update, await_first
 use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
-use crate::jetstream::api::errors::{self, ApiError};
+use crate::jetstream::api::errors;
 use crate::jetstream::api::requests::{self, PauseRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::definitions::Answer;
-use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::requests::{Request, Served};
 use crate::jetstream::home::{Agenda, Context, Timer, Timers};
 use crate::storage::store::ConsumerKey;
@@ -81,9 +80,7 @@ impl ConsumerHandler<'_> {
         if !admit_update(context, &mut self.consumers.updates_without_room, key, &config, bytes) {
             return Err(errors::INSUFFICIENT_RESOURCES);
         }
-        let updated =
-            context.store.apply(context.now, Operation::UpdateConsumer { key, config: config.engine(), meta: &record });
-        let pending = updated.map_err(|denied| ApiError::consumer(denied.of_consumer()))?.after;
+        let pending = context.update_consumer(key, config.engine(), &record)?;
         let changes = entry.config.pause_until != pause_until;
         entry.config = Arc::new(config);
         await_first_client(context, key);

@@ -14,11 +14,10 @@ use super::republish::Stored;
 use crate::base::clock::Time;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::home::Context;
-use crate::jetstream::home::operations::{Applied, Denied, Operation, Outcome};
 use crate::jetstream::home::positions::Position;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
-use crate::storage::stream::{Admitted, Inbound, Numbering, RefusalReason, Stamp};
+use crate::storage::stream::{Admitted, BatchRefused, Inbound, Numbering, RefusalReason, Refused, Stamp};
 use crate::wire::headers::header_value;
 
 /// Where messages come from.
@@ -102,14 +101,14 @@ impl Writer<'_> {
             }
         }
 
-        let admitted =
-            match context.store.apply(context.now, Operation::Append { of, messages, notes: values.as_ref() }) {
-                Ok(Applied { result: Outcome::Stored(admitted), .. }) if admitted.duplicate => return Ok(admitted),
-                Ok(Applied { result: Outcome::Stored(admitted), .. }) => admitted,
-                Err(Denied::Later) => return Err(Rejection::Later),
-                Err(Denied::Refused { index, why, after }) => return Err(Rejection::Refused { index, why, after }),
-                other => unreachable!("an append has ended with {other:?}"),
-            };
+        let admitted = match context.store.append(context.now, of, messages, values.as_ref()) {
+            Ok(admitted) if admitted.duplicate => return Ok(admitted),
+            Ok(admitted) => admitted,
+            Err(batch) if batch.refused.why == RefusalReason::Unsettled => return Err(Rejection::Later),
+            Err(BatchRefused { index, refused: Refused { why, after } }) => {
+                return Err(Rejection::Refused { index, why, after });
+            }
+        };
 
         let is_outdated = entry.charge.outdate();
         let with_id = all.last().filter(|last| last.id.is_some());

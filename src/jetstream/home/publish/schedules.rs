@@ -19,7 +19,6 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers::{self, BEGIN, PublishHeaders};
 use crate::jetstream::api::schedules::{Pattern, Schedule};
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::home::operations::Operation;
 use crate::jetstream::home::{Context, StreamEntry, Timer, Timers};
 use crate::storage::log::StreamId;
 use crate::storage::store::{Got, Messages, ReadError, Search};
@@ -321,7 +320,7 @@ impl Writer<'_> {
             // What the stream's own limits refuse does not come.
             Err(Rejection::Refused { .. }) => {
                 if next.is_none() {
-                    context.store.force(context.now, Operation::Remove { of, seq: last.seq });
+                    context.store.remove(context.now, of, last.seq).expect("it depends on no limit and no read");
                     self.streams.note_growth(of);
                 }
                 self.pass_over(context, of, subject, next);

@@ -14,7 +14,6 @@ pub(super) use self::transfer::{Owner, Restores};
 use self::transfer::{Progress, Restore};
 use self::unpacker::{Change, Contents};
 use super::answers::refuse;
-use super::operations::Operation;
 use super::publish::Writer;
 use super::publish::append::{Origin, Rejection};
 use super::sourcing::Occasion;
@@ -43,10 +42,10 @@ impl Writer<'_> {
                     max_per_subject: None,
                     ..while_restoring(config)
                 };
-                context.store.force(context.now, Operation::UpdateStream { of, config, meta });
+                context.update_stream(of, config, meta);
             }
             Change::Remove(seq) => {
-                if context.store.apply(context.now, Operation::Remove { of, seq }).is_ok() {
+                if context.store.remove(context.now, of, seq).is_ok() {
                     self.streams.note_growth(of);
                 }
             }
@@ -69,13 +68,11 @@ impl Home {
         let Some(account) = context.server.accounts.get(requester.account) else { return };
         let (name, created) = (account.name.clone(), context.now.time());
         let record = StreamRecord { is_restoring: true, ..StreamRecord::new(&name, created, &config) };
-        let engine = while_restoring(&config);
-        let applied =
-            context.store.force(context.now, Operation::CreateStream { config: engine, meta: &record.encode() });
+        let (of, pending) = context.create_stream(while_restoring(&config), &record);
         let mut entry = StreamEntry::new(None, name, config, created, context.server.options.domain.as_deref());
         entry.recorded.is_restoring = true;
-        self.streams.insert(applied.created(), entry);
-        self.receive_archive(context, requester, applied.created(), Owner::Catalog(creation), applied.after);
+        self.streams.insert(of, entry);
+        self.receive_archive(context, requester, of, Owner::Catalog(creation), pending);
     }
 
     /// Tells a client where to send the data of an empty stream, when `pending` has committed that.
@@ -163,8 +160,7 @@ impl Home {
         (entry.recorded.is_restoring, entry.recorded.revision) = (false, entry.recorded.number.map(|_| 0));
         let (config, record) = (entry.config.clone(), entry.record());
         let first_seq = Some(context.draft(of).config().first_seq);
-        let operation = Operation::UpdateStream { of, config: config.engine(first_seq), meta: &record.encode() };
-        let updated = context.store.force(context.now, operation).after;
+        let updated = context.update_stream(of, config.engine(first_seq), &record.encode());
         self.serve(context, of, account, Occasion::Found(updated));
         let pending = pending.max(updated);
         let pending =

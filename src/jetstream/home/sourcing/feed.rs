@@ -33,7 +33,6 @@ use crate::jetstream::api::headers::PublishHeaders;
 use crate::jetstream::api::limits::SEQ_MAX;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::consumers::ConsumerHandler;
-use crate::jetstream::home::operations::{Denied, Operation};
 use crate::jetstream::home::publish::append::{Origin, Rejection};
 use crate::jetstream::home::publish::{Writer, hash, refusal_of, rollup_of};
 use crate::jetstream::home::table::Streams;
@@ -42,7 +41,7 @@ use crate::jetstream::records::KnownConsumer;
 use crate::shard::service::{ServiceMessage, Subscription};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::store::Messages;
-use crate::storage::stream::{Inbound, Numbering, Purge, RefusalReason, Rollup, SUBJECT_BYTES_MAX, Stamp};
+use crate::storage::stream::{Inbound, Numbering, Purge, RefusalReason, Refused, Rollup, SUBJECT_BYTES_MAX, Stamp};
 
 /// The key in a stream's metadata. Its value tells this stream's feed from those of servers that are linked to this one.
 pub(crate) const MARKER: &str = "leat.migrate.copy";
@@ -191,7 +190,7 @@ impl Writer<'_> {
                 // The update that ends the feed commits them, and until then they have no effect.
                 Pending::NONE
             } else if let (REMOVAL, Ok(seq)) = (entry.name, entry.payload.try_into()) {
-                self.remove_messages(context, of, Operation::Remove { of, seq: u64::from_le_bytes(seq) })?
+                self.note_removal(of, context.store.remove(context.now, of, u64::from_le_bytes(seq)).map(Some))?
             } else if let Some(name) = entry.name.strip_prefix(CONSUMERS) {
                 let name = str::from_utf8(name).ok().filter(|name| is_valid_name(name) && name.len() <= NAME_BYTES_MAX);
                 consumers.insert(name.ok_or("a consumer has no valid name")?.to_owned(), entry.payload.to_vec());
@@ -254,11 +253,8 @@ impl Writer<'_> {
         if below <= context.draft(of).first_seq() {
             return Ok(Pending::NONE);
         }
-        self.remove_messages(
-            context,
-            of,
-            Operation::Purge { of, purge: Purge { below: Some(below), ..Purge::default() } },
-        )
+        let purged = context.store.purge(context.now, of, &Purge { below: Some(below), ..Purge::default() });
+        self.note_removal(of, purged.map(|done| done.map(|purged| purged.after)))
     }
 
     fn take_positions(&mut self, context: &mut Context<'_>, of: StreamId, mut by_name: Positions) -> Result<(), Halt> {
@@ -274,17 +270,11 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn remove_messages(
-        &mut self,
-        context: &mut Context<'_>,
-        of: StreamId,
-        removal: Operation<'_>,
-    ) -> Result<Pending, Halt> {
+    fn note_removal(&mut self, of: StreamId, removed: Result<Option<Pending>, Refused>) -> Result<Pending, Halt> {
         self.streams.note_growth(of);
-        match context.store.apply(context.now, removal) {
-            Ok(applied) => Ok(applied.after),
-            Err(Denied::Refused { why: RefusalReason::NotFound, after, .. }) => Ok(after),
-            Err(Denied::Later) => Err(Halt::Later),
+        match removed {
+            Ok(Some(after)) | Err(Refused { why: RefusalReason::NotFound, after }) => Ok(after),
+            Ok(None) => Err(Halt::Later),
             Err(_) => Err((&*errors::INSUFFICIENT_RESOURCES.description).into()),
         }
     }
