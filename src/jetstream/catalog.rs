@@ -15,11 +15,11 @@ use serde_json::value::RawValue;
 use super::accounts::{Account, tier_name};
 use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierInfo};
 use super::api::config::origins::shared_deliver_subjects;
-use super::api::config::stream::{STREAM, StreamConfig};
-use super::api::document::{self, Inner, Members};
+use super::api::config::stream::StreamConfig;
+use super::api::document;
 use super::api::errors::{self, ApiError};
 use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
-use super::api::requests::{self, PageRequest, RestoreRequest};
+use super::api::requests::{PageRequest, RestoreRequest};
 use super::api::subjects::{Call, number};
 use super::channels::channel_of;
 use super::cluster::{Assignment, Mode};
@@ -640,14 +640,14 @@ impl Catalog {
     }
 
     fn read(office: &dyn Executive<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
-        document::read(body, &STREAM, !office.server().options.is_lenient).map_err(ApiError::json)
+        document::read(body, !office.server().options.is_lenient).map_err(ApiError::json)
     }
 
     /// Whether the update with this body would give a stream interest retention.
     pub(super) fn gets_interest(&self, account: &str, name: &str, body: &[u8]) -> bool {
         let known = self.accounts.get(account).and_then(|streams| streams.by_name.get(name));
-        let config = document::read::<StreamConfig>(body, &Members(&[("retention", Inner::Any)]), false);
-        known.zip(config.ok()).is_some_and(|(known, config)| config.gets_interest_after(known))
+        let config = document::read_only::<StreamConfig>(body, "retention");
+        known.zip(config).is_some_and(|(known, config)| config.gets_interest_after(known))
     }
 
     /// Whether account and server have room for a stream, instead of `old` if that is given.
@@ -794,7 +794,7 @@ impl Catalog {
         body: &[u8],
     ) -> Result<(), ApiError> {
         let is_strict = !office.server().options.is_lenient;
-        let request: RestoreRequest = document::read(body, &requests::RESTORE, is_strict).map_err(ApiError::json)?;
+        let request: RestoreRequest = document::read(body, is_strict).map_err(ApiError::json)?;
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
@@ -900,8 +900,7 @@ impl Catalog {
         limit: usize,
     ) -> Result<(Page, Vec<String>), ApiError> {
         let is_strict = !office.server().options.is_lenient;
-        let request: PageRequest =
-            document::read(document::optional(body), &requests::PAGE, is_strict).map_err(ApiError::json)?;
+        let request: PageRequest = document::read(document::optional(body), is_strict).map_err(ApiError::json)?;
         let is_wanted = |config: &&StreamConfig| {
             let filter = request.subject.as_bytes();
             let meets = |subject: &String| overlaps(subject.as_bytes(), filter);

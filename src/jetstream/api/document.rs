@@ -1,32 +1,43 @@
 //! JSON as the reference reads it: names of members in whatever case, `null` for what is not there, and unknown members
 //! refused where a request is strict.
 
-use serde::de::DeserializeOwned;
+use serde::de::value::Error;
+use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use serde_json::{Map, Value};
 
-/// The members that a kind of object has.
-pub(crate) struct Members(pub(crate) &'static [(&'static str, Inner)]);
+/// A struct that clients send as an object. Its members are the fields of its derived `Deserialize`.
+pub(crate) trait Document: DeserializeOwned {
+    /// The members that hold documents, and those that are accepted although they are no fields.
+    const SPECIAL: &[(&str, Inner)] = &[];
+}
+
+/// [`tidy`] for the type of a member.
+type Tidy = fn(Value, bool) -> Result<Value, String>;
 
 /// What a member holds.
+#[derive(Clone, Copy)]
 pub(crate) enum Inner {
     /// No object, or one with any members.
     Any,
-    Object(&'static Members),
+    Object(Tidy),
     /// A list of objects.
-    Objects(&'static Members),
+    Objects(Tidy),
 }
 
 /// Reads an object; an empty text and `null` are one without members.
 ///
 /// # Errors
 /// Why it cannot be read, in words for whoever sent it.
-pub(crate) fn read<T: DeserializeOwned>(bytes: &[u8], members: &Members, is_strict: bool) -> Result<T, String> {
-    let object = match if bytes.is_empty() { Value::Null } else { parse(bytes)? } {
-        Value::Null => Map::new(),
-        value => object(value)?,
-    };
-    let tidy = tidy(object, members, is_strict)?;
-    serde_json::from_value(Value::Object(tidy)).map_err(|error| format!("json: cannot unmarshal: {error}"))
+pub(crate) fn read<T: Document>(bytes: &[u8], is_strict: bool) -> Result<T, String> {
+    let value = tidy::<T>(parse_body(bytes)?, is_strict)?;
+    serde_json::from_value(value).map_err(|error| format!("json: cannot unmarshal: {error}"))
+}
+
+/// The same with one member alone, whatever is wrong with the others.
+pub(crate) fn read_only<T: Document>(bytes: &[u8], member: &str) -> Option<T> {
+    let Value::Object(mut object) = parse_body(bytes).ok()? else { return None };
+    object.retain(|name, _| name.eq_ignore_ascii_case(member));
+    serde_json::from_value(tidy::<T>(object.into(), false).ok()?).ok()
 }
 
 /// Whether a body says nothing: no bytes, or an object without members.
@@ -45,18 +56,19 @@ fn parse(bytes: &[u8]) -> Result<Value, String> {
         .map_err(|error| if error.is_eof() { "unexpected end of JSON input".to_owned() } else { error.to_string() })
 }
 
-fn object(value: Value) -> Result<Map<String, Value>, String> {
-    match value {
-        Value::Object(object) => Ok(object),
-        _ => Err("json: cannot unmarshal into an object".to_owned()),
-    }
+fn parse_body(bytes: &[u8]) -> Result<Value, String> {
+    let value = if bytes.is_empty() { Value::Null } else { parse(bytes)? };
+    Ok(if value.is_null() { Map::new().into() } else { value })
 }
 
-fn tidy(object: Map<String, Value>, members: &Members, is_strict: bool) -> Result<Map<String, Value>, String> {
+/// Spells the members of an object as `T` does, and drops those that are `null` or unknown.
+pub(super) fn tidy<T: Document>(value: Value, is_strict: bool) -> Result<Value, String> {
+    let Value::Object(object) = value else { return Err("json: cannot unmarshal into an object".to_owned()) };
+    let fields = fields_of::<T>().iter().map(|field| (*field, Inner::Any));
+    let members = T::SPECIAL.iter().copied().chain(fields);
     let mut tidied = Map::new();
     for (name, value) in object {
-        let known = members.0.iter().find(|(known, _)| known.eq_ignore_ascii_case(&name));
-        let Some((known, inner)) = known else {
+        let Some((known, inner)) = members.clone().find(|(known, _)| known.eq_ignore_ascii_case(&name)) else {
             if is_strict {
                 return Err(format!("json: unknown field {name:?}"));
             }
@@ -65,30 +77,81 @@ fn tidy(object: Map<String, Value>, members: &Members, is_strict: bool) -> Resul
         let value = match (value, inner) {
             (Value::Null, _) => continue,
             (value, Inner::Any) => value,
-            (value, Inner::Object(members)) => Value::Object(tidy(self::object(value)?, members, is_strict)?),
-            (Value::Array(list), Inner::Objects(members)) => {
-                let tidy_one = |value| tidy(self::object(value)?, members, is_strict).map(Value::Object);
-                Value::Array(list.into_iter().map(tidy_one).collect::<Result<_, _>>()?)
+            (value, Inner::Object(tidy)) => tidy(value, is_strict)?,
+            (Value::Array(list), Inner::Objects(tidy)) => {
+                Value::Array(list.into_iter().map(|value| tidy(value, is_strict)).collect::<Result<_, _>>()?)
             }
             (_, Inner::Objects(_)) => return Err(format!("json: cannot unmarshal into a list: {name}")),
         };
-        tidied.insert((*known).to_owned(), value);
+        tidied.insert(known.to_owned(), value);
     }
-    Ok(tidied)
+    Ok(tidied.into())
+}
+
+type Fields = &'static [&'static str];
+
+/// A struct names its fields to its deserializer. This one notes them and gives up.
+fn fields_of<T: Document>() -> Fields {
+    struct Probe<'a>(&'a mut Fields);
+
+    impl<'de> Deserializer<'de> for Probe<'_> {
+        type Error = Error;
+
+        fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: Fields, _: V) -> Result<V::Value, Error> {
+            *self.0 = fields;
+            Err(Error::custom(""))
+        }
+
+        fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+            unreachable!("a document is a struct without flattened fields")
+        }
+
+        serde::forward_to_deserialize_any! {
+            bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+            newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+        }
+    }
+
+    let mut fields = Fields::default();
+    _ = T::deserialize(Probe(&mut fields));
+    fields
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use serde::{Deserialize, Serialize};
 
     use super::*;
 
-    const INNER: Members = Members(&[("x", Inner::Any)]);
-    const OUTER: Members =
-        Members(&[("name", Inner::Any), ("inner", Inner::Object(&INNER)), ("list", Inner::Objects(&INNER))]);
+    #[derive(Serialize, Deserialize)]
+    struct Part {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        x: Option<u8>,
+    }
 
-    fn read_map(text: &str, is_strict: bool) -> Result<BTreeMap<String, Value>, String> {
-        read(text.as_bytes(), &OUTER, is_strict)
+    impl Document for Part {}
+
+    #[derive(Serialize, Deserialize)]
+    struct Outer {
+        inner: Option<Part>,
+        list: Option<Vec<Part>>,
+        name: Option<String>,
+    }
+
+    impl Document for Outer {
+        const SPECIAL: &[(&str, Inner)] =
+            &[("inner", Inner::Object(tidy::<Part>)), ("list", Inner::Objects(tidy::<Part>))];
+    }
+
+    fn read_map(text: &str, is_strict: bool) -> Result<Map<String, Value>, String> {
+        let outer = serde_json::to_value(read::<Outer>(text.as_bytes(), is_strict)?).unwrap();
+        Ok(outer.as_object().unwrap().clone().into_iter().filter(|(_, value)| !value.is_null()).collect())
+    }
+
+    #[test]
+    fn one_member_is_read_whatever_the_others_are() {
+        let outer: Outer = read_only(br#"{"NAME": "a", "inner": 1}"#, "name").unwrap();
+        assert_eq!(outer.name.as_deref(), Some("a"));
     }
 
     #[test]

@@ -2,16 +2,12 @@
 
 use serde::Deserialize;
 
-use super::config::consumer::{CONSUMER, ConsumerConfig, PriorityPolicy};
-use super::config::stream::{PLACEMENT, Placement, STREAM, StreamConfig};
-use super::document::{Inner, Members};
+use super::config::consumer::{ConsumerConfig, PriorityPolicy};
+use super::config::stream::{Placement, StreamConfig};
+use super::document::{Document, Inner, tidy};
 use super::time::WireTime;
 
-const fn any(names: &'static [(&'static str, Inner)]) -> Members {
-    Members(names)
-}
-
-/// A page of a list, and what is to be on it.
+/// A page of a list of streams, and what is to be on it.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PageRequest {
@@ -20,10 +16,16 @@ pub(crate) struct PageRequest {
     pub(crate) subject: String,
 }
 
-/// Of lists of streams.
-pub(crate) const PAGE: Members = any(&[("offset", Inner::Any), ("subject", Inner::Any)]);
-/// Of lists of consumers.
-pub(crate) const CONSUMER_PAGE: Members = any(&[("offset", Inner::Any)]);
+impl Document for PageRequest {}
+
+/// A page of a list of consumers.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ConsumerPageRequest {
+    pub(crate) offset: i64,
+}
+
+impl Document for ConsumerPageRequest {}
 
 /// Who is to lead next.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -32,7 +34,9 @@ pub(crate) struct StepDownRequest {
     pub(crate) placement: Option<Placement>,
 }
 
-pub(crate) const STEP_DOWN: Members = any(&[("placement", Inner::Object(&PLACEMENT))]);
+impl Document for StepDownRequest {
+    const SPECIAL: &[(&str, Inner)] = &[("placement", Inner::Object(tidy::<Placement>))];
+}
 
 /// Names a server.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -43,7 +47,7 @@ pub(crate) struct PeerRequest {
     pub(crate) peer_id: String,
 }
 
-pub(crate) const PEER: Members = any(&[("peer", Inner::Any), ("peer_id", Inner::Any)]);
+impl Document for PeerRequest {}
 
 /// Which replica of a stream is to move, and further tags for its new server.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -53,8 +57,9 @@ pub(crate) struct MoveRequest {
     pub(crate) tags: Vec<String>,
 }
 
-pub(crate) const MOVE: Members =
-    any(&[("server", Inner::Any), ("cluster", Inner::Any), ("domain", Inner::Any), ("tags", Inner::Any)]);
+impl Document for MoveRequest {
+    const SPECIAL: &[(&str, Inner)] = &[("cluster", Inner::Any), ("domain", Inner::Any)];
+}
 
 /// The servers that a cluster is to go on without. Only with `force` does it.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -64,7 +69,7 @@ pub(crate) struct RecoverRequest {
     pub(crate) force: bool,
 }
 
-pub(crate) const RECOVER: Members = any(&[("lost", Inner::Any), ("force", Inner::Any)]);
+impl Document for RecoverRequest {}
 
 /// How many servers are to be enough for a meta leader.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -73,7 +78,7 @@ pub(crate) struct RescueRequest {
     pub(crate) quorum_needed: i64,
 }
 
-pub(crate) const RESCUE: Members = any(&[("quorum_needed", Inner::Any)]);
+impl Document for RescueRequest {}
 
 /// What is to be told of a stream.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -84,8 +89,7 @@ pub(crate) struct StreamInfoRequest {
     pub(crate) subjects_filter: String,
 }
 
-pub(crate) const STREAM_INFO: Members =
-    any(&[("offset", Inner::Any), ("deleted_details", Inner::Any), ("subjects_filter", Inner::Any)]);
+impl Document for StreamInfoRequest {}
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -95,7 +99,7 @@ pub(crate) struct PurgeRequest {
     pub(crate) keep: u64,
 }
 
-pub(crate) const PURGE: Members = any(&[("seq", Inner::Any), ("filter", Inner::Any), ("keep", Inner::Any)]);
+impl Document for PurgeRequest {}
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -104,7 +108,7 @@ pub(crate) struct DeleteMessageRequest {
     pub(crate) no_erase: bool,
 }
 
-pub(crate) const DELETE_MESSAGE: Members = any(&[("seq", Inner::Any), ("no_erase", Inner::Any)]);
+impl Document for DeleteMessageRequest {}
 
 /// Which message.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -133,18 +137,7 @@ impl GetRequest {
     }
 }
 
-pub(crate) const GET: Members = any(&[
-    ("seq", Inner::Any),
-    ("last_by_subj", Inner::Any),
-    ("next_by_subj", Inner::Any),
-    ("batch", Inner::Any),
-    ("max_bytes", Inner::Any),
-    ("start_time", Inner::Any),
-    ("multi_last", Inner::Any),
-    ("up_to_seq", Inner::Any),
-    ("up_to_time", Inner::Any),
-    ("no_hdr", Inner::Any),
-]);
+impl Document for GetRequest {}
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -167,12 +160,9 @@ pub(crate) enum Action {
     Update,
 }
 
-pub(crate) const CREATE_CONSUMER: Members = any(&[
-    ("stream_name", Inner::Any),
-    ("config", Inner::Object(&CONSUMER)),
-    ("action", Inner::Any),
-    ("pedantic", Inner::Any),
-]);
+impl Document for CreateConsumerRequest {
+    const SPECIAL: &[(&str, Inner)] = &[("config", Inner::Object(tidy::<ConsumerConfig>))];
+}
 
 /// Where a stream is to be sent, and how.
 #[derive(Clone, Debug, Deserialize)]
@@ -198,13 +188,9 @@ impl SnapshotRequest {
 }
 
 /// Messages are always checked: `jsck` asks for that.
-pub(crate) const SNAPSHOT: Members = any(&[
-    ("deliver_subject", Inner::Any),
-    ("no_consumers", Inner::Any),
-    ("chunk_size", Inner::Any),
-    ("window_size", Inner::Any),
-    ("jsck", Inner::Any),
-]);
+impl Document for SnapshotRequest {
+    const SPECIAL: &[(&str, Inner)] = &[("jsck", Inner::Any)];
+}
 
 /// The stream that is to be made from a snapshot. Its state comes with the data.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -213,7 +199,9 @@ pub(crate) struct RestoreRequest {
     pub(crate) config: StreamConfig,
 }
 
-pub(crate) const RESTORE: Members = any(&[("config", Inner::Object(&STREAM)), ("state", Inner::Any)]);
+impl Document for RestoreRequest {
+    const SPECIAL: &[(&str, Inner)] = &[("config", Inner::Object(tidy::<StreamConfig>)), ("state", Inner::Any)];
+}
 
 /// Until when a consumer is to rest; not any longer if there is no time.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -222,7 +210,7 @@ pub(crate) struct PauseRequest {
     pub(crate) pause_until: WireTime,
 }
 
-pub(crate) const PAUSE: Members = any(&[("pause_until", Inner::Any)]);
+impl Document for PauseRequest {}
 
 /// A pull request.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -262,18 +250,7 @@ impl NextRequest {
     }
 }
 
-pub(crate) const NEXT: Members = any(&[
-    ("batch", Inner::Any),
-    ("expires", Inner::Any),
-    ("max_bytes", Inner::Any),
-    ("no_wait", Inner::Any),
-    ("idle_heartbeat", Inner::Any),
-    ("priority", Inner::Any),
-    ("min_pending", Inner::Any),
-    ("min_ack_pending", Inner::Any),
-    ("id", Inner::Any),
-    ("group", Inner::Any),
-]);
+impl Document for NextRequest {}
 
 /// Lets the client of a priority group go.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -282,7 +259,7 @@ pub(crate) struct UnpinRequest {
     pub(crate) group: String,
 }
 
-pub(crate) const UNPIN: Members = any(&[("group", Inner::Any)]);
+impl Document for UnpinRequest {}
 
 /// Lets a consumer begin again.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -292,4 +269,4 @@ pub(crate) struct ResetRequest {
     pub(crate) seq: u64,
 }
 
-pub(crate) const RESET: Members = any(&[("seq", Inner::Any)]);
+impl Document for ResetRequest {}

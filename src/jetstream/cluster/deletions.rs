@@ -13,7 +13,7 @@ use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::base::subject::overlaps;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::api::document::{self, Inner, Members};
+use crate::jetstream::api::document;
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::home::Request;
 use crate::jetstream::update_barriers::BarrierId;
@@ -34,9 +34,9 @@ impl ReservedSubjects {
     }
 
     fn of_request(name: &str, request: &Request<'_>) -> Self {
-        match document::read::<StreamConfig>(request.passed.payload, &Members(&[("subjects", Inner::Any)]), false) {
+        match document::read_only::<StreamConfig>(request.passed.payload, "subjects") {
             _ if matches!(request.call, Call::RestoreStream(_)) => Self(None),
-            Ok(config) if !config.subjects.is_empty() => Self::new(&config.subjects),
+            Some(config) if !config.subjects.is_empty() => Self::new(&config.subjects),
             _ => Self::new(&[name.to_owned()]),
         }
     }

@@ -15,7 +15,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, RecoverRequest};
+use crate::jetstream::api::requests::RecoverRequest;
 use crate::jetstream::catalog::{Catalog, Executive as _};
 use crate::jetstream::home::{Requester, post};
 use crate::storage::branches::{Branch, reach};
@@ -81,7 +81,7 @@ impl Cluster {
         let has_leader = self.leader.is_some() || self.peers.meta_leaders().next().is_some();
         let status = self.meta.status(context.now, context.log);
         let answers = self.leader.is_some() || !has_leader && self.directory.servers.contains_key(&self.peers.me);
-        let request = document::read(body, &requests::RECOVER, true);
+        let request = document::read(body, true);
         // A leader that is lost still counts as online for a moment, and the others have to say so.
         let is_leader = |name: &String| self.peers.meta_leaders().any(|leader| leader == ServerId::of(name));
         let names_leader = request.as_ref().is_ok_and(|request: &RecoverRequest| request.lost.iter().any(is_leader));

@@ -15,7 +15,7 @@ use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, MoveRequest, PeerRequest};
+use crate::jetstream::api::requests::{MoveRequest, PeerRequest};
 use crate::jetstream::api::subjects::PeerAction;
 use crate::jetstream::catalog::{Catalog, Executive as _};
 use crate::jetstream::home::Requester;
@@ -152,7 +152,7 @@ impl Session<'_, '_> {
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
-        document::read(body, &requests::PEER, !self.context.server.options.is_lenient).map_err(ApiError::json)
+        document::read(body, !self.context.server.options.is_lenient).map_err(ApiError::json)
     }
 
     /// A request about the servers of a stream, which is named with its account.
@@ -210,7 +210,7 @@ impl Session<'_, '_> {
         body: &[u8],
     ) -> Result<(), ApiError> {
         let is_strict = !self.context.server.options.is_lenient;
-        let request: MoveRequest = document::read(body, &requests::MOVE, is_strict).map_err(ApiError::json)?;
+        let request: MoveRequest = document::read(body, is_strict).map_err(ApiError::json)?;
         let assignment = self.movable(stream)?;
         let leaving = match ServerId::of(&request.server) {
             _ if request.server.is_empty() => assignment.destination().first().copied(),

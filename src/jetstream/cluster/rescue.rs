@@ -9,7 +9,7 @@ use super::recovery::Verdict;
 use super::{Cluster, MetaContext, system};
 use crate::jetstream::advisories::new_id;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, RescueRequest};
+use crate::jetstream::api::requests::RescueRequest;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::api::{answers, document};
 use crate::jetstream::home::{Requester, post};
@@ -46,7 +46,7 @@ impl Cluster {
             return Err(errors::BAD_REQUEST);
         }
         let request: RescueRequest =
-            document::read(body, &requests::RESCUE, !context.server.options.is_lenient).map_err(ApiError::json)?;
+            document::read(body, !context.server.options.is_lenient).map_err(ApiError::json)?;
         let status = self.meta.status(context.now, context.log);
         let (status, me) = (status.ok_or(errors::UNAVAILABLE)?, self.peers.me);
         let mut voters = Vec::from_iter(status.members.iter().filter(|it| it.is_voter).map(|it| it.id));

@@ -23,7 +23,7 @@ use crate::jetstream::api::archive::{ArchiveEntry, ArchiveWriter, CONSUMERS, STA
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::limits;
-use crate::jetstream::api::requests::{self, SnapshotRequest};
+use crate::jetstream::api::requests::SnapshotRequest;
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Subscription, Surroundings};
 use crate::storage::consumer::progress::Progress;
@@ -135,7 +135,7 @@ impl Backup {
 impl Home {
     /// A request for a copy of a stream.
     pub(super) fn asked_for_snapshot(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let request: SnapshotRequest = raw.read(context.server, &requests::SNAPSHOT)?;
+        let request: SnapshotRequest = raw.read(context.server)?;
         if !raw.has_body() {
             return Err(errors::BAD_REQUEST);
         }

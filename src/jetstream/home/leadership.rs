@@ -11,7 +11,7 @@ use super::{Context, Home, Task, post};
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::{self, ClusterInfo, Done};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, StepDownRequest};
+use crate::jetstream::api::requests::StepDownRequest;
 use crate::jetstream::catalog;
 use crate::jetstream::cluster::{self, Arrival, HomeReport, Mode};
 use crate::storage::log::StreamId;
@@ -31,7 +31,7 @@ impl Streams {
         if consumer.is_some_and(|name| self.find_consumer(of, name.as_bytes()).is_none()) {
             return Err(errors::CONSUMER_NOT_FOUND);
         }
-        let request = raw.read_optional(context.server, &requests::STEP_DOWN)?;
+        let request = raw.read_optional(context.server)?;
         context.step_down(of, request)?;
         // At once: no confirmation of this leadership may come any more.
         let answer = answers::success(raw.call.answer_type(), &Done { success: true });

@@ -20,7 +20,7 @@ use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::headers;
-use crate::jetstream::api::requests::{self, DeleteMessageRequest, GetRequest};
+use crate::jetstream::api::requests::{DeleteMessageRequest, GetRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::shard::service::{Letter, Outbox, Source};
 use crate::storage::log::{Message, Pending, StreamId};
@@ -187,7 +187,7 @@ impl Which {
 impl Home {
     /// A request for a message as JSON.
     pub(super) fn asked_for_message(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let request: GetRequest = raw.read(context.server, &requests::GET)?;
+        let request: GetRequest = raw.read(context.server)?;
         if !raw.has_body() {
             return Err(errors::BAD_REQUEST);
         }
@@ -212,7 +212,7 @@ impl Home {
             return;
         }
         let say = |out: &mut Outbox, line| status(out, requester.account, &requester.reply, line, "");
-        let Ok(request) = document::read::<GetRequest>(body, &requests::GET, false) else {
+        let Ok(request) = document::read::<GetRequest>(body, false) else {
             return say(context.out, "408 Malformed Request");
         };
         let which = if subject.is_empty() {
@@ -285,7 +285,7 @@ impl Home {
         if !raw.has_body() {
             return Err(errors::BAD_REQUEST);
         }
-        let request: DeleteMessageRequest = raw.read(context.server, &requests::DELETE_MESSAGE)?;
+        let request: DeleteMessageRequest = raw.read(context.server)?;
         self.remove_message(context, &raw.requester(), raw.stream(&self.streams)?, request.seq, !request.no_erase);
         Ok(())
     }

@@ -1,7 +1,5 @@
 //! Gives a request about a stream to its handler: at once, or when its turn in the [backlog](super::backlog) has come.
 
-use serde::de::DeserializeOwned;
-
 use super::backlog::Waiting;
 use super::consumers::pull::{Asked, status};
 use super::leadership::LEADERSHIP_CHANGE;
@@ -9,8 +7,7 @@ use super::table::Streams;
 use super::{Context, Home, Requester, refuse};
 use crate::base::work::{self, WorkMeter};
 use crate::jetstream::Server;
-use crate::jetstream::api::document;
-use crate::jetstream::api::document::Members;
+use crate::jetstream::api::document::{self, Document};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
 use crate::jetstream::catalog::CATALOG;
@@ -45,14 +42,13 @@ impl Request<'_> {
     }
 
     /// Its body, read as strictly as the server does.
-    pub(super) fn read<T: DeserializeOwned>(&self, server: &Server, members: &Members) -> Result<T, ApiError> {
-        document::read(self.passed.payload, members, !server.options.is_lenient).map_err(ApiError::json)
+    pub(super) fn read<T: Document>(&self, server: &Server) -> Result<T, ApiError> {
+        document::read(self.passed.payload, !server.options.is_lenient).map_err(ApiError::json)
     }
 
     /// The same for a body that may be left out.
-    pub(super) fn read_optional<T: DeserializeOwned>(&self, server: &Server, members: &Members) -> Result<T, ApiError> {
-        document::read(document::optional(self.passed.payload), members, !server.options.is_lenient)
-            .map_err(ApiError::json)
+    pub(super) fn read_optional<T: Document>(&self, server: &Server) -> Result<T, ApiError> {
+        document::read(document::optional(self.passed.payload), !server.options.is_lenient).map_err(ApiError::json)
     }
 
     pub(super) fn has_body(&self) -> bool {

@@ -21,7 +21,7 @@ use crate::jetstream::api::answers::SubjectCounts;
 use crate::jetstream::api::answers::{ClusterInfo, Done, Page, PurgeAnswer, StreamInfo, StreamState};
 use crate::jetstream::api::config::stream::{StorageType, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, PurgeRequest, StreamInfoRequest};
+use crate::jetstream::api::requests::{PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, ReplicaCommand, is_channel};
 use crate::jetstream::cluster::Fence;
@@ -626,7 +626,7 @@ impl Home {
 
     /// A request for what there is to know of a stream.
     pub(super) fn asked_for_info(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let request = raw.read_optional(context.server, &requests::STREAM_INFO)?;
+        let request = raw.read_optional(context.server)?;
         let of = raw.stream(&self.streams)?;
         let options =
             Box::new(InfoOptions { request, client_cluster: raw.passed.cluster.into(), ..Default::default() });
@@ -636,7 +636,7 @@ impl Home {
 
     /// A request to remove messages.
     pub(super) fn asked_to_purge(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let request: PurgeRequest = raw.read_optional(context.server, &requests::PURGE)?;
+        let request: PurgeRequest = raw.read_optional(context.server)?;
         if request.seq > 0 && request.keep > 0 {
             return Err(errors::BAD_REQUEST);
         }

@@ -6,7 +6,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use serde::{Deserialize, Serialize};
 
 use super::stream::is_default;
-use crate::jetstream::api::document::{Inner, Members};
+use crate::jetstream::api::document::Document;
 use crate::jetstream::api::time::WireTime;
 use crate::storage::consumer::{self, Counts, OnReturn, Pace, Rate, RestartDeadline, Start};
 
@@ -141,44 +141,7 @@ pub(crate) struct ConsumerConfig {
     pub(crate) priority_timeout: i64,
 }
 
-/// The members of a consumer's configuration.
-pub(crate) const CONSUMER: Members = Members(&[
-    ("durable_name", Inner::Any),
-    ("name", Inner::Any),
-    ("description", Inner::Any),
-    ("deliver_policy", Inner::Any),
-    ("opt_start_seq", Inner::Any),
-    ("opt_start_time", Inner::Any),
-    ("ack_policy", Inner::Any),
-    ("ack_wait", Inner::Any),
-    ("max_deliver", Inner::Any),
-    ("backoff", Inner::Any),
-    ("filter_subject", Inner::Any),
-    ("filter_subjects", Inner::Any),
-    ("replay_policy", Inner::Any),
-    ("rate_limit_bps", Inner::Any),
-    ("sample_freq", Inner::Any),
-    ("max_waiting", Inner::Any),
-    ("max_ack_pending", Inner::Any),
-    ("flow_control", Inner::Any),
-    ("headers_only", Inner::Any),
-    ("max_batch", Inner::Any),
-    ("max_expires", Inner::Any),
-    ("max_bytes", Inner::Any),
-    ("deliver_subject", Inner::Any),
-    ("deliver_group", Inner::Any),
-    ("idle_heartbeat", Inner::Any),
-    ("inactive_threshold", Inner::Any),
-    ("num_replicas", Inner::Any),
-    ("mem_storage", Inner::Any),
-    ("direct", Inner::Any),
-    ("sourcing", Inner::Any),
-    ("metadata", Inner::Any),
-    ("pause_until", Inner::Any),
-    ("priority_groups", Inner::Any),
-    ("priority_policy", Inner::Any),
-    ("priority_timeout", Inner::Any),
-]);
+impl Document for ConsumerConfig {}
 
 const YEAR_NS: i64 = 365 * 24 * 3600 * 1_000_000_000;
 /// Bytes that a consumer with a limited rate may send at once: the largest message.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::origins::{StreamSource, SubjectTransform};
-use crate::jetstream::api::document::{Inner, Members};
+use super::origins::{External, OriginConsumer, StreamSource, SubjectTransform};
+use crate::jetstream::api::document::{Document, Inner, tidy};
 use crate::storage::stream::{self, Accounting, Counted, Discard, Durability, Retention};
 
 /// Keys of the metadata that belong to the server begin so.
@@ -68,8 +68,7 @@ pub(crate) struct Placement {
     pub(crate) preferred: String,
 }
 
-pub(crate) const PLACEMENT: Members =
-    Members(&[("cluster", Inner::Any), ("tags", Inner::Any), ("preferred", Inner::Any)]);
+impl Document for Placement {}
 
 /// Where messages are published again when they are stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,63 +157,30 @@ pub(crate) struct StreamConfig {
     pub(crate) pedantic: bool,
 }
 
-const EXTERNAL: Members = Members(&[("api", Inner::Any), ("deliver", Inner::Any)]);
-const TRANSFORM: Members = Members(&[("src", Inner::Any), ("dest", Inner::Any)]);
-const SOURCE: Members = Members(&[
-    ("name", Inner::Any),
-    ("opt_start_seq", Inner::Any),
-    ("opt_start_time", Inner::Any),
-    ("filter_subject", Inner::Any),
-    ("subject_transforms", Inner::Objects(&TRANSFORM)),
-    ("external", Inner::Object(&EXTERNAL)),
-    ("consumer", Inner::Object(&Members(&[("name", Inner::Any), ("deliver_subject", Inner::Any)]))),
-]);
+impl Document for OriginConsumer {}
+impl Document for Republish {}
+impl Document for ConsumerLimits {}
+impl Document for External {}
+impl Document for SubjectTransform {}
 
-/// The members of a stream's configuration.
-pub(crate) const STREAM: Members = Members(&[
-    ("name", Inner::Any),
-    ("description", Inner::Any),
-    ("subjects", Inner::Any),
-    ("retention", Inner::Any),
-    ("max_consumers", Inner::Any),
-    ("max_msgs", Inner::Any),
-    ("max_bytes", Inner::Any),
-    ("max_age", Inner::Any),
-    ("max_msgs_per_subject", Inner::Any),
-    ("max_msg_size", Inner::Any),
-    ("discard", Inner::Any),
-    ("storage", Inner::Any),
-    ("num_replicas", Inner::Any),
-    ("no_ack", Inner::Any),
-    ("duplicate_window", Inner::Any),
-    ("placement", Inner::Object(&PLACEMENT)),
-    ("mirror", Inner::Object(&SOURCE)),
-    ("sources", Inner::Objects(&SOURCE)),
-    ("compression", Inner::Any),
-    ("first_seq", Inner::Any),
-    ("subject_transform", Inner::Object(&TRANSFORM)),
-    ("republish", Inner::Object(&Members(&[("src", Inner::Any), ("dest", Inner::Any), ("headers_only", Inner::Any)]))),
-    ("allow_direct", Inner::Any),
-    ("mirror_direct", Inner::Any),
-    ("discard_new_per_subject", Inner::Any),
-    ("sealed", Inner::Any),
-    ("deny_delete", Inner::Any),
-    ("deny_purge", Inner::Any),
-    ("allow_rollup_hdrs", Inner::Any),
-    (
-        "consumer_limits",
-        Inner::Object(&Members(&[("inactive_threshold", Inner::Any), ("max_ack_pending", Inner::Any)])),
-    ),
-    ("allow_msg_ttl", Inner::Any),
-    ("subject_delete_marker_ttl", Inner::Any),
-    ("allow_msg_counter", Inner::Any),
-    ("allow_atomic", Inner::Any),
-    ("allow_batched", Inner::Any),
-    ("allow_msg_schedules", Inner::Any),
-    ("persist_mode", Inner::Any),
-    ("metadata", Inner::Any),
-    ("pedantic", Inner::Any),
-]);
+impl Document for StreamSource {
+    const SPECIAL: &[(&str, Inner)] = &[
+        ("subject_transforms", Inner::Objects(tidy::<SubjectTransform>)),
+        ("external", Inner::Object(tidy::<External>)),
+        ("consumer", Inner::Object(tidy::<OriginConsumer>)),
+    ];
+}
+
+impl Document for StreamConfig {
+    const SPECIAL: &[(&str, Inner)] = &[
+        ("placement", Inner::Object(tidy::<Placement>)),
+        ("mirror", Inner::Object(tidy::<StreamSource>)),
+        ("sources", Inner::Objects(tidy::<StreamSource>)),
+        ("subject_transform", Inner::Object(tidy::<SubjectTransform>)),
+        ("republish", Inner::Object(tidy::<Republish>)),
+        ("consumer_limits", Inner::Object(tidy::<ConsumerLimits>)),
+    ];
+}
 
 impl StreamConfig {
     /// As the engine understands it. `first_seq` is that of the stream that there is, if there is one.

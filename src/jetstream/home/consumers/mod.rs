@@ -47,7 +47,7 @@ use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, Deliver
 use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, Action, CreateConsumerRequest, PageRequest};
+use crate::jetstream::api::requests::{Action, ConsumerPageRequest, CreateConsumerRequest};
 use crate::jetstream::api::subjects::{CONSUMER_CREATED, Call};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::cluster::Mode;
@@ -392,7 +392,7 @@ impl Consumers {
         raw: Request<'_>,
     ) -> Result<Creation, ApiError> {
         let requester = raw.requester();
-        let request: CreateConsumerRequest = raw.read(context.server, &requests::CREATE_CONSUMER)?;
+        let request: CreateConsumerRequest = raw.read(context.server)?;
         if request.stream_name != raw.call.at_home_of().unwrap_or_default() {
             return Err(errors::STREAM_MISMATCH);
         }
@@ -885,7 +885,7 @@ impl ConsumerHandler<'_> {
 
     /// The names of a stream's consumers, or all that there is to know of them.
     pub(super) fn asked_for_consumers(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let request: PageRequest = raw.read_optional(context.server, &requests::CONSUMER_PAGE)?;
+        let request: ConsumerPageRequest = raw.read_optional(context.server)?;
         let (of, requester) = (raw.stream(self.streams)?, raw.requester());
         if matches!(raw.call, Call::ConsumerList(_)) {
             self.consumer_list(context, requester, of, request.offset);

@@ -8,7 +8,7 @@ use crate::base::clock::{Tick, Time};
 use crate::jetstream::advisories;
 use crate::jetstream::api::answers::PauseAnswer;
 use crate::jetstream::api::errors;
-use crate::jetstream::api::requests::{self, PauseRequest};
+use crate::jetstream::api::requests::PauseRequest;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::definitions::Answer;
 use crate::jetstream::home::requests::{Request, Served};
@@ -69,7 +69,7 @@ impl Consumers {
 impl ConsumerHandler<'_> {
     /// A request to let a consumer rest, or to end that.
     pub(in crate::jetstream::home) fn asked_to_pause(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let PauseRequest { pause_until } = raw.read_optional(context.server, &requests::PAUSE)?;
+        let PauseRequest { pause_until } = raw.read_optional(context.server)?;
         let (key, name) = (raw.consumer(self.streams)?, raw.consumer_name());
         let entry = self.consumers.entries.get_mut(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut config = (*entry.config).clone();

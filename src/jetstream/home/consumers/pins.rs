@@ -7,7 +7,7 @@ use crate::jetstream::api::answers::{GroupState, Nothing};
 use crate::jetstream::api::config::consumer::PriorityPolicy;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
-use crate::jetstream::api::requests::{self, UnpinRequest};
+use crate::jetstream::api::requests::UnpinRequest;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::home::requests::{Request, Served};
 use crate::jetstream::home::{Context, Timer};
@@ -78,8 +78,7 @@ impl ConsumerEntry {
 impl ConsumerHandler<'_> {
     /// A request to let a client go.
     pub(in crate::jetstream::home) fn asked_to_unpin(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
-        let UnpinRequest { group } =
-            document::read(raw.passed.payload, &requests::UNPIN, false).map_err(ApiError::json)?;
+        let UnpinRequest { group } = document::read(raw.passed.payload, false).map_err(ApiError::json)?;
         let key = raw.consumer(self.streams)?;
         let entry = self.consumers.entries.get(&key).ok_or(errors::CONSUMER_NOT_FOUND)?;
         if group.is_empty() {

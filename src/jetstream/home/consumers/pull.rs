@@ -10,7 +10,7 @@ use crate::base::clock::Tick;
 use crate::config::values::duration;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::document;
-use crate::jetstream::api::requests::{self, NextRequest};
+use crate::jetstream::api::requests::NextRequest;
 use crate::jetstream::api::subjects::number;
 use crate::jetstream::home::{Agenda, Context, Task, Timer, Timers};
 use crate::jetstream::relay::Passed;
@@ -139,7 +139,7 @@ pub(in crate::jetstream) fn status(out: &mut Outbox, account: AccountNo, to: &[u
 fn read(body: &[u8], config: &ConsumerConfig) -> Result<NextRequest, String> {
     let body = body.trim_ascii();
     if body.starts_with(b"{") {
-        return document::read(body, &requests::NEXT, false);
+        return document::read(body, false);
     }
     // What is neither is a request for one message.
     let batch = number(body).and_then(|batch| i64::try_from(batch).ok()).unwrap_or(1);

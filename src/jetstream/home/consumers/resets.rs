@@ -8,7 +8,7 @@ use crate::jetstream::api::config::consumer::DeliverPolicy;
 use crate::jetstream::api::config::origins::IDENTITY_HEADER;
 use crate::jetstream::api::document;
 use crate::jetstream::api::errors::ApiError;
-use crate::jetstream::api::requests::{self, ResetRequest};
+use crate::jetstream::api::requests::ResetRequest;
 use crate::jetstream::home::requests::{Request, Served};
 use crate::jetstream::home::{Context, Requester, Task};
 use crate::storage::log::Pending;
@@ -39,8 +39,7 @@ impl ConsumerHandler<'_> {
     /// A request to let a consumer begin again. Nobody answers for one that does not exist.
     pub(in crate::jetstream::home) fn asked_to_reset(&mut self, context: &mut Context<'_>, raw: Request<'_>) -> Served {
         let Ok(key) = raw.consumer(self.streams) else { return Ok(()) };
-        let ResetRequest { seq } =
-            document::read(raw.passed.payload, &requests::RESET, false).map_err(ApiError::json)?;
+        let ResetRequest { seq } = document::read(raw.passed.payload, false).map_err(ApiError::json)?;
         let (requester, names_identity) =
             (raw.requester(), header_value(raw.passed.headers, IDENTITY_HEADER).is_some());
         self.go_on_resetting(context, Box::new(Reset { requester, key, seq, names_identity, done: None }));
