@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
 use super::stream::{REQUIRED_LEVEL, RetentionPolicy, StreamConfig};
 use super::stream_rules::{DESCRIPTION_BYTES_MAX, METADATA_BYTES_MAX, NAME_BYTES_MAX, is_valid_name};
+use super::{invalid_if, refuse_if};
 use crate::base::subject::{OverlapSet, has_wildcard, is_subset, is_valid_subscription, matches};
 use crate::config::values::duration;
 use crate::jetstream::api::errors::{self, ApiError};
@@ -67,18 +68,12 @@ impl ConsumerConfig {
         let filters = self.filters().map(|filter| ("filter subject", filter));
         limits::check_subjects(filters.chain(delivery)).map_err(ApiError::consumer)?;
         self.check_replicas(stream)?;
-        if self.backoff.iter().any(|wait| *wait < 0) {
-            return Err(errors::NEGATIVE_BACKOFF);
-        }
-        if self.ack_wait < 0 {
-            return Err(errors::NEGATIVE_ACK_WAIT);
-        }
+        refuse_if(self.backoff.iter().any(|wait| *wait < 0), errors::NEGATIVE_BACKOFF)?;
+        refuse_if(self.ack_wait < 0, errors::NEGATIVE_ACK_WAIT)?;
         if self.ack_policy == AckPolicy::FlowControl {
             self.check_flow_control_ack()?;
         }
-        if self.max_deliver != -1 && self.backoff.len() as i64 > self.max_deliver {
-            return Err(errors::BACKOFF_TOO_LONG);
-        }
+        refuse_if(self.max_deliver != -1 && self.backoff.len() as i64 > self.max_deliver, errors::BACKOFF_TOO_LONG)?;
         if self.description.len() > DESCRIPTION_BYTES_MAX {
             return Err(ApiError::description_too_long(DESCRIPTION_BYTES_MAX));
         }
@@ -88,9 +83,7 @@ impl ConsumerConfig {
             self.check_pull(stream)?
         }
         self.check_ceilings(stream, ceilings)?;
-        if self.direct && !self.is_push() {
-            return Err(errors::DIRECT_REQUIRES_PUSH);
-        }
+        refuse_if(self.direct && !self.is_push(), errors::DIRECT_REQUIRES_PUSH)?;
         if self.direct && self.is_durable() && !self.durable_name.starts_with(COPIER) {
             return Err(errors::DIRECT_REQUIRES_EPHEMERAL);
         }
@@ -108,9 +101,7 @@ impl ConsumerConfig {
                 }
             }
         }
-        if self.flow_control && self.idle_heartbeat == 0 {
-            return Err(errors::FLOW_CONTROL_WITHOUT_HEARTBEAT);
-        }
+        refuse_if(self.flow_control && self.idle_heartbeat == 0, errors::FLOW_CONTROL_WITHOUT_HEARTBEAT)?;
         if self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
             return Err(errors::CONSUMER_METADATA);
         }
@@ -126,25 +117,12 @@ impl ConsumerConfig {
     }
 
     fn check_flow_control_ack(&self) -> Result<(), ApiError> {
-        if !self.is_push() {
-            return Err(errors::FLOW_CONTROL_ACK_REQUIRES_PUSH);
-        }
-        if !self.flow_control {
-            return Err(errors::FLOW_CONTROL_ACK_REQUIRES_FLOW_CONTROL);
-        }
-        if self.idle_heartbeat != FLOW_CONTROL_HEARTBEAT {
-            return Err(ApiError::stream_config("flow control ack policy heartbeat needs to be 1s"));
-        }
-        if self.max_ack_pending <= 0 {
-            return Err(errors::FLOW_CONTROL_ACK_REQUIRES_MAX_PENDING);
-        }
-        if self.ack_wait != 0 || !self.backoff.is_empty() {
-            return Err(errors::FLOW_CONTROL_ACK_WITH_WAIT);
-        }
-        if self.max_deliver > 0 {
-            return Err(errors::FLOW_CONTROL_ACK_WITH_MAX_DELIVER);
-        }
-        Ok(())
+        refuse_if(!self.is_push(), errors::FLOW_CONTROL_ACK_REQUIRES_PUSH)?;
+        refuse_if(!self.flow_control, errors::FLOW_CONTROL_ACK_REQUIRES_FLOW_CONTROL)?;
+        invalid_if(self.idle_heartbeat != FLOW_CONTROL_HEARTBEAT, "flow control ack policy heartbeat needs to be 1s")?;
+        refuse_if(self.max_ack_pending <= 0, errors::FLOW_CONTROL_ACK_REQUIRES_MAX_PENDING)?;
+        refuse_if(self.ack_wait != 0 || !self.backoff.is_empty(), errors::FLOW_CONTROL_ACK_WITH_WAIT)?;
+        refuse_if(self.max_deliver > 0, errors::FLOW_CONTROL_ACK_WITH_MAX_DELIVER)
     }
 
     fn check_priorities(&self) -> Result<(), ApiError> {
@@ -156,18 +134,12 @@ impl ConsumerConfig {
                 (true, _) => Err(errors::PINNED_WITHOUT_POLICY),
             };
         }
-        if self.is_push() {
-            return Err(errors::PUSH_WITH_GROUPS);
-        }
-        if self.priority_groups.is_empty() {
-            return Err(errors::POLICY_WITHOUT_GROUP);
-        }
+        refuse_if(self.is_push(), errors::PUSH_WITH_GROUPS)?;
+        refuse_if(self.priority_groups.is_empty(), errors::POLICY_WITHOUT_GROUP)?;
         if self.priority_groups.len() > LIST_MAX {
             return Err(ApiError::consumer(Invalid::TooLong("priority groups").to_string()));
         }
-        if self.priority_groups.iter().any(String::is_empty) {
-            return Err(errors::EMPTY_GROUP);
-        }
+        refuse_if(self.priority_groups.iter().any(String::is_empty), errors::EMPTY_GROUP)?;
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'_' | b'=' | b'-');
         if self.priority_groups.iter().any(|group| group.len() > GROUP_BYTES_MAX || !group.bytes().all(is_good)) {
             return Err(errors::BAD_GROUP);
@@ -266,9 +238,7 @@ impl ConsumerConfig {
     }
 
     fn check_replicas(&self, stream: &StreamConfig) -> Result<(), ApiError> {
-        if self.num_replicas < 0 {
-            return Err(errors::NEGATIVE_REPLICAS);
-        }
+        refuse_if(self.num_replicas < 0, errors::NEGATIVE_REPLICAS)?;
         let is_interest = stream.retention != RetentionPolicy::Limits;
         if is_interest && self.num_replicas != 0 && self.num_replicas != stream.num_replicas {
             return Err(errors::REPLICAS_OF_INTEREST);
@@ -278,44 +248,22 @@ impl ConsumerConfig {
 
     fn check_push(&self, stream: &StreamConfig) -> Result<(), ApiError> {
         let subject = self.deliver_subject.as_bytes();
-        if has_wildcard(subject) {
-            return Err(errors::DELIVER_TO_WILDCARDS);
-        }
-        if !is_valid_subscription(subject) {
-            return Err(errors::BAD_DELIVER_SUBJECT);
-        }
-        if stream.subjects.iter().any(|own| matches(own.as_bytes(), subject)) {
-            return Err(errors::DELIVER_CYCLE);
-        }
-        if self.max_waiting != 0 {
-            return Err(errors::PUSH_MAX_WAITING);
-        }
-        if self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None {
-            return Err(errors::MAX_ACK_PENDING_WITHOUT_ACK);
-        }
-        if (1..LEAST_HEARTBEAT).contains(&self.idle_heartbeat) {
-            return Err(errors::SMALL_HEARTBEAT);
-        }
-        Ok(())
+        refuse_if(has_wildcard(subject), errors::DELIVER_TO_WILDCARDS)?;
+        refuse_if(!is_valid_subscription(subject), errors::BAD_DELIVER_SUBJECT)?;
+        refuse_if(stream.subjects.iter().any(|own| matches(own.as_bytes(), subject)), errors::DELIVER_CYCLE)?;
+        refuse_if(self.max_waiting != 0, errors::PUSH_MAX_WAITING)?;
+        refuse_if(self.max_ack_pending > 0 && self.ack_policy == AckPolicy::None, errors::MAX_ACK_PENDING_WITHOUT_ACK)?;
+        refuse_if((1..LEAST_HEARTBEAT).contains(&self.idle_heartbeat), errors::SMALL_HEARTBEAT)
     }
 
     fn check_pull(&self, stream: &StreamConfig) -> Result<(), ApiError> {
         if self.ack_policy == AckPolicy::None && stream.retention == RetentionPolicy::WorkQueue {
             return Err(errors::PULL_REQUIRES_ACK);
         }
-        if self.rate_limit_bps > 0 {
-            return Err(errors::PULL_WITH_RATE_LIMIT);
-        }
-        if self.idle_heartbeat > 0 {
-            return Err(errors::HEARTBEAT_REQUIRES_PUSH);
-        }
-        if self.flow_control {
-            return Err(errors::FLOW_CONTROL_REQUIRES_PUSH);
-        }
-        if (1..MILLISECOND).contains(&self.max_expires) {
-            return Err(errors::SMALL_MAX_EXPIRES);
-        }
-        Ok(())
+        refuse_if(self.rate_limit_bps > 0, errors::PULL_WITH_RATE_LIMIT)?;
+        refuse_if(self.idle_heartbeat > 0, errors::HEARTBEAT_REQUIRES_PUSH)?;
+        refuse_if(self.flow_control, errors::FLOW_CONTROL_REQUIRES_PUSH)?;
+        refuse_if((1..MILLISECOND).contains(&self.max_expires), errors::SMALL_MAX_EXPIRES)
     }
 
     fn check_ceilings(&self, stream: &StreamConfig, ceilings: &ConsumerCeilings) -> Result<(), ApiError> {
@@ -337,18 +285,12 @@ impl ConsumerConfig {
     }
 
     fn check_filters(&self) -> Result<(), ApiError> {
-        if !self.filter_subject.is_empty() && !self.filter_subjects.is_empty() {
-            return Err(errors::BOTH_FILTERS);
-        }
-        if self.filter_subjects.iter().any(String::is_empty) {
-            return Err(errors::EMPTY_FILTER);
-        }
+        refuse_if(!self.filter_subject.is_empty() && !self.filter_subjects.is_empty(), errors::BOTH_FILTERS)?;
+        refuse_if(self.filter_subjects.iter().any(String::is_empty), errors::EMPTY_FILTER)?;
         if self.filter_subjects.len() > LIST_MAX {
             return Err(ApiError::consumer(Invalid::TooLong("filters").to_string()));
         }
-        if self.filters().any(|filter| !is_valid_subscription(filter.as_bytes())) {
-            return Err(ApiError::stream_config("invalid subject"));
-        }
+        invalid_if(self.filters().any(|filter| !is_valid_subscription(filter.as_bytes())), "invalid subject")?;
         let within = |one: &str, other: &str| is_subset(one.as_bytes(), other.as_bytes());
         let (mut before, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
         for (index, filter) in self.filter_subjects.iter().enumerate() {
@@ -359,9 +301,7 @@ impl ConsumerConfig {
             }
             for other in &self.filter_subjects[..index] {
                 limits::spend_comparison(&mut steps, filter.len().max(other.len()))?;
-                if within(filter, other) || within(other, filter) {
-                    return Err(errors::FILTERS_OVERLAP);
-                }
+                refuse_if(within(filter, other) || within(other, filter), errors::FILTERS_OVERLAP)?;
             }
         }
         Ok(())
@@ -398,18 +338,12 @@ impl ConsumerConfig {
         if !matches!(self.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
             return Err(errors::WORKQUEUE_REQUIRES_ACK);
         }
-        if self.deliver_policy != DeliverPolicy::All {
-            return Err(errors::WORKQUEUE_NOT_ALL);
-        }
+        refuse_if(self.deliver_policy != DeliverPolicy::All, errors::WORKQUEUE_NOT_ALL)?;
         let (mut own, mut steps) = (OverlapSet::default(), limits::COMPARISONS_MAX);
         self.filters().for_each(|filter| own.insert(filter.as_bytes()));
         for other in others.filter(|other| !self.copies() && !other.copies()) {
-            if self.filters().next().is_none() {
-                return Err(errors::WORKQUEUE_NOT_FILTERED);
-            }
-            if other.filters().next().is_none() {
-                return Err(errors::WORKQUEUE_NOT_UNIQUE);
-            }
+            refuse_if(self.filters().next().is_none(), errors::WORKQUEUE_NOT_FILTERED)?;
+            refuse_if(other.filters().next().is_none(), errors::WORKQUEUE_NOT_UNIQUE)?;
             for filter in other.filters() {
                 // One pass over each filter is free, so that the bound does not limit the number of consumers.
                 steps += filter.len();

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::invalid_if;
 use super::origins::{SubjectTransform, mappings};
 use super::stream::{DiscardPolicy, PersistMode, Republish, RetentionPolicy, StorageType, StreamConfig};
 use crate::auth::accounts::mapping::Mappings;
@@ -53,9 +54,7 @@ impl StreamConfig {
         if !self.allow_msg_schedules || self.mirror.is_some() {
             return Ok(());
         }
-        if self.discard == DiscardPolicy::New {
-            return Err(ApiError::stream_config("message scheduling cannot use discard new"));
-        }
+        invalid_if(self.discard == DiscardPolicy::New, "message scheduling cannot use discard new")?;
         if self.pedantic && !self.allow_rollup_hdrs {
             return Err(ApiError::stream_config("message scheduling cannot be set if roll-ups are disabled"));
         }

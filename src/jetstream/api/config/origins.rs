@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::stream::{StreamConfig, is_default};
 use super::stream_rules::is_valid_name;
+use super::{invalid_if, refuse_if};
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::server_id::name_hash;
 use crate::base::subject::{OverlapSet, intersection, is_subset, is_valid_literal, is_valid_subscription, overlaps};
@@ -242,16 +243,10 @@ impl StreamSource {
         if let Some(consumer) = &self.consumer {
             let has_start = self.opt_start_seq != 0 || !self.opt_start_time.is_none();
             let is_good = is_valid_name(&consumer.name) && is_valid_literal(consumer.deliver_subject.as_bytes());
-            if !is_good || has_start || !self.filter_subject.is_empty() {
-                return Err(texts.consumer.clone());
-            }
+            refuse_if(!is_good || has_start || !self.filter_subject.is_empty(), texts.consumer.clone())?;
         }
-        if !self.filter_subject.is_empty() && !self.subject_transforms.is_empty() {
-            return Err(texts.both.clone());
-        }
-        if !is_valid_name(&self.name) {
-            return Err(texts.name.clone());
-        }
+        refuse_if(!self.filter_subject.is_empty() && !self.subject_transforms.is_empty(), texts.both.clone())?;
+        refuse_if(!is_valid_name(&self.name), texts.name.clone())?;
         self.check_external(subjects, steps)?;
         let (source_code, code, what) = texts.transform;
         for change in &self.subject_transforms {
@@ -304,12 +299,8 @@ impl StreamConfig {
     pub(in crate::jetstream::api) fn check_origins(&self) -> Result<(), ApiError> {
         let mut steps = COMPARISONS_MAX;
         if let Some(mirror) = &self.mirror {
-            if self.first_seq > 0 {
-                return Err(fixed(10143, 400, "stream mirrors can not have first sequence configured"));
-            }
-            if !self.subjects.is_empty() {
-                return Err(fixed(10034, 400, "stream mirrors can not contain subjects"));
-            }
+            refuse_if(self.first_seq > 0, fixed(10143, 400, "stream mirrors can not have first sequence configured"))?;
+            refuse_if(!self.subjects.is_empty(), fixed(10034, 400, "stream mirrors can not contain subjects"))?;
             if !self.sources.is_empty() {
                 return Err(fixed(10031, 400, "stream mirrors can not also contain other sources"));
             }
@@ -323,9 +314,7 @@ impl StreamConfig {
                     return Err(ApiError::with(code, 400, format!("stream mirrors can not also {what}")));
                 }
             }
-            if self.subject_delete_marker_ttl > 0 {
-                return Err(ApiError::stream_config("subject delete markers forbidden on mirrors"));
-            }
+            invalid_if(self.subject_delete_marker_ttl > 0, "subject delete markers forbidden on mirrors")?;
             mirror.check(&OF_MIRROR, &self.subjects, &mut steps)?;
         }
         if !self.sources.is_empty() && self.allow_msg_schedules {

@@ -3,6 +3,7 @@
 use super::stream::{
     DiscardPolicy, OWN_METADATA, PersistMode, REQUIRED_LEVEL, RetentionPolicy, StorageType, StreamConfig,
 };
+use super::{invalid_if, refuse_if};
 use crate::base::subject::{OverlapSet, is_subset, is_valid_subscription, overlaps};
 use crate::config::jetstream::REPLICAS_MAX;
 use crate::config::values::duration;
@@ -31,45 +32,26 @@ impl StreamConfig {
     /// # Errors
     /// The first rule that is broken.
     pub(crate) fn checked(mut self, window_max: Option<i64>) -> Result<Self, ApiError> {
-        let wrong = |text: &'static str| Err(ApiError::stream_config(text));
-        if !is_valid_name(&self.name) {
-            return wrong("stream name is required and can not contain '.', '*', '>', '\\', '/'");
-        }
-        if self.name.len() > NAME_BYTES_MAX {
-            return wrong("stream name is too long, maximum allowed is 255");
-        }
-        if self.description.len() > DESCRIPTION_BYTES_MAX {
-            return wrong("stream description is too long, maximum allowed is 4096");
-        }
-        if self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX {
-            return wrong("stream metadata exceeds maximum size of 131072 bytes");
-        }
-        if self.num_replicas > REPLICAS_MAX as i64 {
-            return wrong("maximum replicas is 5");
-        }
-        if self.num_replicas < 0 {
-            return Err(errors::NEGATIVE_REPLICAS);
-        }
+        invalid_if(!is_valid_name(&self.name), "stream name is required and can not contain '.', '*', '>', '\\', '/'")?;
+        invalid_if(self.name.len() > NAME_BYTES_MAX, "stream name is too long, maximum allowed is 255")?;
+        let is_too_long = self.description.len() > DESCRIPTION_BYTES_MAX;
+        invalid_if(is_too_long, "stream description is too long, maximum allowed is 4096")?;
+        let is_too_large =
+            self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() > METADATA_BYTES_MAX;
+        invalid_if(is_too_large, "stream metadata exceeds maximum size of 131072 bytes")?;
+        invalid_if(self.num_replicas > REPLICAS_MAX as i64, "maximum replicas is 5")?;
+        refuse_if(self.num_replicas < 0, errors::NEGATIVE_REPLICAS)?;
         self.num_replicas = self.num_replicas.max(1);
         self.fill_limits()?;
-        if self.max_age < 0 {
-            return wrong("max age can not be negative");
-        }
-        if (1..LEAST_TIME).contains(&self.max_age) {
-            return wrong("max age needs to be >= 100ms");
-        }
+        invalid_if(self.max_age < 0, "max age can not be negative")?;
+        invalid_if((1..LEAST_TIME).contains(&self.max_age), "max age needs to be >= 100ms")?;
         self.check_window(window_max)?;
-        if self.deny_purge && self.allow_rollup_hdrs {
-            return wrong("roll-ups require the purge permission");
-        }
+        invalid_if(self.deny_purge && self.allow_rollup_hdrs, "roll-ups require the purge permission")?;
         self.check_counter()?;
         if self.discard_new_per_subject {
-            if self.discard != DiscardPolicy::New {
-                return wrong("discard new per subject requires discard new policy to be set");
-            }
-            if self.max_msgs_per_subject <= 0 {
-                return wrong("discard new per subject requires max msgs per subject > 0");
-            }
+            let discards_old = self.discard != DiscardPolicy::New;
+            invalid_if(discards_old, "discard new per subject requires discard new policy to be set")?;
+            invalid_if(self.max_msgs_per_subject <= 0, "discard new per subject requires max msgs per subject > 0")?;
         }
         self.check_markers()?;
         self.check_schedules()?;
@@ -78,9 +60,8 @@ impl StreamConfig {
         self.check_origins()?;
         self.check_subjects()?;
         self.check_transforms()?;
-        if self.placement.as_ref().is_some_and(|placement| !placement.preferred.is_empty()) {
-            return wrong("preferred server not permitted in placement");
-        }
+        let prefers_server = self.placement.as_ref().is_some_and(|placement| !placement.preferred.is_empty());
+        invalid_if(prefers_server, "preferred server not permitted in placement")?;
         self.placement.take_if(|placement| placement.cluster.is_empty() && placement.tags.is_empty());
         self.engine(None).validate().map_err(|error| ApiError::stream_config(error.to_string()))?;
         self.note_level();
@@ -136,7 +117,6 @@ impl StreamConfig {
     }
 
     fn check_window(&mut self, window_max: Option<i64>) -> Result<(), ApiError> {
-        let wrong = |text: String| Err(ApiError::stream_config(text));
         if self.duplicate_window == 0 && self.mirror.is_none() && self.sources.is_empty() {
             if self.pedantic && (1..DUPLICATE_WINDOW).contains(&self.max_age) {
                 return Err(ApiError::pedantic("duplicate window cannot be bigger than max age"));
@@ -144,26 +124,22 @@ impl StreamConfig {
             let age = Some(self.max_age).filter(|age| *age > 0).unwrap_or(i64::MAX);
             self.duplicate_window = DUPLICATE_WINDOW.min(age).min(window_max.unwrap_or(i64::MAX));
         }
-        if self.duplicate_window < 0 {
-            return wrong("duplicates window can not be negative".to_owned());
-        }
-        if self.max_age > 0 && self.duplicate_window > self.max_age {
-            return wrong("duplicates window can not be larger then max age".to_owned());
-        }
-        if (1..LEAST_TIME).contains(&self.duplicate_window) {
-            return wrong("duplicates window needs to be >= 100ms".to_owned());
-        }
+        invalid_if(self.duplicate_window < 0, "duplicates window can not be negative")?;
+        let exceeds_age = self.max_age > 0 && self.duplicate_window > self.max_age;
+        invalid_if(exceeds_age, "duplicates window can not be larger then max age")?;
+        invalid_if((1..LEAST_TIME).contains(&self.duplicate_window), "duplicates window needs to be >= 100ms")?;
         match window_max.filter(|max| self.duplicate_window > *max) {
             Some(max) => {
                 let limit = duration::format(std::time::Duration::from_nanos(max.unsigned_abs()));
-                wrong(format!("duplicates window can not be larger then server limit of {limit}"))
+                Err(ApiError::stream_config(format!(
+                    "duplicates window can not be larger then server limit of {limit}"
+                )))
             }
             None => Ok(()),
         }
     }
 
     fn check_subjects(&mut self) -> Result<(), ApiError> {
-        let wrong = |text: String| Err(ApiError::stream_config(text));
         if self.subjects.is_empty() && self.origins().next().is_none() {
             self.subjects.push(self.name.clone());
         }
@@ -172,26 +148,20 @@ impl StreamConfig {
         for (index, subject) in self.subjects.iter().enumerate() {
             let bytes = subject.as_bytes();
             later.remove(bytes);
-            if !is_valid_subscription(bytes) {
-                return wrong("invalid subject".to_owned());
-            }
+            invalid_if(!is_valid_subscription(bytes), "invalid subject")?;
             if !self.no_ack {
                 let within = |wide: &str| is_subset(bytes, wide.as_bytes());
-                if subject == ">" {
-                    return wrong("capturing all subjects requires no-ack to be true".to_owned());
-                }
+                invalid_if(subject == ">", "capturing all subjects requires no-ack to be true")?;
                 let of_api = ["$JS.>", "$JSC.>", "$NRG.>"].iter().any(|api| overlaps(bytes, api.as_bytes()));
-                if of_api && !within("$JS.EVENT.>") {
-                    return wrong("subjects that overlap with jetstream api require no-ack to be true".to_owned());
-                }
-                if overlaps(bytes, b"$SYS.>") && !within("$SYS.ACCOUNT.>") {
-                    return wrong("subjects that overlap with system api require no-ack to be true".to_owned());
-                }
+                let takes_api = of_api && !within("$JS.EVENT.>");
+                invalid_if(takes_api, "subjects that overlap with jetstream api require no-ack to be true")?;
+                let takes_system = overlaps(bytes, b"$SYS.>") && !within("$SYS.ACCOUNT.>");
+                invalid_if(takes_system, "subjects that overlap with system api require no-ack to be true")?;
             }
             if later.overlaps_within(bytes, &mut steps).ok_or(limits::TOO_MANY_COMPARISONS)?
                 && let Some(other) = self.subjects[index + 1..].iter().find(|other| overlaps(other.as_bytes(), bytes))
             {
-                return wrong(format!("subject {subject:?} overlaps with {other:?}"));
+                return Err(ApiError::stream_config(format!("subject {subject:?} overlaps with {other:?}")));
             }
         }
         Ok(())
@@ -218,39 +188,20 @@ impl StreamConfig {
     /// # Errors
     /// What may not change.
     pub(crate) fn replacing(mut self, old: &Self) -> Result<Self, ApiError> {
-        let wrong = |text: &'static str| Err(ApiError::stream_config(text));
-        if self.storage != old.storage {
-            return wrong("stream configuration update can not change storage type");
-        }
-        let (is_queue, was_queue) =
-            (self.retention == RetentionPolicy::WorkQueue, old.retention == RetentionPolicy::WorkQueue);
-        if is_queue != was_queue {
-            return wrong("stream configuration update can not change retention policy to/from workqueue");
-        }
-        if old.sealed && !self.sealed {
-            return wrong("stream configuration update can not unseal a sealed stream");
-        }
-        if old.deny_delete && !self.deny_delete {
-            return wrong("stream configuration update can not cancel deny message deletes");
-        }
-        if old.deny_purge && !self.deny_purge {
-            return wrong("stream configuration update can not cancel deny purge");
-        }
-        if self.mirror.is_some() && self.mirror != old.mirror {
-            return Err(errors::MIRROR_CHANGED);
-        }
-        if old.allow_msg_ttl && !self.allow_msg_ttl {
-            return wrong("message TTL status can not be disabled");
-        }
-        if old.allow_msg_counter != self.allow_msg_counter {
-            return wrong("stream configuration update can not change message counter setting");
-        }
-        if old.allow_msg_schedules && !self.allow_msg_schedules {
-            return wrong("message schedules can not be disabled");
-        }
-        if old.persist_mode != self.persist_mode {
-            return wrong("stream configuration update can not change persist mode");
-        }
+        invalid_if(self.storage != old.storage, "stream configuration update can not change storage type")?;
+        let is_queue = |config: &Self| config.retention == RetentionPolicy::WorkQueue;
+        let changes_queue = is_queue(&self) != is_queue(old);
+        invalid_if(changes_queue, "stream configuration update can not change retention policy to/from workqueue")?;
+        invalid_if(old.sealed && !self.sealed, "stream configuration update can not unseal a sealed stream")?;
+        let allows_deletes = old.deny_delete && !self.deny_delete;
+        invalid_if(allows_deletes, "stream configuration update can not cancel deny message deletes")?;
+        invalid_if(old.deny_purge && !self.deny_purge, "stream configuration update can not cancel deny purge")?;
+        refuse_if(self.mirror.is_some() && self.mirror != old.mirror, errors::MIRROR_CHANGED)?;
+        invalid_if(old.allow_msg_ttl && !self.allow_msg_ttl, "message TTL status can not be disabled")?;
+        let changes_counter = old.allow_msg_counter != self.allow_msg_counter;
+        invalid_if(changes_counter, "stream configuration update can not change message counter setting")?;
+        invalid_if(old.allow_msg_schedules && !self.allow_msg_schedules, "message schedules can not be disabled")?;
+        invalid_if(old.persist_mode != self.persist_mode, "stream configuration update can not change persist mode")?;
         // The numbers that there are stay as they are.
         self.first_seq = old.first_seq;
         if self.sealed {
