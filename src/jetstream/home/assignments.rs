@@ -26,7 +26,7 @@ pub(in crate::jetstream) struct Assignments {
 }
 
 /// A stream of the cluster that this log has.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::jetstream) struct Assigned {
     pub(super) number: u64,
     /// The latest since the start.
@@ -45,16 +45,7 @@ pub(in crate::jetstream) struct Assigned {
 
 impl Assigned {
     pub(super) fn new(number: u64) -> Self {
-        Self {
-            number,
-            assignment: None,
-            is_unlisted: false,
-            is_confirmed: false,
-            held: Held::default(),
-            conversion: None,
-            inherited: Pending::NONE,
-            offer: None,
-        }
+        Self { number, ..Self::default() }
     }
 
     /// The configuration of its stream, if that is later than the one of the assignment.

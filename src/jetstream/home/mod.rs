@@ -203,7 +203,7 @@ impl Requester {
 }
 
 /// A stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct StreamEntry {
     /// `None` while the configuration does not have the account, or lets it have no streams.
     account: Option<AccountNo>,

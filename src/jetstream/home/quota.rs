@@ -36,7 +36,7 @@ impl Server {
 }
 
 /// What an account has been charged for one stream.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Charge {
     /// `None` until the stream is served or restored. It stays when the account loses its right to streams.
     account: Option<AccountNo>,
@@ -62,14 +62,8 @@ pub(super) struct Quota<'a> {
 
 impl Charge {
     pub(super) fn new(account: Option<AccountNo>, config: &StreamConfig) -> Self {
-        Self {
-            account,
-            is_memory: config.storage == StorageType::Memory,
-            replicas: config.replicas(),
-            bytes: 0,
-            memory: MemoryCharge::default(),
-            is_stale: false,
-        }
+        let is_memory = config.storage == StorageType::Memory;
+        Self { account, is_memory, replicas: config.replicas(), ..Self::default() }
     }
 
     pub(super) fn is_memory(&self) -> bool {

@@ -10,7 +10,7 @@ use super::requests::{Request, Served};
 use super::sourcing::Occasion;
 use super::table::Streams;
 use super::update_barriers::Waiter;
-use super::{Context, Home, Recorded, Requester, StreamEntry, Task, Widenings};
+use super::{Context, Home, Recorded, Requester, StreamEntry, Task};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::base::subject::has_wildcard;
@@ -24,7 +24,6 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{PurgeRequest, StreamInfoRequest};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::{self, Command, ReplicaCommand, is_channel};
-use crate::jetstream::cluster::Fence;
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::jetstream::reply_address;
 use crate::storage::log::{Pending, StreamId};
@@ -124,20 +123,8 @@ impl StreamEntry {
             charge: Charge::new(account, &config),
             config: Arc::new(config),
             recorded: Recorded { created, ..Recorded::default() },
-            is_channel: false,
-            is_replica: false,
-            fence: Fence::default(),
-            has_yielded: false,
-            interrupted_until: None,
-            widenings: Widenings::default(),
             ack_head: format!("{{\"stream\":{name}{domain},\"seq\":").into_bytes().into(),
-            consumers: Default::default(),
-            mappings: None,
-            republisher: None,
-            schedules: Default::default(),
-            definitions: None,
-            served_since: Default::default(),
-            intake: Default::default(),
+            ..Self::default()
         });
         entry.learn_config();
         entry

@@ -66,7 +66,7 @@ impl Asked {
 }
 
 /// Where the messages of a request go.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct PullInbox {
     /// Id of the connection that the request has come from.
     pub(in crate::jetstream::home) client: u64,
@@ -88,16 +88,7 @@ impl PullInbox {
     /// For a request whose connection is not known.
     pub(super) fn remote(now: Tick, reply: Box<[u8]>, beat: i64) -> Self {
         let beat = if beat > 0 { beat.max(HEARTBEAT_NS_MIN) } else { 0 };
-        Self {
-            client: 0,
-            is_remote: true,
-            reply,
-            path: None,
-            beat,
-            active_at: now,
-            heard_in: 0,
-            memory: MemoryCharge::default(),
-        }
+        Self { is_remote: true, reply, beat, active_at: now, ..Self::default() }
     }
 
     pub(super) fn uncharged_copy(&self) -> Self {

@@ -28,7 +28,7 @@ const WINDOW_MAX: u64 = 32 << 20;
 const TOKEN_CHARS: usize = 4;
 
 /// Where the messages of a push consumer go.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::jetstream::home) struct Push {
     /// The engine's member for whoever listens there; `None` while nobody does.
     pub(in crate::jetstream::home) member: Option<MemberId>,
@@ -62,15 +62,8 @@ impl Push {
         let max = u64::try_from(config.max_ack_pending).unwrap_or(0);
         let unacknowledged = (config.ack_policy == AckPolicy::FlowControl).then_some((0, max));
         let flow_control = FlowControl { window: WINDOW_MIN, under_way: 0, asked: None, unacknowledged };
-        Self {
-            member: None,
-            has_subscriber: false,
-            is_told: false,
-            awaits_reset: false,
-            beat: config.idle_heartbeat,
-            active_at: Tick::MIN,
-            flow_control: config.flow_control.then_some(flow_control),
-        }
+        let flow_control = config.flow_control.then_some(flow_control);
+        Self { beat: config.idle_heartbeat, active_at: Tick::MIN, flow_control, ..Self::default() }
     }
 }
 

@@ -14,7 +14,7 @@ use crate::wire::headers::header_value;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Answer {
-    error: Option<Refusal>,
+    pub(super) error: Option<ApiError>,
     pub(super) config: Config,
     /// When the stream or the consumer was created.
     pub(super) created: String,
@@ -50,14 +50,6 @@ struct Delivered {
     stream_seq: u64,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Refusal {
-    code: u16,
-    err_code: u16,
-    description: String,
-}
-
 impl Answer {
     /// `None` for what is no answer.
     pub(super) fn parse(mail: &Mail<'_>) -> Option<Self> {
@@ -68,11 +60,6 @@ impl Answer {
         }
         let identity = header_value(mail.headers, IDENTITY_HEADER).filter(|text| is_identity(text)).unwrap_or_default();
         Some(Self { identity: String::from_utf8_lossy(identity).into_owned(), ..answer })
-    }
-
-    pub(super) fn error(&self) -> Option<ApiError> {
-        let Refusal { code, err_code, ref description } = *self.error.as_ref()?;
-        Some(ApiError { code, err_code, description: description.clone().into() })
     }
 
     pub(super) fn created_at(&self) -> Option<Time> {

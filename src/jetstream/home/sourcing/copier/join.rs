@@ -100,7 +100,7 @@ impl Copier {
     /// A probe has been answered, and the request before it has not.
     pub(super) fn request_lost(&mut self, now: Tick, refusal: &Answer, out: &mut Vec<Action>) {
         let step = self.end_step(now, out);
-        let is_invalid = refusal.error().is_some_and(|error| error.err_code == INVALID_JSON);
+        let is_invalid = refusal.error.as_ref().is_some_and(|error| error.err_code == INVALID_JSON);
         if is_invalid && self.origin().consumer.is_none() {
             self.profile.dialect = Dialect::Basic;
         }
@@ -116,7 +116,7 @@ impl Copier {
     pub(super) fn take_answer(&mut self, now: Tick, answer: Answer, out: &mut Vec<Action>) {
         let step = self.end_step(now, out);
         let is_cleared = |error: &ApiError| error.err_code == errors::CONSUMER_NOT_FOUND.err_code;
-        if let Some(error) = answer.error().filter(|error| !(matches!(step, Step::Clear) && is_cleared(error))) {
+        if let Some(error) = answer.error.clone().filter(|error| !(matches!(step, Step::Clear) && is_cleared(error))) {
             return self.take_refusal(now, &step, error, out);
         }
         match step {

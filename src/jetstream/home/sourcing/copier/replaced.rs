@@ -89,7 +89,7 @@ impl Copier {
 
     pub(super) fn take_retention(&mut self, now: Tick, answer: &Answer, out: &mut Vec<Action>) {
         let inquiry = match answer.config.retention {
-            _ if answer.error().is_some() => Inquiry::Open,
+            _ if answer.error.is_some() => Inquiry::Open,
             RetentionPolicy::WorkQueue => Inquiry::WorkQueue,
             RetentionPolicy::Limits | RetentionPolicy::Interest => Inquiry::OtherRetention,
         };
@@ -201,7 +201,7 @@ impl Copier {
     /// Takes what may be the answer to a deletion.
     pub(super) fn take_deletion(&mut self, now: Tick, subject: &[u8], answer: &Answer, out: &mut Vec<Action>) {
         let absences = [errors::CONSUMER_NOT_FOUND.err_code, errors::STREAM_NOT_FOUND.err_code];
-        let is_gone = answer.error().is_none_or(|error| absences.contains(&error.err_code));
+        let is_gone = answer.error.as_ref().is_none_or(|error| absences.contains(&error.err_code));
         let Some((name, _)) = self.deletion.asked.as_ref().filter(|(_, inbox)| is_gone && inbox.as_bytes() == subject)
         else {
             return;
