@@ -445,7 +445,11 @@ impl Home {
 
     /// Whether requests about the stream of that name are answered here.
     pub(super) fn leads(&self, account: AccountNo, name: &str) -> bool {
-        self.streams.find(account, name.as_bytes()).is_some() || self.restores.find(account, name).is_some()
+        self.find_led(account, name).is_some()
+    }
+
+    fn find_led(&self, account: AccountNo, name: &str) -> Option<StreamId> {
+        self.streams.find(account, name.as_bytes()).or_else(|| self.restores.find(account, name))
     }
 
     /// Takes what has come to a subscription with [`COPIES`] in its tag: for a backup, a restore or a sourcer.

@@ -153,6 +153,11 @@ impl StreamEntry {
         self.recorded.began.unwrap_or(self.recorded.created)
     }
 
+    /// The numbers of the stream as answers show them.
+    pub(super) fn state(&self, state: State) -> StreamState {
+        shown_state(state, self.consumers.listed())
+    }
+
     /// What the store is to keep of it.
     pub(super) fn record(&self) -> StreamRecord<'_> {
         let Recorded { created, salt, restored, began, is_restoring, is_candidate, number, revision, .. } =
@@ -190,6 +195,25 @@ pub(in crate::jetstream) fn shown(config: &StreamConfig) -> StreamConfig {
 }
 
 impl Streams {
+    /// What every answer tells of a stream.
+    fn info<'a>(&self, context: &Context<'a>, of: StreamId, config: &'a StreamConfig, state: State) -> StreamInfo<'a> {
+        let entry = &self[of];
+        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
+        StreamInfo {
+            page: None,
+            config,
+            created: WireTime(Some(entry.shown_created())),
+            state: entry.state(state),
+            domain: context.server.options.domain.as_deref(),
+            cluster: self.assignments.cluster_info(context, of),
+            mirror,
+            sources,
+            ts: WireTime(Some(context.now.time())),
+            alternates: Vec::new(),
+            did_create: false,
+        }
+    }
+
     fn check_purge(&self, of: StreamId) -> Result<(), ApiError> {
         match &self.get(of).ok_or(errors::STREAM_NOT_FOUND)?.config {
             config if config.sealed => Err(errors::SEALED),
@@ -330,16 +354,10 @@ impl Home {
         context.store.set_compression(of, config.is_compressed());
         let domain = context.server.options.domain.as_deref();
         let entry = StreamEntry::new(Some(requester.account), name, config, created, domain);
-        self.streams.add_name(requester.account, &entry.config.name, of);
-        self.forwarding.resubscribe(context, &self.streams, requester.account, of, None, Some(&entry.config));
-        let pending = self.agenda.answers.announce_stream(
-            context,
-            of,
-            pending,
-            requester.account,
-            &entry.config.name,
-            StreamEvent::Created,
-        );
+        let (account, name) = (requester.account, &entry.config.name);
+        self.streams.add_name(account, name, of);
+        self.forwarding.resubscribe(context, &self.streams, account, of, None, Some(&entry.config));
+        let pending = self.agenda.answers.announce_stream(context, of, pending, account, name, StreamEvent::Created);
         self.streams.insert(of, entry);
         self.streams.note_growth(of);
         self.sourcing().configure(context, of, Occasion::Configured(pending));
@@ -395,21 +413,11 @@ impl Home {
             entry.intake.fast_batches.clear();
         }
         if entry.recorded.number.is_some() && entry.config.subjects != old.subjects {
-            entry.widenings.add(
-                &context.server.fences,
-                self.streams.patterns(context.server, account, of, &old),
-                context.out,
-            );
+            entry.widenings.add(context, self.streams.patterns(context.server, account, of, &old));
         }
         self.forwarding.resubscribe(context, &self.streams, account, of, Some(&old), Some(&entry.config));
-        let pending = self.agenda.answers.announce_stream(
-            context,
-            of,
-            pending,
-            account,
-            &entry.config.name,
-            StreamEvent::Updated,
-        );
+        let pending =
+            self.agenda.answers.announce_stream(context, of, pending, account, &old.name, StreamEvent::Updated);
         self.streams.insert(of, entry);
         if self.streams[of].config.replicas() != old.replicas() {
             self.rescale(context, of);
@@ -435,11 +443,7 @@ impl Home {
     }
 
     fn delete_stream(&mut self, context: &mut Context<'_>, requester: &Requester, name: &str) {
-        let Some(of) = self
-            .streams
-            .find(requester.account, name.as_bytes())
-            .or_else(|| self.restores.find(requester.account, name))
-        else {
+        let Some(of) = self.find_led(requester.account, name) else {
             return self.agenda.answers.refuse(context, requester, &errors::STREAM_NOT_FOUND);
         };
         let pending = self.remove_stream(context, of);
@@ -480,15 +484,9 @@ impl Home {
         self.positions.notes().retain(context, of, |_| false);
         if let Some(account) = entry.account {
             self.forwarding.resubscribe(context, &self.streams, account, of, Some(&entry.config), None);
-            self.streams.remove_name(account, &entry.config.name);
-            self.agenda.answers.announce_stream(
-                context,
-                of,
-                pending,
-                account,
-                &entry.config.name,
-                StreamEvent::Deleted,
-            );
+            let name = &entry.config.name;
+            self.streams.remove_name(account, name);
+            self.agenda.answers.announce_stream(context, of, pending, account, name, StreamEvent::Deleted);
         }
     }
 
@@ -541,39 +539,23 @@ impl Home {
         state: State,
     ) {
         let (entry, answer_type) = (&self.streams[of], &*requester.answer_type);
-        let mut state = entry.state(state);
-        let is_info = answer_type == "stream_info_response";
-        let page = if options.matching > 0 { options.page() } else { Page::default() };
-        state.subjects = options.subjects.finish();
+        let config = shown(options.config.as_ref().unwrap_or(&entry.config));
+        let mut info = self.streams.info(context, of, &config, state);
+        if answer_type == "stream_info_response" {
+            let server = context.server;
+            info.page = Some(if options.matching > 0 { options.page() } else { Page::default() });
+            info.cluster.get_or_insert_with(|| ClusterInfo { leader: &server.name, ..Default::default() });
+            info.alternates = server.alternates_of(&entry.account_name, &entry.config.name, &options.client_cluster);
+        }
+        info.domain.take_if(|_| answer_type == "stream_create_response");
+        info.did_create = options.did_create;
+        info.state.subjects = options.subjects.finish();
         if options.request.deleted_details {
             let gaps = context.store.stream(of).into_iter().flat_map(Stream::gaps).take(DELETED_MAX);
-            state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
+            info.state.deleted = Some(gaps.collect()).filter(|gaps: &Vec<u64>| !gaps.is_empty());
             // A number is much cheaper than a look.
-            work::count(state.deleted.as_ref().map_or(0, Vec::len) as u64 / 32);
+            work::count(info.state.deleted.as_ref().map_or(0, Vec::len) as u64 / 32);
         }
-        let server = context.server;
-        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
-        let info = StreamInfo {
-            page: is_info.then_some(page),
-            config: &shown(options.config.as_ref().unwrap_or(&entry.config)),
-            created: WireTime(Some(entry.shown_created())),
-            state,
-            domain: server.options.domain.as_deref().filter(|_| answer_type != "stream_create_response"),
-            cluster: self
-                .streams
-                .assignments
-                .cluster_info(context, of)
-                .or_else(|| is_info.then(|| ClusterInfo { leader: &server.name, ..Default::default() })),
-            mirror,
-            sources,
-            ts: WireTime(Some(context.now.time())),
-            alternates: if is_info {
-                server.alternates_of(&entry.account_name, &entry.config.name, &options.client_cluster)
-            } else {
-                Vec::new()
-            },
-            did_create: options.did_create,
-        };
         self.agenda.answers.answer(context, of, options.after, requester, &info);
     }
 
@@ -592,21 +574,7 @@ impl Home {
         let Ok(Some(state)) = context.store.state_after(of, &mut barrier) else {
             return self.agenda.tasks.push(Task::Describe { gather, index, of, barrier });
         };
-        let state = entry.state(state);
-        let (mirror, sources) = entry.intake.sourcers.infos(context.now.tick(), &entry.config);
-        let info = StreamInfo {
-            page: None,
-            config: &entry.config,
-            created: WireTime(Some(entry.shown_created())),
-            state,
-            domain: context.server.options.domain.as_deref(),
-            cluster: self.streams.assignments.cluster_info(context, of),
-            mirror,
-            sources,
-            ts: WireTime(Some(context.now.time())),
-            alternates: Vec::new(),
-            did_create: false,
-        };
+        let info = self.streams.info(context, of, &entry.config, state);
         let info = serde_json::to_vec(&info).expect("plain strings and numbers always serialise");
         catalog::described(context.out, gather, index, &info);
     }
@@ -644,13 +612,6 @@ impl Home {
         let task = Task::Purge(raw.requester(), of, Box::new(options));
         self.begin_task(context, raw.source, raw.passed.payload.len(), task);
         Ok(())
-    }
-}
-
-impl StreamEntry {
-    /// The numbers of the stream as answers show them.
-    pub(super) fn state(&self, state: State) -> StreamState {
-        shown_state(state, self.consumers.listed())
     }
 }
 

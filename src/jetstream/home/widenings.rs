@@ -1,9 +1,9 @@
 //! Updates by which a stream of a cluster has got other subjects. What was sent to those before may be in another stream.
 
+use super::Context;
 use crate::base::subject;
-use crate::jetstream::cluster::{Fence, Fences};
+use crate::jetstream::cluster::Fence;
 use crate::jetstream::listening::Pattern;
-use crate::shard::service::Outbox;
 
 /// A route that is further behind is refused on all subjects.
 const UPDATES_MAX: usize = 64;
@@ -14,13 +14,13 @@ pub(super) struct Widenings(Vec<(Fence, Vec<Pattern>)>);
 
 impl Widenings {
     /// Raises the fence for an update of a stream that has listened to `former`.
-    pub(super) fn add(&mut self, fences: &Fences, former: Vec<Pattern>, out: &mut Outbox) {
-        self.0.retain(|(fence, _)| !fences.is_passed(*fence));
+    pub(super) fn add(&mut self, context: &mut Context<'_>, former: Vec<Pattern>) {
+        self.0.retain(|(fence, _)| !context.server.fences.is_passed(*fence));
         if self.0.len() == UPDATES_MAX {
             self.0.remove(0);
             self.0[0].1.clear();
         }
-        self.0.push((fences.raise(out), former));
+        self.0.push((context.server.fences.raise(context.out), former));
     }
 
     /// `None` for a subject that the stream has had all the time.

@@ -222,11 +222,7 @@ impl Forwarding {
         let mut forwarder = self.forwarders.remove(&of).expect("a number stands for a forwarder");
         let (account, old) = (forwarder.account, forwarder.config.clone());
         Arc::make_mut(&mut forwarder.config).subjects = subjects.to_vec();
-        forwarder.widenings.add(
-            &context.server.fences,
-            streams.patterns(context.server, account, of, &old),
-            context.out,
-        );
+        forwarder.widenings.add(context, streams.patterns(context.server, account, of, &old));
         self.resubscribe(context, streams, account, of, Some(&old), Some(&forwarder.config));
         self.forwarders.insert(of, forwarder);
     }
