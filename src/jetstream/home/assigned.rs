@@ -18,7 +18,7 @@ use crate::base::server_id::ServerId;
 use crate::jetstream::advisories::StreamEvent;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors;
-use crate::jetstream::cluster::{self, Assignment, Fence, HomeReport, Origin};
+use crate::jetstream::cluster::{Assignment, Fence, HomeReport, Origin};
 use crate::jetstream::records::{KnownStream, StreamRecord};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Birth;
@@ -38,7 +38,7 @@ impl Streams {
     ) {
         let is_opening = tenures.opening_in(of).is_some() || forwarding.is_taking_over(of);
         if !self[of].is_restoring_consumers() && !is_opening && !context.groups.has_handover(of) {
-            cluster::report(context.out, HomeReport::Leads { number: self.assignments[of].number, is_leading: true });
+            context.report(HomeReport::Leads { number: self.assignments[of].number, is_leading: true });
         }
     }
 
@@ -200,7 +200,7 @@ impl Home {
             }
             // An earlier leader has committed the end of the restore.
             Some(Origin::Restoring) if !entry.recorded.is_restoring && entry.intake.restorer.is_none() => {
-                cluster::report(context.out, HomeReport::RestoreEnded { number, is_complete: true });
+                context.report(HomeReport::RestoreEnded { number, is_complete: true });
             }
             _ => {}
         }
@@ -215,7 +215,7 @@ impl Home {
         let is_written = entry.is_some_and(|entry| entry.has_written_definitions());
         match entry.and_then(|entry| entry.recorded.number) {
             Some(number) if is_written && context.is_committed(of, pending) => {
-                cluster::report(context.out, HomeReport::RestoreEnded { number, is_complete: true })
+                context.report(HomeReport::RestoreEnded { number, is_complete: true })
             }
             Some(_) => self.agenda.tasks.push(Task::ReportRestore(of, pending)),
             None => {}
@@ -247,7 +247,7 @@ impl Home {
         if let Some(((config, revision), account)) = self.streams.newer_config(of).zip(self.streams[of].account) {
             self.reconfigure(context, account, of, config.clone(), Some(revision));
         } else if let Some(update) = self.streams.assignments.get(of).and_then(|it| it.lost_update(&self.streams[of])) {
-            cluster::report(context.out, HomeReport::LostUpdate(Box::new(update)));
+            context.report(HomeReport::LostUpdate(Box::new(update)));
         }
     }
 
@@ -274,7 +274,7 @@ impl Home {
         let entry = self.streams.get(of).filter(|entry| entry.recorded.is_restoring);
         let Some(number) = entry.and_then(|entry| entry.recorded.number) else { return };
         if !self.restores.has(of) {
-            cluster::report(context.out, HomeReport::RestoreEnded { number, is_complete: false });
+            context.report(HomeReport::RestoreEnded { number, is_complete: false });
         }
         self.agenda.timers.insert((context.now.tick() + UNCLAIMED_NS, Timer::Unclaimed(of)));
     }

@@ -12,7 +12,6 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::answers::ClusterInfo;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::cluster;
 use crate::jetstream::cluster::{Assignment, CONFIRMATION_TIMEOUT_NS, HomeReport, Lag, LostUpdate, Overtaking};
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::Groups;
@@ -153,7 +152,7 @@ impl Assignments {
         let members = context.groups.status(context.now, &context.store, of).map(|it| it.members).unwrap_or_default();
         let current = Vec::from_iter(members.iter().filter(|it| it.is_current).map(|it| it.id));
         if relocation.may_keep_any && relocation.to.iter().any(|id| !current.contains(id)) {
-            cluster::report(context.out, HomeReport::Lagging(Lag { number: *number, revision: *revision, current }));
+            context.report(HomeReport::Lagging(Lag { number: *number, revision: *revision, current }));
         }
     }
 
@@ -176,7 +175,7 @@ impl Assignments {
         if self.is_ahead(context, of) {
             let (number, assignment_version) = (assignment.number, assignment.version());
             let overtaking = Overtaking { number, assignment_version, members_version: members.version };
-            return cluster::report(context.out, HomeReport::Overtaken(overtaking));
+            return context.report(HomeReport::Overtaken(overtaking));
         }
         self.confirm_members(context, of);
     }

@@ -20,7 +20,6 @@ use crate::jetstream::accounts::Usage;
 use crate::jetstream::api::answers::{Done, PauseAnswer};
 use crate::jetstream::api::config::stream::{RetentionPolicy, StorageType};
 use crate::jetstream::api::{errors, subjects};
-use crate::jetstream::cluster;
 use crate::jetstream::cluster::HomeReport;
 use crate::jetstream::cluster::definitions::{Action, PAGE_BYTES, Reply, Request};
 use crate::jetstream::records::KnownConsumer;
@@ -165,7 +164,7 @@ impl StreamEntry {
         definitions.ticket = context.random.u64(..);
         let stream = (self.account_name.to_string(), self.config.name.clone());
         let request = Request { number, ticket: definitions.ticket, writer: definitions.writer, action };
-        cluster::report(context.out, HomeReport::Definitions(stream, request));
+        context.report(HomeReport::Definitions(stream, request));
     }
 }
 

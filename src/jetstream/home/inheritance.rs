@@ -13,7 +13,7 @@ use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::{ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::stream::RetentionPolicy;
 use crate::jetstream::api::time::WireTime;
-use crate::jetstream::cluster::{self, Assignment, HomeReport, Inheritance, InheritedConsumer};
+use crate::jetstream::cluster::{Assignment, HomeReport, Inheritance, InheritedConsumer};
 use crate::jetstream::records::{ConsumerRecord, KnownConsumer, StreamRecord};
 use crate::storage::consumer::Origin;
 use crate::storage::log::{Pending, StreamId};
@@ -46,7 +46,7 @@ impl Home {
         let Assignment { account, config, number, .. } = assignment;
         if let Some(of) = self.streams.assignments.find(*number) {
             if context.is_flushed(self.streams.assignments[of].inherited) {
-                cluster::report(context.out, HomeReport::Inherited(*number));
+                context.report(HomeReport::Inherited(*number));
             }
             return true;
         }

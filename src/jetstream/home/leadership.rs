@@ -68,20 +68,17 @@ impl Home {
                 if self.streams.contains(of) {
                     self.close(context, of);
                 }
-                cluster::report(context.out, HomeReport::Leads { number, is_leading: false });
+                context.report(HomeReport::Leads { number, is_leading: false });
             }
             Event::MembersChanged(_) => self.streams.assignments.check_members(context, &mut self.agenda.timers, of),
             Event::QuorumLost(_) => {
                 self.forwarding.end(context, &self.streams, of);
-                cluster::report(context.out, HomeReport::Stalled { number, is_stalled: true });
+                context.report(HomeReport::Stalled { number, is_stalled: true });
                 self.consumers.tenures.announce(context, of, false);
             }
             Event::GoalReached { goal: revision, members_version, .. } => {
                 let history = context.groups.history(of);
-                cluster::report(
-                    context.out,
-                    HomeReport::Relocated(Arrival { number, revision, members_version, history }),
-                );
+                context.report(HomeReport::Relocated(Arrival { number, revision, members_version, history }));
             }
             Event::Superseded(_) => {
                 let assignment = assigned.assignment.clone();
@@ -90,11 +87,11 @@ impl Home {
             }
             Event::LeaderChanged(_) => {
                 let Some(leader) = context.groups.leader(of) else { return };
-                cluster::report(context.out, HomeReport::Stalled { number, is_stalled: false });
+                context.report(HomeReport::Stalled { number, is_stalled: false });
                 if leader == ServerId::of(&context.server.name)
                     && context.store.committed_consumers(of).nth(CONSUMERS_PER_TURN).is_some()
                 {
-                    cluster::report(context.out, HomeReport::Opening(number));
+                    context.report(HomeReport::Opening(number));
                 }
             }
         }
@@ -161,7 +158,7 @@ impl Home {
         if self.streams.contains(of) {
             self.consumers.held.drain(of);
         }
-        cluster::report(context.out, HomeReport::PlanHandover(self.streams.assignments[of].number));
+        context.report(HomeReport::PlanHandover(self.streams.assignments[of].number));
     }
 
     /// All servers have paused the clients of a stream. It yields when it has finished what it has taken.

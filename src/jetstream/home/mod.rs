@@ -122,7 +122,7 @@ use self::widenings::Widenings;
 use super::Server;
 use super::api::config::stream::StreamConfig;
 use super::api::subjects::Call;
-use super::cluster::Fence;
+use super::cluster::{self, Fence, HomeReport};
 use crate::auth::AccountNo;
 use crate::auth::accounts::mapping::Mappings;
 use crate::base::clock::{Clock, Tick, Time};
@@ -166,6 +166,11 @@ impl Context<'_> {
     /// Whether the log and the group of a stream take more.
     fn has_room_in(&self, of: StreamId) -> bool {
         self.store.has_room() && self.store.has_room_in(of)
+    }
+
+    /// Tells the cluster.
+    fn report(&mut self, report: HomeReport) {
+        cluster::report(self.out, report);
     }
 
     /// What a stream of the home will be when all that is decided is committed.

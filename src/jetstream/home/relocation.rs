@@ -7,7 +7,7 @@ use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::StorageType;
 use crate::jetstream::catalog::{Departure, place_key};
-use crate::jetstream::cluster::{self, Assignment, HomeReport};
+use crate::jetstream::cluster::{Assignment, HomeReport};
 use crate::jetstream::records::KnownStream;
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::{GroupId, History, Members};
@@ -112,10 +112,7 @@ impl Home {
         let conversion = Some(schedules.chain(positions).chain(entry.restoration_note()).collect());
         self.streams.assignments.get_mut(of).expect("it has an assignment").conversion = conversion;
         self.close(context, of);
-        cluster::report(
-            context.out,
-            HomeReport::Leads { number: self.streams.assignments[of].number, is_leading: false },
-        );
+        context.report(HomeReport::Leads { number: self.streams.assignments[of].number, is_leading: false });
         self.go_on_converting(context, of);
     }
 
@@ -196,7 +193,7 @@ impl Home {
         }
         let number = self.streams.assignments.remove(context, of);
         if is_led {
-            cluster::report(context.out, HomeReport::Leads { number, is_leading: false });
+            context.report(HomeReport::Leads { number, is_leading: false });
         }
     }
 

@@ -11,7 +11,7 @@ use super::pull::{PullInbox, status};
 use super::{ConsumerHandler, Consumers};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
-use crate::jetstream::cluster::{self, HomeReport, PullChange, PullChanges, WaitingPull};
+use crate::jetstream::cluster::{HomeReport, PullChange, PullChanges, WaitingPull};
 use crate::jetstream::home::Context;
 use crate::jetstream::home::assignments::Assignments;
 use crate::jetstream::home::leadership::LEADERSHIP_CHANGE;
@@ -160,16 +160,8 @@ impl Consumers {
 impl Assignments {
     fn tell_pulls(&self, context: &mut Context<'_>, of: StreamId, pulls: Vec<PullChange>, adopted: Option<u64>) {
         if let Some((assigned, term)) = self.get(of).zip(context.groups.term(of)) {
-            cluster::report(
-                context.out,
-                HomeReport::Pulls(PullChanges {
-                    number: assigned.number,
-                    term,
-                    at: context.now.tick(),
-                    pulls,
-                    adopted,
-                }),
-            );
+            let changes = PullChanges { number: assigned.number, term, at: context.now.tick(), pulls, adopted };
+            context.report(HomeReport::Pulls(changes));
         }
     }
 }

@@ -90,7 +90,7 @@ impl ConsumerHandler<'_> {
         }
         let opening = Opening { account, from: 0, unbound: Vec::new() };
         self.consumers.tenures.openings.entry(of).or_insert(opening).from = next.number;
-        cluster::report(context.out, HomeReport::Opening(self.streams.assignments[of].number));
+        context.report(HomeReport::Opening(self.streams.assignments[of].number));
         let touched = self.consumers.touched.len();
         keys.into_iter().for_each(|key| self.open_consumer(context, key));
         let opening = self.consumers.tenures.openings.get_mut(&of).expect("it was entered above");

@@ -12,7 +12,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::cluster::{self, Fence, HomeReport, Overdue};
+use crate::jetstream::cluster::{Fence, HomeReport, Overdue};
 use crate::jetstream::home::{Context, StreamEntry, Widenings};
 use crate::shard::service::{Source, Surroundings};
 
@@ -100,7 +100,7 @@ impl Forwarder {
         self.deadline = context.now.tick() + TIMEOUT_NS;
         self.phase = match (self.phase, step) {
             (Phase::Offered, Step::Listening) => {
-                cluster::report(context.out, HomeReport::SyncShards(self.id.group.number));
+                context.report(HomeReport::SyncShards(self.id.group.number));
                 Phase::Collecting { wait: FenceWait::raise(context), is_synced: false }
             }
             (Phase::Overlapping, Step::Stop) => Phase::Stopping(FenceWait::raise(context)),

@@ -10,7 +10,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::jetstream::Server;
-use crate::jetstream::cluster::{self, Fence, HomeReport, Overdue};
+use crate::jetstream::cluster::{Fence, HomeReport, Overdue};
 use crate::jetstream::home::Context;
 use crate::shard::service::Source;
 
@@ -180,7 +180,7 @@ impl Takeover {
             }
             Phase::Before(step, wait) if wait.ends(context, self.account, overdue, &mut self.has_gap) => {
                 self.send(context, step);
-                cluster::report(context.out, HomeReport::Opening(self.id.group.number));
+                context.report(HomeReport::Opening(self.id.group.number));
                 self.stop_fence = (step == Step::Stop).then_some(wait.fence);
                 self.phase = Phase::Waiting { until: now + TIMEOUT_NS };
             }

@@ -13,7 +13,6 @@ use crate::jetstream::api::answers;
 use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{self, Creation};
-use crate::jetstream::cluster;
 use crate::jetstream::cluster::HomeReport;
 use crate::jetstream::home::answers::Answers;
 use crate::jetstream::home::{Context, Requester, Timer, Timers, post};
@@ -250,9 +249,7 @@ impl Restores {
         }
         match restore.owner {
             Owner::Catalog(creation) => catalog::abandon(context.out, &restore.requester, &restore.stream, creation),
-            Owner::Cluster { number } => {
-                cluster::report(context.out, HomeReport::RestoreEnded { number, is_complete: false })
-            }
+            Owner::Cluster { number } => context.report(HomeReport::RestoreEnded { number, is_complete: false }),
         }
     }
 
