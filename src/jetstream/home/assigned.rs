@@ -181,10 +181,8 @@ impl Home {
 
     /// Serves a stream that is led here, as its latest assignment has it.
     pub(super) fn take_up(&mut self, context: &mut Context<'_>, of: StreamId) {
-        let (number, origin) = (
-            self.streams.assignments[of].number,
-            self.streams.assignments.latest(of).map(|assignment| assignment.origin),
-        );
+        let number = self.streams.assignments[of].number;
+        let origin = self.streams.assignments.latest(of).map(|assignment| assignment.origin);
         let entry = &mut self.streams[of];
         match origin {
             // A stream begins as it was created on an empty store, and in memory when all its servers have started again.

@@ -391,10 +391,9 @@ impl Home {
 
     /// Refuses what waits on a stream which is being deleted.
     pub(super) fn refuse_backlog(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.backlogs
-            .take(&mut self.streams, of)
-            .iter()
-            .for_each(|it| self.refuse_waiting(context, of, it, &errors::STREAM_NOT_FOUND));
+        for waiting in self.backlogs.take(&mut self.streams, of) {
+            self.refuse_waiting(context, of, &waiting, &errors::STREAM_NOT_FOUND);
+        }
     }
 
     /// Empties the backlog of a stream that gets another leader. In a handover that goes on with it, in the same order.

@@ -164,22 +164,27 @@ impl Batch {
         status(context.out, self.requester.account, &self.requester.reply, line, "");
     }
 
-    /// Goes on up to the status that ends the batch. `None` if that is not sent yet: ask again in a later turn.
-    fn go_on(&mut self, context: &mut Context<'_>, stream: &str, out_max: usize) -> Option<()> {
-        let sent = match &mut self.sought {
-            Sought::Failed(line) => Err(std::mem::take(line)),
-            _ => self.send(context, stream, out_max)?,
+    /// Sends messages, as far as nothing has to be read for that, and until the outbox has `out_max` bytes. Returns whether
+    /// the batch has ended with its status.
+    pub(super) fn resume(&mut self, context: &mut Context<'_>, streams: &Streams, out_max: usize) -> bool {
+        let Some(entry) = streams.get(self.of).filter(|_| !self.is_cut_off) else {
+            self.refuse(context, if self.is_cut_off { LEADERSHIP_CHANGE } else { "404 Message Not Found" });
+            return true;
         };
-        let Requester { account, ref reply, .. } = self.requester;
+        let sent = match &mut self.sought {
+            Sought::Failed(line) => Some(Err(std::mem::take(line))),
+            _ => self.send(context, &entry.config.name, out_max),
+        };
         match sent {
-            Ok(pending) => {
+            Some(Ok(pending)) => {
                 let upto = self.upto.map(|upto| format!("Nats-UpTo-Sequence: {upto}\r\n")).unwrap_or_default();
                 let more = format!("Nats-Num-Pending: {pending}\r\nNats-Last-Sequence: {}\r\n{upto}", self.last);
-                status(context.out, account, reply, "204 EOB", &more);
+                status(context.out, self.requester.account, &self.requester.reply, "204 EOB", &more);
             }
-            Err(line) => status(context.out, account, reply, &line, ""),
+            Some(Err(line)) => self.refuse(context, &line),
+            None => return false,
         }
-        Some(())
+        true
     }
 
     /// Goes on looking. `None` if something has to be read first, or there is much to look at: ask again in a later
@@ -333,16 +338,6 @@ impl Batch {
             Some(error) if *left == 0 => Err(status_of(error)),
             _ => Ok(self.more + *left),
         })
-    }
-
-    /// Sends messages of a batch, as far as nothing has to be read for that, and until the outbox has `out_max` bytes.
-    /// Returns whether the batch has ended.
-    pub(super) fn resume(&mut self, context: &mut Context<'_>, streams: &Streams, out_max: usize) -> bool {
-        let Some(entry) = streams.get(self.of).filter(|_| !self.is_cut_off) else {
-            self.refuse(context, if self.is_cut_off { LEADERSHIP_CHANGE } else { "404 Message Not Found" });
-            return true;
-        };
-        self.go_on(context, &entry.config.name, out_max).is_some()
     }
 }
 

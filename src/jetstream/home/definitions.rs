@@ -281,10 +281,8 @@ impl ConsumerHandler<'_> {
         answer: Answer,
     ) {
         let (name, until) = (name.into(), context.now.tick() + TIMEOUT_NS);
-        self.release_answer(
-            context,
-            Box::new(HeldAnswer { of, name, requester, pending, answer, until, is_change: true }),
-        );
+        let held = HeldAnswer { of, name, requester, pending, answer, until, is_change: true };
+        self.release_answer(context, Box::new(held));
     }
 
     /// Answers a request for the consumer of this name. A client may take that for the confirmation which it has missed.

@@ -175,11 +175,9 @@ impl Home {
     }
 
     fn stop_taking(&mut self, context: &mut Context<'_>, of: StreamId) {
-        context
-            .groups
-            .group_of(of)
-            .into_iter()
-            .for_each(|group| self.forwarding.begin(context, &mut self.streams, of, group));
+        if let Some(group) = context.groups.group_of(of) {
+            self.forwarding.begin(context, &mut self.streams, of, group);
+        }
     }
 
     /// Lets the handovers go on that would drop no work.

@@ -192,9 +192,8 @@ impl Home {
         for task in self.scans.purges.release(context.out) {
             self.attempt_within_budget(context, task);
         }
-        self.scans
-            .release(context)
-            .into_iter()
-            .for_each(|(of, requests)| self.backlogs.put_first(context, &mut self.streams, of, requests));
+        for (of, requests) in self.scans.release(context) {
+            self.backlogs.put_first(context, &mut self.streams, of, requests);
+        }
     }
 }

@@ -214,11 +214,8 @@ impl Streams {
             } else if let Some(assigned) = self.assignments.get_mut(of) {
                 assigned.held.set(context.server, stream.config().is_memory(), stream.bytes());
                 let account = assigned.assignment.as_ref().map(|assignment| &*assignment.account);
-                assigned.held.set_memory(
-                    context.server,
-                    account,
-                    memory_bytes + context.store.committed_consumer_bytes(of),
-                );
+                let consumer_bytes = context.store.committed_consumer_bytes(of);
+                assigned.held.set_memory(context.server, account, memory_bytes + consumer_bytes);
             }
         }
     }

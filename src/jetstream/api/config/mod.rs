@@ -10,7 +10,7 @@ pub(crate) mod stream_rules;
 use super::errors::ApiError;
 
 /// One rule of a configuration.
-fn refuse_if(is_broken: bool, error: ApiError) -> Result<(), ApiError> {
+pub(crate) fn refuse_if(is_broken: bool, error: ApiError) -> Result<(), ApiError> {
     if is_broken { Err(error) } else { Ok(()) }
 }
 

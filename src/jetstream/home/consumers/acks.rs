@@ -67,11 +67,8 @@ impl Consumers {
 
     /// When the stream of a consumer began to number its messages anew, if the consumer is from before that.
     pub(in crate::jetstream) fn renumbered_at(&self, streams: &Streams, key: ConsumerKey) -> Option<Time> {
-        streams
-            .get(key.stream)?
-            .recorded
-            .began
-            .filter(|began| self.entries.get(&key).is_some_and(|it| it.created < *began))
+        let began = streams.get(key.stream)?.recorded.began?;
+        (self.entries.get(&key)?.created < began).then_some(began)
     }
 
     /// Whether an acknowledgement is of a message that has had its number before that. Its time alone does not tell:
@@ -146,10 +143,8 @@ impl ConsumerHandler<'_> {
         match verdict {
             Verdict::Next(payload) => {
                 let [stream, consumer] = [ack.stream, ack.consumer].map(String::from_utf8_lossy);
-                self.pull(
-                    context,
-                    Asked::new(source, Passed { account, subject: b"", payload, ..passed }, &stream, &consumer),
-                );
+                let passed = Passed { account, subject: b"", payload, ..passed };
+                self.pull(context, Asked::new(source, passed, &stream, &consumer));
             }
             _ if reply.is_empty() => {}
             // Such a message may still come, so that a confirmation would promise too much.

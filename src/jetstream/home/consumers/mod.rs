@@ -45,6 +45,7 @@ use crate::jetstream::advisories;
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
+use crate::jetstream::api::config::refuse_if;
 use crate::jetstream::api::config::stream::{RetentionPolicy, StreamConfig};
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::{Action, ConsumerPageRequest, CreateConsumerRequest};
@@ -224,9 +225,7 @@ impl ConsumerEntry {
             creation: None,
         })
     }
-}
 
-impl ConsumerEntry {
     fn charge(&mut self, context: &Context<'_>, key: ConsumerKey) {
         let bytes = memory_of_record(context.store.consumer_meta(key));
         self.memory.set(bytes, || context.server.accounts.load(self.account));
@@ -240,11 +239,6 @@ impl ConsumerEntry {
     /// Whether it tells of some acknowledgements how long they took.
     fn measures(&self) -> bool {
         !self.config.sample_freq.is_empty() && self.config.ack_policy == AckPolicy::Explicit
-    }
-
-    /// Whether nothing has to be known of it to carry out an acknowledgement that wants no answer.
-    pub(in crate::jetstream) fn is_acknowledged_plainly(&self) -> bool {
-        !self.measures() && self.config.ack_policy != AckPolicy::FlowControl
     }
 
     /// Whether it does so for the next one: of a hundred for as many as its configuration says.
@@ -296,42 +290,22 @@ fn random_name(random: &mut fastrand::Rng) -> String {
 
 /// Sets the name that a request is about, as its subject and its body say it. It stays empty if they say none.
 fn take_name(call: &Call<'_>, config: &mut ConsumerConfig) -> Result<(), ApiError> {
-    match *call {
-        Call::CreateDurable { name, .. } => {
-            if name.contains(['/', '\\']) {
-                return Err(errors::CONSUMER_PATH);
-            }
-            if config.durable_name.is_empty() {
-                return Err(errors::DURABLE_NAME_NOT_SET);
-            }
-            if config.durable_name != name {
-                return Err(errors::DURABLE_NAME_DIFFERS);
-            }
-            config.name = name.to_owned();
-            Ok(())
-        }
-        Call::CreateConsumer { name: Some(name), filter, .. } => {
-            if name.contains(['/', '\\']) {
-                return Err(errors::CONSUMER_PATH);
-            }
-            if !config.durable_name.is_empty() && config.durable_name != name {
-                return Err(errors::DURABLE_NAME_DIFFERS);
-            }
-            if !filter.is_empty() {
-                if !config.filter_subjects.is_empty() {
-                    return Err(errors::FILTERS_BY_SUBJECT);
-                }
-                if config.filter_subject.as_bytes() != filter {
-                    return Err(errors::FILTER_DIFFERS);
-                }
-            }
-            config.name = name.to_owned();
-            Ok(())
-        }
-        _ if !config.durable_name.is_empty() => Err(errors::EPHEMERAL_WITH_NAME),
-        _ if config.name.contains(['/', '\\']) => Err(errors::CONSUMER_PATH),
-        _ => Ok(()),
+    let (name, filter): (_, &[u8]) = match *call {
+        Call::CreateDurable { name, .. } => (name, b""),
+        Call::CreateConsumer { name: Some(name), filter, .. } => (name, filter),
+        _ if config.is_durable() => return Err(errors::EPHEMERAL_WITH_NAME),
+        _ if config.name.contains(['/', '\\']) => return Err(errors::CONSUMER_PATH),
+        _ => return Ok(()),
+    };
+    refuse_if(name.contains(['/', '\\']), errors::CONSUMER_PATH)?;
+    refuse_if(matches!(call, Call::CreateDurable { .. }) && !config.is_durable(), errors::DURABLE_NAME_NOT_SET)?;
+    refuse_if(config.is_durable() && config.durable_name != name, errors::DURABLE_NAME_DIFFERS)?;
+    if !filter.is_empty() {
+        refuse_if(!config.filter_subjects.is_empty(), errors::FILTERS_BY_SUBJECT)?;
+        refuse_if(config.filter_subject.as_bytes() != filter, errors::FILTER_DIFFERS)?;
     }
+    config.name = name.to_owned();
+    Ok(())
 }
 
 impl Consumers {
@@ -382,7 +356,9 @@ impl Consumers {
     /// Whether acknowledgements of a consumer that want no answer can go straight to the store.
     #[inline]
     pub(in crate::jetstream) fn is_acknowledged_plainly(&self, key: ConsumerKey) -> bool {
-        self.entries.get(&key).is_some_and(|entry| entry.is_acknowledged_plainly())
+        self.entries
+            .get(&key)
+            .is_some_and(|entry| !entry.measures() && entry.config.ack_policy != AckPolicy::FlowControl)
     }
 
     fn read_creation(

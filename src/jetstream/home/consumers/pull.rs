@@ -219,13 +219,8 @@ impl Consumers {
             Ok(Some(id)) => {
                 let (client, is_remote) = (asked.source.cid, context.server.fences.is_route(asked.source));
                 let inbox = PullInbox::remote(now, asked.reply, request.idle_heartbeat);
-                self.add_pull(
-                    context,
-                    &mut agenda.timers,
-                    key,
-                    id,
-                    PullInbox { client, is_remote, path: asked.path, ..inbox },
-                );
+                let inbox = PullInbox { client, is_remote, path: asked.path, ..inbox };
+                self.add_pull(context, &mut agenda.timers, key, id, inbox);
             }
             Ok(None) => context.out.refuse(asked.account, asked.source, &asked.subject, &asked.reply),
             Err(NotAccepted::NoMessages) => say(context.out, "404 No Messages"),

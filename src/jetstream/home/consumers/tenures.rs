@@ -100,14 +100,12 @@ impl ConsumerHandler<'_> {
 
     /// The stream is served now.
     pub(in crate::jetstream::home) fn open_remaining_consumers(&mut self, context: &mut Context<'_>, of: StreamId) {
-        self.consumers
-            .tenures
-            .unopened(context, of, usize::MAX)
-            .into_iter()
-            .for_each(|key| self.open_consumer(context, key));
-        self.consumers
-            .touched
-            .extend(self.consumers.tenures.openings.remove(&of).into_iter().flat_map(|it| it.unbound));
+        for key in self.consumers.tenures.unopened(context, of, usize::MAX) {
+            self.open_consumer(context, key);
+        }
+        if let Some(opening) = self.consumers.tenures.openings.remove(&of) {
+            self.consumers.touched.extend(opening.unbound);
+        }
         if context.store.consumer_count(of) > 0 && context.server.membership.mode != cluster::Mode::Standalone {
             self.consumers.pull_totals.begin(context.now.tick(), of);
         }
@@ -227,12 +225,8 @@ fn announce_slice(
         }
         let leader = is_elected.then_some(&*server.name);
         for (audience, account) in audiences.into_iter().filter_map(|(number, named)| Some((number?, named))) {
-            advisories::leadership(
-                context,
-                audience,
-                stream,
-                Leadership { account, consumer, leader, replicas: &replicas },
-            );
+            let leadership = Leadership { account, consumer, leader, replicas: &replicas };
+            advisories::leadership(context, audience, stream, leadership);
         }
     }
     rest

@@ -184,11 +184,9 @@ impl Queue {
         let account = server.accounts.get(self.account).map_or("", |account| &account.name);
         let counts = [(self.dropped, "there was no room for them"), (self.messages.len(), "no leader has taken them")];
         for (count, why) in counts.into_iter().filter(|(count, _)| *count > 0) {
-            server
-                .accounts
-                .load(self.account)
-                .iter()
-                .for_each(|it| _ = it.dropped_messages.fetch_add(count as u64, Relaxed));
+            if let Some(load) = server.accounts.load(self.account) {
+                load.dropped_messages.fetch_add(count as u64, Relaxed);
+            }
             tracing::warn!(
                 "Stream '{account} > {stream}' drops up to {count} messages that came during a handover: {why}; \
                  they are not acknowledged, and publishers should retry"

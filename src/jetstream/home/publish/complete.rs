@@ -81,13 +81,8 @@ impl Writer<'_> {
         let admitted = self.append_batch(context, of, inbound.messages, flaw)?;
         let first = admitted.seq + 1 - messages.len() as u64;
         for ((seq, message), altered) in (first..).zip(messages).zip(altered) {
-            self.streams.note_counter(
-                context,
-                of,
-                message.publish().subject,
-                seq,
-                altered.and_then(|altered| altered.counter),
-            );
+            let counter = altered.and_then(|altered| altered.counter);
+            self.streams.note_counter(context, of, message.publish().subject, seq, counter);
         }
         Ok(admitted)
     }

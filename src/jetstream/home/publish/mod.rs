@@ -240,11 +240,7 @@ impl Streams {
     ) {
         let Some(counter) = counter else { return };
         let committed = context.store.stream(of).expect("the store has each stream of the home").last_seq();
-        self.get_mut(of)
-            .expect("it has just stored the value")
-            .intake
-            .counters
-            .remember(subject, seq, counter, committed);
+        self[of].intake.counters.remember(subject, seq, counter, committed);
     }
 
     /// What a publisher is told.

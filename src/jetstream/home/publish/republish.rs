@@ -68,12 +68,9 @@ impl Writer<'_> {
         let hops = hops(headers);
         let ways = if hops > 0 { context.server.accounts.most_ways(account, &to) } else { 1 };
         if !is_valid || has_too_many_hops(hops, ways) && !circles.admits(now, of, stored, ways) {
-            context
-                .server
-                .accounts
-                .load(account)
-                .iter()
-                .for_each(|it| _ = it.dropped_republishes.fetch_add(1, Relaxed));
+            if let Some(load) = context.server.accounts.load(account) {
+                load.dropped_republishes.fetch_add(1, Relaxed);
+            }
             if circles.may_warn(now) {
                 let why =
                     if is_valid { "they seem to go in a circle" } else { "their subjects are invalid or too long" };

@@ -175,24 +175,7 @@ impl StreamEntry {
             return said.unscheduled_error();
         }
         if said.schedule.is_some() {
-            let schedule = Schedule::read(publish.headers);
-            let checked = schedule.and_then(|schedule| match schedule {
-                Some(schedule) if schedule.ttl.is_some() && !self.config.allow_msg_ttl => Err(errors::TTL_DISABLED),
-                Some(schedule) => {
-                    schedule.check(publish.subject, &self.config.subjects)?;
-                    let is_ever = schedule.pattern.next(context.now.time()).is_some();
-                    if is_ever || matches!(schedule.pattern, Pattern::Once(_)) {
-                        Ok(())
-                    } else {
-                        Err(errors::BAD_SCHEDULE)
-                    }
-                }
-                None => Ok(()),
-            });
-            return checked.err();
-        }
-        if !said.concerns_schedules() {
-            return None;
+            return self.check_schedule(context.now.time(), publish).err();
         }
         // It ends another schedule.
         let mut is_schedule =
@@ -200,6 +183,16 @@ impl StreamEntry {
         let scheduler = said.scheduler.filter(|subject| is_valid_subscription(subject) && !has_wildcard(subject));
         let is_good = scheduler.is_some_and(|subject| subject != publish.subject && is_schedule(subject));
         (said.schedule_next != Some(b"purge") || !is_good).then_some(errors::BAD_SCHEDULER)
+    }
+
+    fn check_schedule(&self, now: Time, publish: &Publish<'_>) -> Result<(), ApiError> {
+        let Some(schedule) = Schedule::read(publish.headers)? else { return Ok(()) };
+        if schedule.ttl.is_some() && !self.config.allow_msg_ttl {
+            return Err(errors::TTL_DISABLED);
+        }
+        schedule.check(publish.subject, &self.config.subjects)?;
+        let is_ever = schedule.pattern.next(now).is_some() || matches!(schedule.pattern, Pattern::Once(_));
+        if is_ever { Ok(()) } else { Err(errors::BAD_SCHEDULE) }
     }
 }
 

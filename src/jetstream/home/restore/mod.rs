@@ -170,10 +170,9 @@ impl Home {
             Some(entry) => {
                 entry.intake.restorer = Some(requester);
                 self.streams.read_definitions(context, of);
-                self.streams
-                    .consumers_of(of)
-                    .into_iter()
-                    .for_each(|key| self.consumer_handler().note_definition(context, key, true));
+                for key in self.streams.consumers_of(of) {
+                    self.consumer_handler().note_definition(context, key, true);
+                }
                 self.report_restore(context, of, pending);
             }
             None => self.stream_info_after(context, requester, of, pending),

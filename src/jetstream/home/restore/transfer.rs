@@ -197,12 +197,8 @@ impl Restores {
         pending: Pending,
     ) -> Requester {
         let Restore { requester, stream, end, bytes, begun, .. } = *self.remove(context, of).expect(UNDER_WAY);
-        answers.announce(
-            context,
-            of,
-            pending,
-            &advisories::restore_ended(context, requester.account, &stream, begun, bytes),
-        );
+        let advisory = advisories::restore_ended(context, requester.account, &stream, begun, bytes);
+        answers.announce(context, of, pending, &advisory);
         Requester {
             reply: end.expect("the client has said that this is all"),
             answer_type: END_ANSWER_TYPE.into(),

@@ -227,12 +227,8 @@ impl Copier {
             (Dialect::Basic, Some(RetentionPolicy::Interest)) => {
                 let name = self.requests.name(Kind::Holder, &mut self.random);
                 self.note_consumer(&name, out);
-                self.ask(
-                    now,
-                    Step::Hold,
-                    self.requests.create(Kind::Holder, &name, "", Start::First, &self.position),
-                    out,
-                );
+                let request = self.requests.create(Kind::Holder, &name, "", Start::First, &self.position);
+                self.ask(now, Step::Hold, request, out);
             }
             (Dialect::Basic, Some(RetentionPolicy::WorkQueue)) => {
                 // Such a queue keeps its messages without consumers, and admits only one for each subject.

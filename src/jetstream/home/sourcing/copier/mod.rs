@@ -308,11 +308,8 @@ impl Copier {
             Stage::Asking(_) if is_probed => self.request_lost(now, &answer, out),
             Stage::Asking(asking) if asking.inbox.as_bytes() == mail.subject => self.take_answer(now, answer, out),
             Stage::Copying(_) if is_probed => {
-                self.fail(
-                    now,
-                    Some(self.requests.failure("the origin answers, but nothing comes from its consumer")),
-                    out,
-                );
+                let error = self.requests.failure("the origin answers, but nothing comes from its consumer");
+                self.fail(now, Some(error), out);
             }
             Stage::Copying(session)
                 if session.end_inbox.as_ref().is_some_and(|inbox| inbox.as_bytes() == mail.subject) =>
