@@ -79,6 +79,14 @@ pub(crate) struct JetStream {
     early_relays: Vec<(Source, Box<[u8]>)>,
 }
 
+/// What a shard lends to its [`JetStream`] for one call.
+pub(crate) struct ShardEnv<'a> {
+    pub(crate) now: &'a Clock,
+    /// In the order of the homes.
+    pub(crate) logs: &'a mut [SharedLog],
+    pub(crate) out: &'a mut Outbox,
+}
+
 /// What acknowledgements of one consumer have in common.
 #[derive(Debug)]
 struct AckPlace {
@@ -114,14 +122,14 @@ impl Hop {
 
 /// Borrows what a home needs, and leaves `homes` free.
 macro_rules! context {
-    ($self:ident, $now:expr, $log:expr, $out:expr) => {
+    ($self:ident, $env:ident, $log:expr) => {
         &mut Context {
-            now: $now,
+            now: $env.now,
             store: StoreView::new(&mut $log.store),
             groups: &mut $log.groups,
             proof: $log.proof,
             server: &$self.server,
-            out: $out,
+            out: $env.out,
             random: &mut $self.random,
         }
     };
@@ -129,14 +137,14 @@ macro_rules! context {
 
 /// Borrows what the catalog needs, and leaves that free.
 macro_rules! office {
-    ($self:ident, $now:expr, $logs:expr, $out:expr) => {
+    ($self:ident, $env:ident) => {
         &mut Office {
-            now: $now.tick(),
-            room_to_grow: $logs.first().map_or(0, |log| log.store.log().free_space().shared_room_to_grow()),
+            now: $env.now.tick(),
+            room_to_grow: $env.logs.first().map_or(0, |log| log.store.log().free_space().shared_room_to_grow()),
             server: &$self.server,
             places: &$self.places,
             uncommitted: &mut $self.uncommitted,
-            out: $out,
+            out: $env.out,
         }
     };
 }
@@ -159,14 +167,8 @@ impl JetStream {
         let domain = server.options.domain.as_deref();
         let home = |(place, log): (usize, &SharedLog)| {
             let channels = channels.iter().filter(|channel| channel.is_in(log.id));
-            Home::open(
-                log.id,
-                STREAMS | (place as u64) << LOG_BITS,
-                &log.store,
-                domain,
-                |of| named.get(&(log.id, of)).cloned(),
-                channels,
-            )
+            let tag = STREAMS | (place as u64) << LOG_BITS;
+            Home::open(log.id, tag, &log.store, domain, |of| named.get(&(log.id, of)).cloned(), channels)
         };
         let homes = logs.iter().enumerate().map(home).collect();
         let domain_api = domain.map(|domain| format!("$JS.{domain}.API.").into_bytes());
@@ -196,23 +198,23 @@ impl JetStream {
     }
 
     /// Takes over what the configuration says of accounts.
-    pub(crate) fn configured(&mut self, now: &Clock, logs: &mut [SharedLog], config: &shard::Config, out: &mut Outbox) {
+    pub(crate) fn configured(&mut self, env: &mut ShardEnv<'_>, config: &shard::Config) {
         self.server.id.clone_from(&config.info.server_id);
         self.server.name.clone_from(&config.info.server_name);
         self.server.max_payload = config.max_payload;
         self.server.has_scoped_acks = config.has_scoped_acks;
         self.server.budget = config.budget.clone();
-        self.raise_limits(logs, config);
-        logs.iter_mut().for_each(|log| log.groups.announce_handovers());
+        self.raise_limits(env.logs, config);
+        env.logs.iter_mut().for_each(|log| log.groups.announce_handovers());
         let changes =
-            self.server.accounts.learn(now.tick(), &config.access, self.server.membership.mode == Mode::Clustered);
+            self.server.accounts.learn(env.now.tick(), &config.access, self.server.membership.mode == Mode::Clustered);
         if let Some(cluster) =
             self.cluster.as_mut().filter(|_| changes.has_other_options || !changes.switched.is_empty())
         {
             cluster.configured(&self.server, config, changes.switched);
         }
         for &account in &changes.retired {
-            out.unwatch(account, audit::SUBJECT);
+            env.out.unwatch(account, audit::SUBJECT);
             self.audits.forget(account);
             self.homes.iter_mut().for_each(|home| home.streams.forget_account(account));
         }
@@ -226,17 +228,17 @@ impl JetStream {
             if facts.is_system {
                 for prefix in [API].into_iter().chain(self.domain_api.as_deref()) {
                     let pattern = [prefix, account_purge::PATTERN].concat();
-                    out.subscribe(&Subscription { account, pattern, tag: ACCOUNT_PURGES, of_own_shard: true });
+                    env.out.subscribe(&Subscription { account, pattern, tag: ACCOUNT_PURGES, of_own_shard: true });
                 }
                 continue;
             }
-            out.watch(account, audit::SUBJECT);
+            env.out.watch(account, audit::SUBJECT);
             self.audits.interest_changed(account, audit::SUBJECT);
         }
-        self.serve_accounts(now, logs, &changes.accounts, out);
+        self.serve_accounts(env, &changes.accounts);
         self.homes.iter_mut().for_each(|home| home.consumers.close_revoked_pulls(&config.access));
         for (source, said) in std::mem::take(&mut self.early_relays) {
-            self.relayed(now, logs, source, &said, out);
+            self.relayed(env, source, &said);
         }
     }
 
@@ -252,54 +254,46 @@ impl JetStream {
     }
 
     /// Takes the requests and serves the streams that the `changed` accounts and the server's mode call for.
-    fn serve_accounts(&mut self, now: &Clock, logs: &mut [SharedLog], changed: &[AccountNo], out: &mut Outbox) {
+    fn serve_accounts(&mut self, env: &mut ShardEnv<'_>, changed: &[AccountNo]) {
         for &account in changed {
             let Some(scope) = &mut self.scopes[account] else { continue };
-            scope.change_to(Scope::of(&self.server, account), &self.server, account, out);
+            scope.change_to(Scope::of(&self.server, account), &self.server, account, env.out);
         }
-        for (home, log) in self.homes.iter_mut().zip(logs) {
-            home.learn_accounts(context!(self, now, log, out), changed);
+        for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+            home.learn_accounts(context!(self, env, log), changed);
         }
     }
 
-    fn membership_changed(&mut self, now: &Clock, logs: &mut [SharedLog], membership: Membership, out: &mut Outbox) {
+    fn membership_changed(&mut self, env: &mut ShardEnv<'_>, membership: Membership) {
         let former = std::mem::replace(&mut self.server.membership, membership);
         let Membership { mode, version, steering, is_unconfirmed, .. } = self.server.membership;
-        logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version));
-        steering.filter(|_| steering != former.steering).into_iter().for_each(|steering| out.steer_clock(steering));
+        env.logs.iter_mut().for_each(|log| log.groups.raise_version(env.now, &mut log.store, version));
+        steering.filter(|_| steering != former.steering).into_iter().for_each(|steering| env.out.steer_clock(steering));
         if let Some(until) = self.server.membership.confirmation_deadline
             && Some(until) != former.confirmation_deadline
         {
-            self.homes
-                .iter()
-                .zip(&mut *logs)
-                .for_each(|(home, log)| home.streams.assignments.await_members(&mut log.groups, until));
+            for (home, log) in self.homes.iter().zip(&mut *env.logs) {
+                home.streams.assignments.await_members(&mut log.groups, until);
+            }
         }
         if (mode, is_unconfirmed) != (former.mode, former.is_unconfirmed) {
             self.last_ack = None;
-            self.serve_accounts(now, logs, &Vec::from_iter(self.scopes.keys()), out);
+            self.serve_accounts(env, &Vec::from_iter(self.scopes.keys()));
         }
         if former.version < ClusterVersion::DEFINITIONS && version >= ClusterVersion::DEFINITIONS {
-            for (home, log) in self.homes.iter_mut().zip(&mut *logs) {
-                home.streams.read_all_definitions(context!(self, now, log, out));
+            for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+                home.streams.read_all_definitions(context!(self, env, log));
             }
         }
         if mode == Mode::Clustered && former.mode != mode {
-            cluster::offer(out, known_streams(&self.server.options, logs).iter().map(|known| &known.stream));
+            cluster::offer(env.out, known_streams(&self.server.options, env.logs).iter().map(|known| &known.stream));
         }
     }
 
     /// Something has happened to the replica of a stream in the log at `place`.
-    pub(super) fn stream_event(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        place: usize,
-        event: Event,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn stream_event(&mut self, env: &mut ShardEnv<'_>, place: usize, event: Event) {
         self.last_ack = None;
-        self.homes[place].group_event(context!(self, now, logs[place], out), event);
+        self.homes[place].group_event(context!(self, env, env.logs[place]), event);
     }
 
     /// Where a stream is at home.
@@ -315,17 +309,17 @@ impl JetStream {
 
     /// Takes a message.
     #[inline]
-    pub(crate) fn message(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, out: &mut Outbox) {
-        self.take(now, logs, mail, Hop::First, out);
+    pub(crate) fn message(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>) {
+        self.take(env, mail, Hop::First);
     }
 
     #[inline]
-    fn take(&mut self, now: &Clock, logs: &mut [SharedLog], mail: &ServiceMessage<'_>, hop: Hop, out: &mut Outbox) {
+    fn take(&mut self, env: &mut ShardEnv<'_>, mail: &ServiceMessage<'_>, hop: Hop) {
         let ServiceMessage { account, tag, source, subject, reply, headers, payload, .. } = *mail;
         if tag & STREAMS != 0 {
             let (place, of) = stream_of(tag);
             let (Some(home), Some(of)) = (self.homes.get_mut(place), of) else { return };
-            let context = context!(self, now, logs[place], out);
+            let context = context!(self, env, env.logs[place]);
             if tag & (OF_LEADER | COPIES) == COPIES {
                 return home.copied(context, of, mail);
             }
@@ -367,23 +361,23 @@ impl JetStream {
                 let purpose = source.purpose_in_cluster().unwrap_or(Purpose::Publication);
                 let [header_bytes, payload_bytes] = [headers, payload].map(<[u8]>::len);
                 let letter = Letter { reply, header_bytes, payload_bytes, purpose, ..Letter::to(account, call) };
-                return out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));
+                return env.out.post(&letter, |bytes| bytes.extend([headers, payload].concat()));
             }
             let renamed = of_domain.map(|call| [API, call].concat());
             let passed = Passed { subject: renamed.as_deref().unwrap_or(subject), ..passed };
             if tag == cluster::TAG {
-                self.with_cluster(now, logs, out, |cluster, context| cluster.message(context, source, passed));
+                self.with_cluster(env, |cluster, context| cluster.message(context, source, passed));
                 return;
             }
             if renamed.as_deref().is_some_and(|call| Call::parse(call).is_none()) {
                 // Nothing else is there under the name of a domain.
-                return out.refuse(account, source, subject, reply);
+                return env.out.refuse(account, source, subject, reply);
             }
-            self.request(now, logs, source, passed, Hop::First, out);
+            self.request(env, source, passed, Hop::First);
         } else if tag == ACCOUNT_PURGES {
-            out.relay(Some(CATALOG), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
+            env.out.relay(Some(CATALOG), source, |bytes| RelayMessage::PurgeRequest(passed).encode(bytes));
         } else {
-            self.acknowledge(now, logs, source, passed, Hop::First, out);
+            self.acknowledge(env, source, passed, Hop::First);
         }
     }
 
@@ -391,19 +385,18 @@ impl JetStream {
     /// which nothing is done.
     pub(crate) fn traced(
         &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
+        env: &mut ShardEnv<'_>,
+
         mail: &ServiceMessage<'_>,
         is_only: bool,
-        out: &mut Outbox,
     ) -> Option<StreamOutcome> {
         let is_publish = mail.tag & (STREAMS | OF_LEADER | COPIES) == STREAMS;
         let (place, of) = is_publish.then(|| stream_of(mail.tag))?;
         let home = self.homes.get_mut(place)?;
-        let mut outcome = home.streams.foresee(context!(self, now, logs[place], out), of?, mail)?;
+        let mut outcome = home.streams.foresee(context!(self, env, env.logs[place]), of?, mail)?;
         if !is_only {
             self.homes[place].publishing.take_refusal();
-            self.message(now, logs, mail, out);
+            self.message(env, mail);
             outcome.error = self.homes[place].publishing.take_refusal();
         }
         outcome.subject.take_if(|_| outcome.error.is_some());
@@ -411,102 +404,88 @@ impl JetStream {
     }
 
     /// Takes what another shard's instance has said, or this one's to itself.
-    pub(crate) fn relayed(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        said: &[u8],
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn relayed(&mut self, env: &mut ShardEnv<'_>, source: Source, said: &[u8]) {
         match RelayMessage::decode(said) {
             None => {}
             Some(message) if self.is_early(&message) => self.early_relays.push((source, said.into())),
-            Some(RelayMessage::PossibleCopy(passed)) if self.copies.is_second(now.tick(), &self.server, passed) => {}
+            Some(RelayMessage::PossibleCopy(passed)) if self.copies.is_second(env.now.tick(), &self.server, passed) => {
+            }
             Some(RelayMessage::Request(passed) | RelayMessage::PossibleCopy(passed)) => {
-                self.request(now, logs, source, passed, Hop::Last, out);
+                self.request(env, source, passed, Hop::Last);
             }
-            Some(RelayMessage::Ack(passed)) => self.acknowledge(now, logs, source, passed, Hop::Last, out),
-            Some(RelayMessage::Orphan(passed)) => self.find_mirror(now, logs, source, passed, out),
+            Some(RelayMessage::Ack(passed)) => self.acknowledge(env, source, passed, Hop::Last),
+            Some(RelayMessage::Orphan(passed)) => self.find_mirror(env, source, passed),
             Some(RelayMessage::ForOrigin { mirror, passed }) => {
-                self.answer_for_origin(now, logs, source, mirror, passed, out);
+                self.answer_for_origin(env, source, mirror, passed);
             }
-            Some(RelayMessage::ForFollower { number, passed }) => {
-                self.answer_as_follower(now, logs, source, number, passed, out)
+            Some(RelayMessage::ForFollower { number, passed }) => self.answer_as_follower(env, source, number, passed),
+            Some(RelayMessage::Command(change, command)) => self.command(env, change, *command),
+            Some(RelayMessage::Committed(change @ Change::Decision { .. })) => {
+                self.uncommitted.committed(env.out, change)
             }
-            Some(RelayMessage::Command(change, command)) => self.command(now, logs, change, *command, out),
-            Some(RelayMessage::Committed(change @ Change::Decision { .. })) => self.uncommitted.committed(out, change),
             Some(RelayMessage::Committed(change)) => self.cluster.iter_mut().for_each(|it| it.committed(change)),
             Some(RelayMessage::Abandoned(abandoned)) => {
-                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
-                    catalog.abandoned(office, *abandoned);
+                    catalog.abandoned(office!(self, env), *abandoned);
                 }
             }
             Some(RelayMessage::Channel(news)) => {
-                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
-                    catalog.channel_changed(office, *news);
+                    catalog.channel_changed(office!(self, env), *news);
                 }
             }
             Some(RelayMessage::PurgeRequest(passed)) if self.server.membership.mode != Mode::Standalone => {
-                self.with_cluster(now, logs, out, |cluster, context| cluster.purge_account(context, source, passed));
+                self.with_cluster(env, |cluster, context| cluster.purge_account(context, source, passed));
             }
             Some(RelayMessage::PurgeRequest(passed)) => {
-                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
-                    self.purges.begin(office, catalog, passed);
+                    self.purges.begin(office!(self, env), catalog, passed);
                 }
             }
             Some(RelayMessage::Purge { number, account }) => {
-                let homes = self.homes.iter_mut().zip(logs);
-                let by_log = homes.map(|(home, log)| home.purge_account(context!(self, now, log, out), account));
+                let homes = self.homes.iter_mut().zip(&mut *env.logs);
+                let by_log = homes.map(|(home, log)| home.purge_account(context!(self, env, log), account));
                 self.purges.await_flush(number, by_log.collect());
             }
             Some(RelayMessage::Unled(passed)) if self.server.membership.mode == Mode::Standalone => {
-                self.request(now, logs, source, passed, Hop::First, out);
+                self.request(env, source, passed, Hop::First);
             }
-            Some(RelayMessage::Unled(passed)) => self.unled(now, logs, source, passed, out),
+            Some(RelayMessage::Unled(passed)) => self.unled(env, source, passed),
             Some(RelayMessage::ForOtherParts(passed)) => {
-                self.with_cluster(now, logs, out, |cluster, context| {
-                    cluster.send_to_other_parts(context, source, passed)
-                });
+                self.with_cluster(env, |cluster, context| cluster.send_to_other_parts(context, source, passed));
             }
             Some(RelayMessage::Home(report)) => {
-                self.with_cluster(now, logs, out, |cluster, context| cluster.reported(context, report));
+                self.with_cluster(env, |cluster, context| cluster.reported(context, report));
             }
-            Some(RelayMessage::Frame { from, frame }) => self.frame(now, logs, from, frame, out),
+            Some(RelayMessage::Frame { from, frame }) => self.frame(env, from, frame),
             Some(
                 RelayMessage::Answered { number, answer }
                 | RelayMessage::Described { gather: number, info: answer, .. },
             ) if cluster::is_question(number) => {
-                self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, out));
+                self.cluster.iter_mut().for_each(|cluster| cluster.answered(number, answer, env.out));
             }
             Some(RelayMessage::Answered { number, answer }) if update_barriers::is_barrier(number) => {
                 self.requests.end_barrier(number, answer == update_barriers::PASSED);
             }
             Some(RelayMessage::Audit(described)) => match described.request {
-                Some(request) => {
-                    _ = self.with_cluster(now, logs, out, |it, context| it.described(context, request, described))
-                }
-                None => described.publish(&self.server, out),
+                Some(request) => _ = self.with_cluster(env, |it, context| it.described(context, request, described)),
+                None => described.publish(&self.server, env.out),
             },
-            Some(RelayMessage::Membership(membership)) => self.membership_changed(now, logs, *membership, out),
-            Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(out),
+            Some(RelayMessage::Membership(membership)) => self.membership_changed(env, *membership),
+            Some(RelayMessage::FenceRaised) => self.server.fences.ping_routes(env.out),
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
-            Some(RelayMessage::Claims(claims)) => _ = self.claims.add(now.tick(), claims),
-            Some(RelayMessage::Handover(number, news)) => self.handover_news(now, logs, number, news, out),
-            Some(RelayMessage::ResumePulls(changes)) => out.resume_pulls(changes),
+            Some(RelayMessage::Claims(claims)) => _ = self.claims.add(env.now.tick(), claims),
+            Some(RelayMessage::Handover(number, news)) => self.handover_news(env, number, news),
+            Some(RelayMessage::ResumePulls(changes)) => env.out.resume_pulls(changes),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Number(change)) => self.server.stream_numbers.apply(change),
-            Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, now, logs, out), number),
+            Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, env), number),
             Some(RelayMessage::Answered { number, answer }) => {
-                self.audits.answered(now, &self.server, number, answer, out);
+                self.audits.answered(env.now, &self.server, number, answer, env.out);
             }
             Some(RelayMessage::Described { gather, index, info }) => {
-                let office = office!(self, now, logs, out);
                 if let Some(catalog) = &mut self.catalog {
-                    catalog.described(office, gather, index, info);
+                    catalog.described(office!(self, env), gather, index, info);
                 }
             }
         }
@@ -521,14 +500,7 @@ impl JetStream {
     }
 
     /// A message is wanted of a stream that is not there: of the catalog's shard.
-    fn find_mirror(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        passed: Passed<'_>,
-        out: &mut Outbox,
-    ) {
+    fn find_mirror(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>) {
         let Passed { account, subject, reply, .. } = passed;
         let origin = match Call::parse(subject) {
             Some(Call::DirectGet { stream, .. }) => stream,
@@ -536,31 +508,23 @@ impl JetStream {
         };
         let name = self.server.accounts.get(account).map(|account| account.name.clone()).unwrap_or_default();
         let mirror = self.catalog.as_ref().and_then(|catalog| catalog.mirror_of(&name, origin));
-        let Some(mirror) = mirror.map(str::to_owned) else { return out.refuse(account, source, subject, reply) };
+        let Some(mirror) = mirror.map(str::to_owned) else { return env.out.refuse(account, source, subject, reply) };
         let (shard, _) = self.place_of(account, mirror.as_bytes());
         if shard == self.shard {
-            return self.answer_for_origin(now, logs, source, &mirror, passed, out);
+            return self.answer_for_origin(env, source, &mirror, passed);
         }
-        out.relay(Some(shard), source, |bytes| RelayMessage::ForOrigin { mirror: &mirror, passed }.encode(bytes));
+        env.out.relay(Some(shard), source, |bytes| RelayMessage::ForOrigin { mirror: &mirror, passed }.encode(bytes));
     }
 
     /// A mirror gives messages out in the place of its origin.
-    fn answer_for_origin(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        mirror: &str,
-        passed: Passed<'_>,
-        out: &mut Outbox,
-    ) {
+    fn answer_for_origin(&mut self, env: &mut ShardEnv<'_>, source: Source, mirror: &str, passed: Passed<'_>) {
         let Passed { account, subject, reply, payload, .. } = passed;
         let (_, log) = self.place_of(account, mirror.as_bytes());
         let Some(call @ Call::DirectGet { subject: of, .. }) = Call::parse(subject) else { return };
-        let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
+        let Some(place) = self.home(log) else { return env.out.refuse(account, source, subject, reply) };
         let requester = Requester::of(account, reply, &call);
         let mirror = self.homes[place].streams.direct_stream(account, mirror, true);
-        let context = context!(self, now, logs[place], out);
+        let context = context!(self, env, env.logs[place]);
         match mirror {
             Some(mirror) => self.homes[place].asked_directly(context, source, requester, mirror, of, payload),
             None => context.out.refuse(account, source, subject, reply),
@@ -568,55 +532,33 @@ impl JetStream {
     }
 
     /// A replica without a leader gives out what it has.
-    fn answer_as_follower(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        number: u64,
-        passed: Passed<'_>,
-        out: &mut Outbox,
-    ) {
+    fn answer_as_follower(&mut self, env: &mut ShardEnv<'_>, source: Source, number: u64, passed: Passed<'_>) {
         let Passed { account, subject, reply, payload, .. } = passed;
         let Some(call @ Call::DirectGet { subject: wanted, .. }) = Call::parse(subject) else { return };
-        for (home, log) in self.homes.iter_mut().zip(logs) {
-            let context = context!(self, now, log, out);
+        for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+            let context = context!(self, env, log);
             if let Some(of) = home.streams.assignments.leaderless_replica(context, number) {
                 return home.asked_directly(context, source, Requester::of(account, reply, &call), of, wanted, payload);
             }
         }
-        out.refuse(account, source, subject, reply);
+        env.out.refuse(account, source, subject, reply);
     }
 
     /// Channels of NATS Streaming have come or gone in the log at that place.
-    pub(crate) fn channels_changed(
-        &mut self,
-        now: &Clock,
-        log: (usize, &mut SharedLog),
-        changes: Vec<ChannelChange>,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn channels_changed(&mut self, env: &mut ShardEnv<'_>, place: usize, changes: Vec<ChannelChange>) {
         if self.server.options.serves_channels {
-            let (place, log) = log;
-            let context = context!(self, now, log, out);
+            let context = context!(self, env, env.logs[place]);
             changes.into_iter().for_each(|change| self.homes[place].channel_changed(context, change));
         }
     }
 
-    fn command(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        change: Option<Change>,
-        command: Command,
-        out: &mut Outbox,
-    ) {
+    fn command(&mut self, env: &mut ShardEnv<'_>, change: Option<Change>, command: Command) {
         let (_, log) = self.places.of_key(command.place_key(&self.server));
         let place = self.home(log).expect("the catalog sends commands to the shard of the log");
         let is_new = command.is_for_new_stream();
-        let pending = self.homes[place].hear(context!(self, now, logs[place], out), command);
+        let pending = self.homes[place].hear(context!(self, env, env.logs[place]), command);
         if is_new {
-            self.places.arrived(now.tick(), &logs[place]);
+            self.places.arrived(env.now.tick(), &env.logs[place]);
         }
         self.unreported.extend(change.map(|change| (change, place, pending)));
     }
@@ -633,15 +575,7 @@ impl JetStream {
     }
 
     /// An acknowledgement, or an answer to flow control.
-    fn acknowledge(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        passed: Passed<'_>,
-        hop: Hop,
-        out: &mut Outbox,
-    ) {
+    fn acknowledge(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>, hop: Hop) {
         let Passed { account, subject, reply, headers, payload, .. } = passed;
         // The usual one, which expects no answer.
         if matches!(payload, b"" | b"+ACK")
@@ -651,8 +585,8 @@ impl JetStream {
             && let Some(seq) = AckSubject::seq_behind_consumer(numbers)
             && last.renumbered_at.is_none_or(|at| AckSubject::time_behind_consumer(numbers) >= Some(at))
         {
-            let acknowledge = |consumer: &mut Consumer| consumer.ack(now.tick(), seq);
-            if logs[last.home].store.with_consumer(last.consumer, acknowledge).is_some() {
+            let acknowledge = |consumer: &mut Consumer| consumer.ack(env.now.tick(), seq);
+            if env.logs[last.home].store.with_consumer(last.consumer, acknowledge).is_some() {
                 return;
             }
         }
@@ -663,14 +597,14 @@ impl JetStream {
         }
         let domain = self.server.options.domain.as_deref();
         if !self.server.accounts.get(account).is_some_and(|known| ack.is_addressed_to(domain, &known.name)) {
-            return out.refuse(account, source, subject, reply);
+            return env.out.refuse(account, source, subject, reply);
         }
         let (shard, log) = self.place_of(account, ack.stream);
         if shard != self.shard && hop == Hop::First {
-            return out.relay(Some(shard), source, |bytes| RelayMessage::Ack(passed).encode(bytes));
+            return env.out.relay(Some(shard), source, |bytes| RelayMessage::Ack(passed).encode(bytes));
         }
-        let Some(place) = self.home(log) else { return out.refuse(account, source, subject, reply) };
-        let (home, context) = (&mut self.homes[place], context!(self, now, logs[place], out));
+        let Some(place) = self.home(log) else { return env.out.refuse(account, source, subject, reply) };
+        let (home, context) = (&mut self.homes[place], context!(self, env, env.logs[place]));
         let key = home.streams.find(account, ack.stream).and_then(|of| home.streams.find_consumer(of, ack.consumer));
         let is_wanted = |key: &ConsumerKey| flow.is_some() || home.consumers.takes_acks(*key);
         let Some(consumer) = key.filter(is_wanted) else { return context.out.refuse(account, source, subject, reply) };
@@ -686,15 +620,7 @@ impl JetStream {
     }
 
     /// A request.
-    fn request(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        source: Source,
-        passed: Passed<'_>,
-        hop: Hop,
-        out: &mut Outbox,
-    ) {
+    fn request(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>, hop: Hop) {
         let Passed { account, subject, reply, .. } = passed;
         let Some(call) = Call::parse(subject) else { return };
         if self.server.accounts.is_answered_elsewhere(account, subject) {
@@ -702,7 +628,7 @@ impl JetStream {
         }
         if self.server.accounts.is_answered_elsewhere(account, ACCOUNT_INFO) {
             // All that the account has of JetStream is what it imports.
-            return out.refuse(account, source, subject, reply);
+            return env.out.refuse(account, source, subject, reply);
         }
         if !matches!(call, Call::DeleteConsumer { .. }) && self.server.is_from_deleted_copy(passed.headers) {
             return;
@@ -712,37 +638,35 @@ impl JetStream {
         let is_for_messages = call.is_for_messages();
         // It comes here first, if it has come from a client of this shard or from the former leader.
         let is_first = hop != Hop::Last && source.shard == self.shard && !is_for_messages;
-        let note = || self.audits.note(&self.server, Request { source, call, passed }, out);
+        let note = || self.audits.note(&self.server, Request { source, call, passed }, env.out);
         let noted = is_first.then(note).flatten();
         let passed = Passed { reply: noted.as_deref().unwrap_or(reply), ..passed };
         let reply = passed.reply;
         if shard != self.shard {
-            return out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
+            return env.out.relay(Some(shard), source, |bytes| RelayMessage::Request(passed).encode(bytes));
         }
         let has_edges = !self.server.membership.edges.is_empty();
         if has_edges
             && !is_for_messages
             && !hop.is_released()
             && !cluster::is_bridged(passed)
-            && self.copies.is_second(now.tick(), &self.server, passed)
+            && self.copies.is_second(env.now.tick(), &self.server, passed)
         {
             return;
         }
         if matches!(call, Call::UpdateStream(_)) && self.server.membership.mode != Mode::Standalone {
-            self.with_cluster(now, logs, out, |cluster, context| cluster.saw_update(context, passed));
+            self.with_cluster(env, |cluster, context| cluster.saw_update(context, passed));
         }
         let fingerprint =
             Fingerprint::of(&self.server, source, &call, passed).filter(|_| hop != Hop::Released { is_claimed: true });
         // A hub cannot tell the connections of its edges from those of clients.
         let may_be_copy = || self.server.fences.is_route(source) || has_edges;
-        if fingerprint.is_some_and(|it| may_be_copy() && self.claims.take(now.tick(), it)) {
+        if fingerprint.is_some_and(|it| may_be_copy() && self.claims.take(env.now.tick(), it)) {
             // It may only be equal to the claimed one. Other parts judge that by their own claims.
             if shard == CATALOG {
-                self.with_cluster(now, logs, out, |cluster, context| {
-                    cluster.send_to_other_parts(context, source, passed)
-                });
+                self.with_cluster(env, |cluster, context| cluster.send_to_other_parts(context, source, passed));
             } else if has_edges {
-                out.relay(Some(CATALOG), source, |bytes| RelayMessage::ForOtherParts(passed).encode(bytes));
+                env.out.relay(Some(CATALOG), source, |bytes| RelayMessage::ForOtherParts(passed).encode(bytes));
             }
             return;
         }
@@ -764,41 +688,39 @@ impl JetStream {
         };
         if self.server.membership.mode != Mode::Standalone && !call.at_home_of().is_some_and(is_led) {
             if is_for_messages {
-                return out.refuse(account, source, subject, reply);
+                return env.out.refuse(account, source, subject, reply);
             }
             if let Call::CreateConsumer { stream, .. } | Call::CreateDurable { stream, .. } = call {
-                self.homes[place].streams.creation_refused(now.tick(), account, stream);
+                self.homes[place].streams.creation_refused(env.now.tick(), account, stream);
             }
             if shard == CATALOG {
                 // In a relay it could be overtaken by later requests, or by the news that its route has passed a fence.
-                return self.unled(now, logs, source, passed, out);
+                return self.unled(env, source, passed);
             }
-            return out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
+            return env.out.relay(Some(CATALOG), source, |bytes| RelayMessage::Unled(passed).encode(bytes));
         }
-        fingerprint.into_iter().for_each(|request| request.claim(out));
-        self.serve_in_turn(now, logs, place, Request { source, call, passed }, out);
+        fingerprint.into_iter().for_each(|request| request.claim(env.out));
+        self.serve_in_turn(env, place, Request { source, call, passed });
     }
 
     /// Takes a request of a cluster that no home of this server answers.
-    fn unled(&mut self, now: &Clock, logs: &mut [SharedLog], source: Source, passed: Passed<'_>, out: &mut Outbox) {
+    fn unled(&mut self, env: &mut ShardEnv<'_>, source: Source, passed: Passed<'_>) {
         let Some(call) = Call::parse(passed.subject) else { return };
-        if self.with_cluster(now, logs, out, |cluster, context| cluster.unled(context, source, call, passed))
-            != Some(true)
-        {
+        if self.with_cluster(env, |cluster, context| cluster.unled(context, source, call, passed)) != Some(true) {
             return;
         }
         if call.at_home_of().is_none() {
-            return self.serve_in_turn(now, logs, 0, Request { source, call, passed }, out);
+            return self.serve_in_turn(env, 0, Request { source, call, passed });
         }
         self.server.accounts.count_request(passed.account);
-        self.with_cluster(now, logs, out, |cluster, context| cluster.decide(context, call, passed));
+        self.with_cluster(env, |cluster, context| cluster.decide(context, call, passed));
     }
 
     /// Answers a request. `place` is that of its stream's home; any for the catalog.
-    fn serve(&mut self, now: &Clock, logs: &mut [SharedLog], place: usize, request: Request<'_>, out: &mut Outbox) {
+    fn serve(&mut self, env: &mut ShardEnv<'_>, place: usize, request: Request<'_>) {
         let Request { call, passed: passed @ Passed { account, reply, headers, payload, .. }, .. } = request;
-        let Some(log) = logs.get_mut(place) else { return };
-        let context = context!(self, now, log, out);
+        let Some(log) = env.logs.get_mut(place) else { return };
+        let context = context!(self, env, log);
         if call.is_for_messages() {
             if is_too_new(headers) {
                 return status(context.out, account, reply, "412 Required Api Level", "");
@@ -814,9 +736,9 @@ impl JetStream {
             self.last_ack.take_if(|_| call.is_change());
             self.homes[place].request(context, request);
         } else if self.server.membership.mode != Mode::Standalone {
-            self.with_cluster(now, logs, out, |cluster, context| cluster.decide(context, call, passed));
+            self.with_cluster(env, |cluster, context| cluster.decide(context, call, passed));
         } else if let Some(catalog) = &mut self.catalog {
-            catalog.request(office!(self, now, logs, out), call, requester, payload);
+            catalog.request(office!(self, env), call, requester, payload);
         }
     }
 
@@ -845,29 +767,22 @@ impl JetStream {
     }
 
     /// Everything that is due but for deliveries.
-    pub(crate) fn turn(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        around: &mut Surroundings<'_>,
-        out: &mut Outbox,
-    ) -> Option<Tick> {
+    pub(crate) fn turn(&mut self, env: &mut ShardEnv<'_>, around: &mut Surroundings<'_>) -> Option<Tick> {
         self.audits.look(around.interest);
-        self.serve_queued(now, logs, out);
-        self.purges.report_flushed(logs, out);
-        self.report_commits(logs, out);
-        self.new_pauses.drain(..).for_each(|number| cluster::report(out, HomeReport::Paused(number)));
+        self.serve_queued(env);
+        self.purges.report_flushed(env.logs, env.out);
+        self.report_commits(env.logs, env.out);
+        self.new_pauses.drain(..).for_each(|number| cluster::report(env.out, HomeReport::Paused(number)));
         let has_requests = self.requests.has_any_for_catalog();
-        let mut deadline = self
-            .with_cluster(now, logs, out, |cluster, context| cluster.turn(context, around.interest, has_requests))
-            .flatten();
-        self.forward(now, logs, around, out);
-        for (home, log) in self.homes.iter_mut().zip(logs) {
-            let next = home.turn(context!(self, now, log, out), around);
+        let mut deadline =
+            self.with_cluster(env, |cluster, context| cluster.turn(context, around.interest, has_requests)).flatten();
+        self.forward(env, around);
+        for (home, log) in self.homes.iter_mut().zip(&mut *env.logs) {
+            let next = home.turn(context!(self, env, log), around);
             self.last_ack.take_if(|_| home.backlogs.has_served());
             deadline = [deadline, next].into_iter().flatten().min();
         }
-        cluster::report_usage(&self.server, out);
+        cluster::report_usage(&self.server, env.out);
         deadline
     }
 
@@ -912,9 +827,9 @@ impl JetStream {
             snapshot.summaries.leaderless = cluster.leaderless();
         }
         // Nothing is answered here.
-        let out = &mut Outbox::default();
-        for (home, log) in self.homes.iter().zip(logs) {
-            let context = context!(self, now, log, out);
+        let env = ShardEnv { now, logs, out: &mut Outbox::default() };
+        for (home, log) in self.homes.iter().zip(env.logs) {
+            let context = context!(self, env, log);
             match want {
                 JetStreamWant::Accounts => {}
                 JetStreamWant::Find(sought) => home.inspector().look_for(context, sought, &mut snapshot),

@@ -1,7 +1,6 @@
 //! The way of requests through the [queue](crate::jetstream::request_queue).
 
-use super::JetStream;
-use crate::base::clock::Clock;
+use super::{JetStream, ShardEnv};
 use crate::base::work::WorkMeter;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::subjects::Call;
@@ -11,78 +10,62 @@ use crate::jetstream::home::{Context, Kept, Request, Requester, StoreView, refus
 use crate::jetstream::request_queue::{Target, Verdict, is_queued};
 use crate::jetstream::update_barriers::Clearance;
 use crate::shard::service::Outbox;
-use crate::storage::shared::SharedLog;
 
 impl JetStream {
     /// Serves a request at once, or when its account has its next share.
-    pub(super) fn serve_in_turn(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        place: usize,
-        request: Request<'_>,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn serve_in_turn(&mut self, env: &mut ShardEnv<'_>, place: usize, request: Request<'_>) {
         let Request { call, passed, .. } = request;
         let Some(home) = self.homes.get(place).filter(|_| is_queued(&call)) else {
-            return self.serve(now, logs, place, request, out);
+            return self.serve(env, place, request);
         };
-        let work = home.streams.work_of(&logs[place].store, &request);
+        let work = home.streams.work_of(&env.logs[place].store, &request);
         let target =
             call.at_home_of().map_or(Target::Catalog, |_| Target::Home(place, home.streams.stream_of(&request)));
-        match self.requests.admit(&self.server, request, work, target, out) {
+        match self.requests.admit(&self.server, request, work, target, env.out) {
             Verdict::Serve => {
                 let meter = WorkMeter::start();
-                self.serve_or_hold(now, logs, place, request, Clearance::New, out);
+                self.serve_or_hold(env, place, request, Clearance::New);
                 self.requests.charge(passed.account, work + meter.spent());
             }
             Verdict::Queued => {}
-            Verdict::Refuse => self.refuse(now, logs, place, request, &errors::TOO_MANY_REQUESTS, out),
+            Verdict::Refuse => self.refuse(env, place, request, &errors::TOO_MANY_REQUESTS),
         }
     }
 
-    pub(super) fn serve_queued(&mut self, now: &Clock, logs: &mut [SharedLog], out: &mut Outbox) {
-        self.forward_queued(out);
-        self.requests.begin_turn(now.tick());
-        while let Some(queued) = self.requests.pop(out) {
+    pub(super) fn serve_queued(&mut self, env: &mut ShardEnv<'_>) {
+        self.forward_queued(env.out);
+        self.requests.begin_turn(env.now.tick());
+        while let Some(queued) = self.requests.pop(env.out) {
             let request @ Request { call, passed, .. } = queued.waiting.request();
             let (place, of) = if let Target::Home(place, of) = queued.target { (place, of) } else { (0, None) };
             let is_led = |stream| self.homes[place].leads(passed.account, stream);
-            if of.is_some_and(|of| logs[place].store.stream(of).is_none()) {
-                self.refuse(now, logs, place, request, &errors::STREAM_NOT_FOUND, out);
+            if of.is_some_and(|of| env.logs[place].store.stream(of).is_none()) {
+                self.refuse(env, place, request, &errors::STREAM_NOT_FOUND);
             } else if self.server.membership.mode == Mode::Standalone || call.at_home_of().is_none_or(is_led) {
-                self.serve_or_hold(now, logs, place, request, queued.clearance, out);
+                self.serve_or_hold(env, place, request, queued.clearance);
             } else {
-                self.refuse(now, logs, place, request, &errors::UNAVAILABLE, out);
+                self.refuse(env, place, request, &errors::UNAVAILABLE);
             }
         }
     }
 
     /// Serves a request whose turn has come, unless it needs a [barrier](crate::jetstream::update_barriers) first.
-    fn serve_or_hold(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        place: usize,
-        request: Request<'_>,
-        clearance: Clearance,
-        out: &mut Outbox,
-    ) {
+    fn serve_or_hold(&mut self, env: &mut ShardEnv<'_>, place: usize, request: Request<'_>, clearance: Clearance) {
         if let Some((cluster, account)) = self.cluster.as_ref().zip(self.server.accounts.get(request.passed.account))
-            && let Some(number) = cluster.predecessor(now.time(), &account.name, &request)
+            && let Some(number) = cluster.predecessor(env.now.time(), &account.name, &request)
         {
-            let id = self.requests.begin_barrier(now.tick(), &self.server, request, Clearance::First);
-            self.with_cluster(now, logs, out, |cluster, context| cluster.await_deletion(context, id, number));
+            let id = self.requests.begin_barrier(env.now.tick(), &self.server, request, Clearance::First);
+            self.with_cluster(env, |cluster, context| cluster.await_deletion(context, id, number));
             return;
         }
         match request.call {
             Call::UpdateStream(name) if clearance != Clearance::Passed && self.needs_barrier(name, &request) => {
                 if clearance != Clearance::Failed {
-                    return self.send_barrier(now, logs, name, request, out);
+                    return self.send_barrier(env, name, request);
                 }
-                self.refuse(now, logs, place, request, &errors::UNAVAILABLE, out);
+                self.refuse(env, place, request, &errors::UNAVAILABLE);
             }
-            _ => self.serve(now, logs, place, request, out),
+            _ => self.serve(env, place, request),
         }
         if clearance != Clearance::New {
             self.requests.release_after(&request);
@@ -99,15 +82,13 @@ impl JetStream {
         catalog.is_some_and(|catalog| catalog.gets_interest(account, name, update.passed.payload))
     }
 
-    fn send_barrier(&mut self, now: &Clock, logs: &mut [SharedLog], name: &str, update: Request<'_>, out: &mut Outbox) {
-        let id = self.requests.begin_barrier(now.tick(), &self.server, update, Clearance::Passed);
+    fn send_barrier(&mut self, env: &mut ShardEnv<'_>, name: &str, update: Request<'_>) {
+        let id = self.requests.begin_barrier(env.now.tick(), &self.server, update, Clearance::Passed);
         if self.server.membership.mode == Mode::Standalone {
             let command = Command::Barrier { id, name: name.to_owned(), token: None, is_older: false };
-            command.send(now.tick(), &self.server, &self.places, None, out);
+            command.send(env.now.tick(), &self.server, &self.places, None, env.out);
         } else {
-            self.with_cluster(now, logs, out, |cluster, context| {
-                cluster.send_barrier(context, id, name, update.passed)
-            });
+            self.with_cluster(env, |cluster, context| cluster.send_barrier(context, id, name, update.passed));
         }
     }
 
@@ -130,17 +111,9 @@ impl JetStream {
         }
     }
 
-    fn refuse(
-        &mut self,
-        now: &Clock,
-        logs: &mut [SharedLog],
-        place: usize,
-        request: Request<'_>,
-        error: &ApiError,
-        out: &mut Outbox,
-    ) {
+    fn refuse(&mut self, env: &mut ShardEnv<'_>, place: usize, request: Request<'_>, error: &ApiError) {
         let Request { call, passed, .. } = request;
         self.server.accounts.count_request(passed.account);
-        refuse(context!(self, now, logs[place], out), &Requester::of(passed.account, passed.reply, &call), error);
+        refuse(context!(self, env, env.logs[place]), &Requester::of(passed.account, passed.reply, &call), error);
     }
 }

@@ -8,7 +8,7 @@ use super::replicating::{RELAYED_FRAME, Replicating};
 use crate::auth::AccountNo;
 use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
-use crate::jetstream::{self, JetStream};
+use crate::jetstream::{self, JetStream, ShardEnv};
 use crate::monitor::{LogReport, ServiceReport, ServiceWant};
 use crate::shard::Config;
 use crate::shard::memory::{Budget, Figures, Use};
@@ -54,7 +54,7 @@ impl Service for Persistence {
             streaming.configured(config, out);
         }
         if let Some(jetstream) = &mut self.jetstream {
-            jetstream.configured(now, &mut self.logs, config, out);
+            jetstream.configured(&mut ShardEnv { now, logs: &mut self.logs, out }, config);
         }
     }
 
@@ -64,7 +64,7 @@ impl Service for Persistence {
         }
         if mail.tag >= jetstream::TAGS {
             if let Some(jetstream) = &mut self.jetstream {
-                jetstream.message(now, &mut self.logs, mail, out);
+                jetstream.message(&mut ShardEnv { now, logs: &mut self.logs, out }, mail);
             }
         } else if let Some(streaming) = &mut self.streaming {
             streaming.message(now, &mut self.logs, mail, out);
@@ -79,7 +79,8 @@ impl Service for Persistence {
         out: &mut Outbox,
     ) -> Option<StreamOutcome> {
         let jetstream = self.jetstream.as_mut().filter(|_| mail.tag >= jetstream::TAGS && !self.stops);
-        let outcome = jetstream.and_then(|jetstream| jetstream.traced(now, &mut self.logs, mail, is_only, out));
+        let outcome = jetstream
+            .and_then(|jetstream| jetstream.traced(&mut ShardEnv { now, logs: &mut self.logs, out }, mail, is_only));
         if outcome.is_none() && !is_only {
             self.message(now, mail, out);
         }
@@ -96,7 +97,7 @@ impl Service for Persistence {
             }
         } else if said.first().is_some_and(|kind| *kind >= jetstream::relay::KINDS) {
             if let Some(jetstream) = &mut self.jetstream {
-                jetstream.relayed(now, &mut self.logs, source, said, out);
+                jetstream.relayed(&mut ShardEnv { now, logs: &mut self.logs, out }, source, said);
             }
         } else if let Some(streaming) = &mut self.streaming {
             streaming.relayed(now, &mut self.logs, source, said, out);
@@ -137,7 +138,7 @@ impl Service for Persistence {
 
     fn roster_changed(&mut self, now: &Clock, roster: &Roster, out: &mut Outbox) {
         if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !self.stops) {
-            jetstream.roster_changed(now, &mut self.logs, roster, out);
+            jetstream.roster_changed(&mut ShardEnv { now, logs: &mut self.logs, out }, roster);
         }
     }
 
@@ -172,14 +173,15 @@ impl Service for Persistence {
         let paused_until = self.streaming.as_ref().and_then(Streaming::paused_until);
         around.may_deliver &= paused_until.is_none();
         if let Some(streaming) = self.streaming.as_mut().filter(|streaming| streaming.node_id().is_none()) {
-            for (place, log) in logs.iter_mut().enumerate() {
+            for place in 0..logs.len() {
                 let changes = streaming.take_changes(place);
                 if let Some(jetstream) = self.jetstream.as_mut().filter(|_| !changes.is_empty()) {
-                    jetstream.channels_changed(now, (place, log), changes, out);
+                    jetstream.channels_changed(&mut ShardEnv { now, logs, out }, place, changes);
                 }
             }
         }
-        let jetstream = self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(now, logs, around, out));
+        let jetstream =
+            self.jetstream.as_mut().and_then(|jetstream| jetstream.turn(&mut ShardEnv { now, logs, out }, around));
         let mut due = Due { again: false, deadline: [streaming, paused_until, jetstream].into_iter().flatten().min() };
         if let Some(mut replicating) = self.replicating(now, out) {
             replicating.end_turn(around, &mut due);
@@ -304,7 +306,7 @@ impl Persistence {
     /// `None` without JetStream, and once the stores have been told to stop.
     fn replicating<'a>(&'a mut self, now: &'a Clock, out: &'a mut Outbox) -> Option<Replicating<'a>> {
         let jetstream = self.jetstream.as_mut().filter(|_| !self.stops)?;
-        Some(Replicating { now, logs: &mut self.logs, places: &self.places, jetstream, out })
+        Some(Replicating { env: ShardEnv { now, logs: &mut self.logs, out }, places: &self.places, jetstream })
     }
 
     fn report(&mut self, now: &Clock, want: &ServiceWant) -> ServiceReport {
