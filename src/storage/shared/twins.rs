@@ -56,7 +56,9 @@ pub(crate) fn set_twins_aside<K: Ord>(
         // No two that are left have votes in one group.
         let streams = streams_of(log);
         let by_key = streams.iter().map(|(key, of, _)| (key, *of));
-        let (mut served, rest) = choose(by_key, |&earlier, &later| rank((log, earlier)) > rank((log, later)));
+        // A replica whose Raft state cannot be decoded has no group and is never served, so it must not displace one that is.
+        let standing = |of| (log.groups.group_of(of).is_some(), rank((log, of)));
+        let (mut served, rest) = choose(by_key, |&earlier, &later| standing(earlier) > standing(later));
         for (of, group) in streams.iter().filter_map(|(key, _, group)| Some((served.remove(key)?, group))) {
             by_name.entry((group.place, place)).or_default().insert(group.number, of);
         }
@@ -86,7 +88,7 @@ pub(crate) fn set_twins_aside<K: Ord>(
     for (log, of) in others {
         let log = &mut logs[log];
         warn(log, of);
-        if log.store.replica(of).is_none() {
+        if !log.store.streams.is_set_aside(of) {
             log.groups.set_aside(now, &mut log.store, of);
         }
     }
@@ -183,4 +185,41 @@ fn rank((log, of): Twin<'_>) -> (bool, bool) {
 /// Whether a replica has had other members since its earlier twin. It has the later votes then, and those refill it.
 fn may_have_votes((log, of): Twin<'_>, (old, earlier): Twin<'_>) -> bool {
     log.store.replica(of).is_some() && !log.groups.is_alone_since(of, (&old.groups, earlier))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+    use crate::base::server_id::ServerId;
+    use crate::storage::log::{LogId, StoreId};
+    use crate::storage::replication::Birth;
+    use crate::storage::store::{Options, Store};
+    use crate::storage::stream::Config;
+
+    #[test]
+    fn a_replica_whose_state_cannot_be_decoded_is_set_aside_for_its_sound_twin() {
+        let (now, me, group) = (&Clock::at(1), ServerId::of("a"), GroupId { place: 5, number: 9 });
+        let create_undecodable = |store: &mut Store| store.create_replica(now, Config::default(), b"", b"?").0;
+        for is_earlier in [true, false] {
+            let SharedLog { id, mut store, mut groups, .. } =
+                SharedLog::new(LogId(0), Store::create(LogId(0), StoreId([1; 16]), Options::default()));
+            groups.start(now, &mut store, me);
+            let earlier = is_earlier.then(|| create_undecodable(&mut store));
+            let sound = groups.create(now, &mut store, group, &[me], Birth::Fresh, Config::default(), b"");
+            let undecodable = earlier.unwrap_or_else(|| create_undecodable(&mut store));
+
+            let (mut logs, warned) = ([SharedLog::new(id, store)], RefCell::new(Vec::new()));
+            let streams_of =
+                |log: &SharedLog| Vec::from_iter(log.store.streams_not_set_aside().map(|of| (group, of, group)));
+            set_twins_aside(now, &mut logs, streams_of, |_, of| warned.borrow_mut().push(of));
+
+            let [log] = logs;
+            assert_eq!(warned.into_inner(), [undecodable]);
+            assert_eq!(*log.groups.aside(), BTreeSet::from([undecodable]));
+            assert_eq!(Vec::from_iter(log.store.streams_not_set_aside()), [sound]);
+            assert_eq!(log.groups.find(group), Some(sound));
+        }
+    }
 }
