@@ -76,7 +76,7 @@ pub struct Info {
 }
 
 /// One delivery cursor over a stream. See the module's documentation for how it is driven.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Consumer {
     pub(super) config: Arc<Config>,
     /// Everything below is delivered, except what is in `each`.
@@ -151,39 +151,7 @@ impl Consumer {
     }
 
     pub(super) fn blank(config: Arc<Config>) -> Self {
-        Self {
-            next_seq: 1,
-            filtered_from: 0,
-            each: Singles::default(),
-            delivered: Pair::default(),
-            floor: Pair::default(),
-            next_consumer_seq: 1,
-            reserved: 0,
-            reserved_durable: 0,
-            last_at_opening: None,
-            gives_up_from: None,
-            num_pending: 0,
-            ledger: Ledger::default(),
-            queue: VecDeque::new(),
-            delays: BTreeMap::new(),
-            exhausted: RoaringTreemap::new(),
-            repeated: 0,
-            members: Members::default(),
-            requests: None,
-            bucket: None,
-            pacing: None,
-            paused_until: None,
-            events: Vec::new(),
-            changes: Changes::default(),
-            dating: Dating::Unopened,
-            delivered_at: None,
-            acknowledged_at: None,
-            idle_since: None,
-            inactive_told: false,
-            is_push: false,
-            commits_deliveries: false,
-            config,
-        }
+        Self { config, next_seq: 1, next_consumer_seq: 1, ..Self::default() }
     }
 
     /// What begins with a consumer's life in memory.

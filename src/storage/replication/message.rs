@@ -130,8 +130,9 @@ pub(super) enum Repair {
 }
 
 /// The kind of an election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Campaign {
+    #[default]
     PreVote,
     Election,
     /// The leader has asked for it.

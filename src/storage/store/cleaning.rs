@@ -41,7 +41,7 @@ const STEP_ROOM_BYTES: u64 = 512 << 10;
 const RAISE_RETRY_NS: i64 = 10_000_000_000;
 
 /// Cleans one segment after the other, at a bounded rate.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cleaner {
     bytes_per_second: u64,
     not_before: Tick,
@@ -114,18 +114,7 @@ impl Work {
 
 impl Cleaner {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        Self {
-            bytes_per_second,
-            not_before: Tick::MIN,
-            resume_at: None,
-            work: None,
-            is_reclaiming: false,
-            copies: Vec::new(),
-            erased_copies: Vec::new(),
-            survey: Survey::default(),
-            meter: Meter::default(),
-            format: FormatState::Unneeded,
-        }
+        Self { bytes_per_second, not_before: Tick::MIN, ..Self::default() }
     }
 
     /// What was moved may be flushed now.

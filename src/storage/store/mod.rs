@@ -289,7 +289,7 @@ struct StreamSlot {
     replica: Option<Box<Replica>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ConsumerSlot {
     consumer: Consumer,
     meta: Box<[u8]>,
@@ -589,20 +589,6 @@ impl StreamSlot {
 
 impl ConsumerSlot {
     fn new(consumer: Consumer, meta: &[u8]) -> Box<Self> {
-        Box::new(Self {
-            consumer,
-            meta: meta.into(),
-            current: None,
-            selected: None,
-            made: Pending::NONE,
-            begins_after: Pending::NONE,
-            marks: VecDeque::new(),
-            count: None,
-            holds: None,
-            waits: false,
-            counted_bytes: 0,
-            dirty: false,
-            armed: None,
-        })
+        Box::new(Self { consumer, meta: meta.into(), ..Self::default() })
     }
 }

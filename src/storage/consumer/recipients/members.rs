@@ -30,9 +30,10 @@ impl From<u32> for Terms {
 }
 
 /// What a member can take, apart from its credit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
     /// Everything.
+    #[default]
     Ready,
     /// It seems not to be there: gets no redeliveries; in a group it gets only what no other one can take.
     Suspended,
@@ -42,7 +43,7 @@ pub enum Presence {
     Draining,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Member {
     /// Unacknowledged messages that it holds.
     pub(crate) pending: u32,
@@ -73,8 +74,7 @@ impl Members {
     /// `None` when there are 65,535 already.
     pub(crate) fn join(&mut self, terms: Terms) -> Option<MemberId> {
         let Terms { key, credit, ack_wait_ns } = terms;
-        let presence = Presence::Ready;
-        let fresh = Member { pending: 0, credit, generation: 0, presence, online: true, ack_wait_ns, key };
+        let fresh = Member { credit, online: true, ack_wait_ns, key, ..Member::default() };
         let place = |key: u64| self.slots.iter().position(|slot| !slot.online && slot.key == key);
         let index = match place(key).or_else(|| place(0)) {
             Some(index) => {
@@ -112,10 +112,7 @@ impl Members {
     /// Those with a name are these, as far as a record knows, and none of them has come back yet. Returns the places
     /// where another one was before.
     pub(crate) fn remember(&mut self, named: &[(u16, u64)]) -> Vec<u16> {
-        let absent = |key| {
-            let presence = Presence::Ready;
-            Member { pending: 0, credit: 0, generation: 0, presence, online: false, ack_wait_ns: None, key }
-        };
+        let absent = |key| Member { key, ..Member::default() };
         let before = std::mem::take(&mut self.slots);
         for (index, key) in named {
             self.slots.resize_with(usize::from(*index), || absent(0));

@@ -15,9 +15,10 @@ use crate::storage::consumer::state::Consumer;
 const LONG_AGO: Time = Time::MIN;
 
 /// How a consumer comes from its ledger to the times in its records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::storage::consumer) enum Dating {
     /// The ledger has those times in place of deadlines.
+    #[default]
     Unopened,
     /// With the calendar at tick zero.
     Offset(i64),

@@ -48,7 +48,7 @@ use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Notice};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Doubt {
     /// Those who are asked.
     servers: Vec<Asked>,
@@ -196,19 +196,8 @@ impl Doubt {
 impl Group {
     /// Asks the members, and `others`, who may know them.
     pub(super) fn begin_doubt(&mut self, cx: &Context<'_>, others: &[ServerId]) {
-        let mut doubt = Doubt {
-            servers: Vec::new(),
-            round: 0,
-            has_met_start: false,
-            goal: None,
-            term: 0,
-            certain: 0,
-            voter_in: None,
-            kept_term: None,
-            committed: self.known_commit(cx),
-            until: cx.now + CAUTION_NS,
-            ask_at: cx.now,
-        };
+        let mut doubt =
+            Doubt { committed: self.known_commit(cx), until: cx.now + CAUTION_NS, ask_at: cx.now, ..Doubt::default() };
         others.iter().filter(|other| **other != self.state.me).for_each(|other| _ = doubt.server(*other));
         self.doubt = Some(Box::new(doubt));
         self.ask_members();

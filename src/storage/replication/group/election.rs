@@ -24,7 +24,7 @@ use crate::storage::store::EntryId;
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The timers of a replica that does not lead.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Following {
     /// When the leader's replica has last spoken, or this one was woken.
     heard: Tick,
@@ -50,15 +50,11 @@ impl Following {
     pub(super) fn new(now: Tick) -> Self {
         Self {
             heard: now,
-            sleep: 0,
-            leader_commit: None,
-            resigned_term: 0,
             campaign_at: now,
-            campaign: Campaign::PreVote,
-            attempts: 0,
             flush_ns_max: STALL_NS,
             next_flush_ns_max: STALL_NS,
             quorum_lost_at: Some(now + QUORUM_LOST_NS),
+            ..Self::default()
         }
     }
 

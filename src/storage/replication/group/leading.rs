@@ -27,7 +27,7 @@ use crate::storage::rules::{Rule, broken};
 /// A follower in another region is always a round trip behind a busy leader, which may be so many heartbeats.
 pub(super) const DISTANT_HEARTBEATS: usize = 8;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Leading {
     term: u64,
     /// The store leads, and the users were told.
@@ -70,26 +70,7 @@ pub(super) struct Follower {
 
 impl Leading {
     pub(super) fn new(term: u64) -> Self {
-        Self {
-            term,
-            serves: false,
-            followers: SmallVec::new(),
-            heartbeat_at: None,
-            earlier_commits: [0; DISTANT_HEARTBEATS],
-            sleep: 0,
-            wants_sleep: false,
-            is_asleep: false,
-            has_proposed: false,
-            reads_asked: 0,
-            reads_begun: 0,
-            reads_confirmed: 0,
-            minority_since: None,
-            goal: None,
-            deferred: None,
-            handover: None,
-            lacks_room: false,
-            blockage: None,
-        }
+        Self { term, ..Self::default() }
     }
 
     /// For heartbeats.

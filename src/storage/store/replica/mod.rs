@@ -65,7 +65,7 @@ const RAISE_RETRY_NS_MAX: i64 = 2_000_000_000;
 const LACKING_BYTES_MAX: usize = 1 << 20;
 
 /// What a stream has as a member of a Raft group.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Replica {
     /// See [`Replicator::save_replica_state`].
     state: Box<[u8]>,
@@ -109,8 +109,9 @@ pub(crate) struct Progress {
     pub(crate) incomplete: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Role {
+    #[default]
     Follower,
     Leader(Box<Leadership>),
     /// A transfer changes the stream as if it had no group, through a draft without limits.
@@ -212,21 +213,8 @@ impl Replica {
     }
 
     fn new(config: &stream::Config, meta: &[u8], state: &[u8]) -> Box<Self> {
-        Box::new(Self {
-            state: state.into(),
-            applied: EntryId::default(),
-            unapplied: VecDeque::new(),
-            commit: 0,
-            committed: Committed::new(meta),
-            role: Role::Follower,
-            opening: None,
-            awaits_transfer: None,
-            has_stray_runs: false,
-            is_divergence_reported: false,
-            may_have_lost: false,
-            recorded_commit: EntryId::default(),
-            base: if config.is_memory() { encode_meta(config, meta).into() } else { Box::default() },
-        })
+        let base = if config.is_memory() { encode_meta(config, meta).into() } else { Box::default() };
+        Box::new(Self { state: state.into(), committed: Committed::new(meta), base, ..Self::default() })
     }
 
     /// What was [saved](Replicator::save_replica_state) last.

@@ -42,7 +42,7 @@ impl Default for Indexing {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Upkeep {
     indexing: Indexing,
     /// Segments that were there at the start, and whose index has not been looked at.
@@ -84,18 +84,8 @@ impl Upkeep {
     pub(super) fn new(indexing: Indexing, found: impl Iterator<Item = OpenSegment>) -> Self {
         let state = |slot| State { file: Some((slot, 0)), ..State::default() };
         let segments: BTreeMap<_, _> = found.map(|found| (found.segment, state(found.slot))).collect();
-        Self {
-            indexing,
-            unchecked: segments.keys().copied().collect(),
-            segments,
-            file_bytes: 0,
-            chores: 0,
-            written: 0,
-            interval_began: Tick::MIN,
-            rate: 0,
-            has_news: false,
-            looks_again: true,
-        }
+        let unchecked = segments.keys().copied().collect();
+        Self { indexing, unchecked, segments, interval_began: Tick::MIN, looks_again: true, ..Self::default() }
     }
 
     fn index_of(&self, segment: SegmentNo) -> Option<Index> {
