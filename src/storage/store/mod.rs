@@ -347,18 +347,18 @@ impl Store {
     /// An empty store.
     #[must_use]
     pub fn create(id: LogId, store: StoreId, options: Options) -> Self {
-        Self::with_log(Log::create(id, store, options.log), Access::ReadWrite, store, options)
+        Self::with_log(Log::create(id, store, options.log), Access::ReadWrite, options)
     }
 
     /// An empty store without files, for streams and consumers in memory alone.
     #[must_use]
     pub(crate) fn in_memory(id: LogId, store: StoreId, options: Options) -> Self {
-        Self::with_log(Log::create(id, store, options.log), Access::None, store, options)
+        Self::with_log(Log::create(id, store, options.log), Access::None, options)
     }
 
-    fn with_log(log: Log, access: Access, store: StoreId, options: Options) -> Self {
+    fn with_log(log: Log, access: Access, options: Options) -> Self {
         Self {
-            cache: Cache::new(log.id(), store.tag(), options.cache_bytes),
+            cache: Cache::new(options.cache_bytes),
             reads: Reads::new(Indexes::new(options.indexing, access, log.segments())),
             log,
             streams: Streams::default(),

@@ -70,7 +70,7 @@ impl Store {
         options: Options,
     ) -> Result<Opened, Refusal> {
         let (opening, recovered) = Opening::replay_log(files, now, id, store, options)?;
-        Ok(Self::from_replay(access, opening, recovered, now, store, options))
+        Ok(Self::from_replay(access, opening, recovered, now, options))
     }
 
     /// What an election does to the groups of this store, whose `files` hold exactly what is committed. A second copy is
@@ -97,7 +97,7 @@ impl Store {
                 "the creation of {of:?} is committed"
             );
         }
-        Self::from_replay(Access::ReadWrite, opening, recovered, now, store, options)
+        Self::from_replay(Access::ReadWrite, opening, recovered, now, options)
     }
 
     fn from_replay(
@@ -105,7 +105,6 @@ impl Store {
         mut opening: Opening,
         recovered: Recovered,
         now: &Clock,
-        store: StoreId,
         options: Options,
     ) -> Opened {
         let to_read = opening.streams.iter_mut().filter(|_| access == Access::Read);
@@ -123,7 +122,7 @@ impl Store {
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);
         let now = &now.clone().go_on_from(latest);
-        let mut opened = Self { latest_time: latest, ..Self::with_log(recovered.log, access, store, options) };
+        let mut opened = Self { latest_time: latest, ..Self::with_log(recovered.log, access, options) };
         opening.streams.values_mut().filter(|slot| slot.replica.is_none()).for_each(|slot| slot.resume(now));
         opening.streams.retain(|_, slot| !slot.is_orphan() || slot.stream.messages() > 0);
         for slot in opening.streams.values() {

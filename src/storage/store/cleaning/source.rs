@@ -8,7 +8,7 @@ use crate::storage::log::{
     BLOCK_BYTES, Batch, Defect, Flaw, Kind, Outcome, Position, RequestId, SegmentNo, Summary, parse, parse_index,
 };
 use crate::storage::store::reads::Reader;
-use crate::storage::store::reads::cache::Looked;
+use crate::storage::store::reads::cache::Miss;
 use crate::storage::store::{Wake, reads};
 
 /// Bytes of a read.
@@ -104,9 +104,9 @@ impl Source {
     fn batch_at(&mut self, reader: &mut Reader<'_>, at: Position, end: u32) -> Poll<Option<(Summary, Bytes)>> {
         let expect = reader.log.expect(at);
         if self.has_failed {
-            return match reader.cache.batch(at, end) {
+            return match reader.cache.batch(reader.log, at, end) {
                 Ok(bytes) => Poll::Ready(parse(&bytes, &expect).ok().map(|batch| (batch.summary(), bytes.clone()))),
-                Err(Looked::Missing(at, bytes)) => {
+                Err(Miss::Unread(at, bytes)) => {
                     reader.read(at, bytes, Wake::Cleaner);
                     Poll::Pending
                 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use self::cache::{Cache, DecodedRun, Looked, MessageSearch, READ_BYTES};
+use self::cache::{Cache, DecodedRun, MessageSearch, Miss, READ_BYTES};
 use self::indexed::{Indexed, Indexes};
 use super::agenda::Agenda;
 use super::replica::repair::Repairs;
@@ -278,11 +278,11 @@ impl Reader<'_> {
             self.read_ahead(lead);
         }
         match looked {
-            Looked::Run(run) => {
+            Ok(run) => {
                 self.cache.hits += 1;
                 Fetched::Run(run)
             }
-            Looked::Missing(position, bytes) => {
+            Err(Miss::Unread(position, bytes)) => {
                 if self.reads.searches.len() >= SEARCHES_MAX {
                     self.reads.searches.pop_front();
                 }
@@ -290,7 +290,7 @@ impl Reader<'_> {
                 self.read(position, bytes, waiter);
                 Fetched::Wait(position)
             }
-            Looked::Damaged { position, upto, flaw } => {
+            Err(Miss::Damaged { position, upto, flaw }) => {
                 // Messages of other index entries lie elsewhere.
                 let last = self.streams.stream(of).map_or(seq, |stream| stream.last_of_entry(seq));
                 let last = upto.map_or(last, |upto| upto.min(last));

@@ -26,8 +26,8 @@ pub(in crate::storage::store) use self::entries::Queue;
 use self::entries::{Chunk, Content, Entries, Key};
 pub(in crate::storage::store) use self::indexed::IndexItem;
 use crate::storage::log::{
-    Assembler, BLOCK_BYTES, Batch, Defect, Expect, Flaw, Kind, Log, LogId, Message, Position, RECORD_BYTES_MAX, Run,
-    RunEntry, SegmentNo, StreamId, Summary, Transaction, parse, parse_index, records,
+    Assembler, BLOCK_BYTES, Batch, Defect, Flaw, Kind, Log, Message, Position, RECORD_BYTES_MAX, RunEntry, SegmentNo,
+    StreamId, Summary, Transaction, parse, parse_index, records,
 };
 use crate::storage::stream::{Accounting, Counted, entry_covers};
 pub(in crate::storage::store) use run::DecodedRun;
@@ -75,13 +75,11 @@ impl BatchIndex {
     }
 }
 
-/// The outcome of a look for a message.
+/// Why the cache cannot give a run or a batch.
 #[derive(Debug)]
-pub(in crate::storage::store) enum Looked {
-    /// The run that holds it, by its numbers.
-    Run(Arc<DecodedRun>),
+pub(in crate::storage::store) enum Miss {
     /// So many bytes are missing at that place.
-    Missing(Position, u32),
+    Unread(Position, u32),
     /// What is there is damaged: where, up to which number of the stream (`None`: all of the index entry), and how.
     Damaged { position: Position, upto: Option<u64>, flaw: Flaw },
 }
@@ -132,10 +130,8 @@ struct Parts {
 }
 
 /// The cache of one log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Cache {
-    log: LogId,
-    store_tag: u64,
     entries: Entries,
     /// Ends of extents that readers have come to and that lead on.
     leads: Vec<Position>,
@@ -153,17 +149,8 @@ const ROOMY_BYTES: usize = 4 << 20;
 pub(in crate::storage::store) const READ_BYTES: u32 = 512 << 10;
 
 impl Cache {
-    pub(in crate::storage::store) fn new(log: LogId, store_tag: u64, bytes_max: usize) -> Self {
-        Self {
-            log,
-            store_tag,
-            entries: Entries::new(bytes_max),
-            leads: Vec::new(),
-            accounting: HashMap::new(),
-            hits: 0,
-            misses: 0,
-            bytes_read_again: 0,
-        }
+    pub(in crate::storage::store) fn new(bytes_max: usize) -> Self {
+        Self { entries: Entries::new(bytes_max), ..Self::default() }
     }
 
     pub(crate) fn figures(&self) -> CacheFigures {
@@ -186,12 +173,6 @@ impl Cache {
         if accounting.counted != Counted::Parts {
             self.accounting.insert(stream, accounting);
         }
-    }
-
-    /// The messages of a run.
-    fn decode(&self, run: &Run<'_>, position: Position, chunk: &Bytes) -> Result<DecodedRun, Flaw> {
-        let accounting = run.entry.stream.and_then(|stream| self.accounting.get(&stream));
-        DecodedRun::decode(run, position, chunk, accounting)
     }
 
     /// Takes over a whole batch that lies at `position`.
@@ -253,15 +234,11 @@ impl Cache {
     }
 
     /// Goes on with a search until something is missing or its outcome is known.
-    pub(in crate::storage::store) fn look(&mut self, log: &Log, search: &mut MessageSearch) -> Looked {
-        self.find(log, search).unwrap_or_else(|looked| looked)
-    }
-
-    fn find(&mut self, log: &Log, search: &mut MessageSearch) -> Result<Looked, Looked> {
+    pub(super) fn look(&mut self, log: &Log, search: &mut MessageSearch) -> Result<Arc<DecodedRun>, Miss> {
         loop {
             if let Some(parts) = &mut search.parts {
                 let run = self.assemble(log, search.stream, search.seq, parts)?;
-                return Ok(Looked::Run(self.entries.insert_run(search.stream, run, Queue::Probation)));
+                return Ok(self.entries.insert_run(search.stream, run, Queue::Probation));
             }
             // The index names this segment, so it is needed: if the log does not have it, its file is missing.
             let end = log.segment_end(search.at.segment()).unwrap_or(0);
@@ -272,27 +249,32 @@ impl Cache {
                 }
                 let absent = (search.from, Flaw::new(search.from.offset(), Defect::Absent));
                 let (position, flaw) = search.damage.unwrap_or(absent);
-                return Ok(Looked::Damaged { position, upto: search.next_seen.map(|next| next - 1), flaw });
+                return Err(Miss::Damaged { position, upto: search.next_seen.map(|next| next - 1), flaw });
             }
-            if let Some(run) = self.find_in_batch(search, end)? {
-                return Ok(Looked::Run(run));
+            if let Some(run) = self.find_in_batch(log, search, end)? {
+                return Ok(run);
             }
         }
     }
 
     /// Looks at the batch that a search has come to. Ends behind it, or at the first part of the message.
-    fn find_in_batch(&mut self, search: &mut MessageSearch, end: u32) -> Result<Option<Arc<DecodedRun>>, Looked> {
+    fn find_in_batch(
+        &mut self,
+        log: &Log,
+        search: &mut MessageSearch,
+        end: u32,
+    ) -> Result<Option<Arc<DecodedRun>>, Miss> {
         let MessageSearch { stream, seq, at, .. } = *search;
-        let (chunk, bytes, index) = match self.verified(at, end) {
+        let (chunk, bytes, index) = match self.verified(log, at, end) {
             Ok(found) => found,
-            Err(Looked::Damaged { flaw, .. }) => {
+            Err(Miss::Damaged { flaw, .. }) => {
                 search.damage.get_or_insert((at, flaw));
                 search.at = Position::new(at.segment(), at.offset() + BLOCK_BYTES as u32);
                 return Ok(None);
             }
-            Err(looked) => return Err(looked),
+            Err(miss) => return Err(miss),
         };
-        let damaged = |upto, flaw| Looked::Damaged { position: at, upto, flaw };
+        let damaged = |upto, flaw| Miss::Damaged { position: at, upto, flaw };
         let batch = Batch::of(index.summary, &bytes);
         for place in index.places_of(stream) {
             let Some(run) = batch.run(place) else { continue };
@@ -314,7 +296,8 @@ impl Cache {
                 }));
                 return Ok(None);
             }
-            let decoded = self.decode(&run, at, &bytes).map_err(|flaw| damaged(Some(last_seq), flaw))?;
+            let decoded = DecodedRun::decode(&run, at, &bytes, self.accounting.get(&stream))
+                .map_err(|flaw| damaged(Some(last_seq), flaw))?;
             // A run that was moved may have left out what lies between its messages.
             if decoded.find(seq).is_some() {
                 return Ok(Some(self.entries.attach_run(chunk, stream, Arc::new(decoded))));
@@ -325,20 +308,20 @@ impl Cache {
     }
 
     /// Follows the parts of a message to the last one.
-    fn assemble(&mut self, log: &Log, stream: StreamId, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Looked> {
+    fn assemble(&mut self, log: &Log, stream: StreamId, seq: u64, parts: &mut Parts) -> Result<DecodedRun, Miss> {
         loop {
             let at = parts.at;
-            let damaged = |flaw| Looked::Damaged { position: at, upto: Some(seq), flaw };
+            let damaged = |flaw| Miss::Damaged { position: at, upto: Some(seq), flaw };
             let absent = || damaged(Flaw::new(at.offset(), Defect::Absent));
             let Some(end) = log.segment_end(at.segment()).filter(|end| at.offset() < *end) else {
                 parts.at = super::first_batch(log.segment_after(at.segment()).ok_or_else(absent)?);
                 continue;
             };
-            let bytes = self.batch(at, end).map_err(|looked| match looked {
-                Looked::Damaged { flaw, .. } => damaged(flaw),
-                looked => looked,
+            let bytes = self.batch(log, at, end).map_err(|miss| match miss {
+                Miss::Damaged { flaw, .. } => damaged(flaw),
+                miss => miss,
             })?;
-            let batch = parse(&bytes, &self.expect(at)).map_err(damaged)?;
+            let batch = parse(&bytes, &log.expect(at)).map_err(damaged)?;
             let (mut has_part, mut has_others, mut is_last) = (false, false, false);
             for run in batch.runs() {
                 is_last |= run.entry.kind == Kind::Seal;
@@ -372,38 +355,34 @@ impl Cache {
     }
 
     /// The batch at `position`, verified now or earlier: the chunk that holds it, its bytes, and its index.
-    fn verified(&mut self, position: Position, end: u32) -> Result<(Key, Bytes, Arc<BatchIndex>), Looked> {
+    fn verified(&mut self, log: &Log, position: Position, end: u32) -> Result<(Key, Bytes, Arc<BatchIndex>), Miss> {
         if let Some((key, there, chunk)) = self.at(position)
             && let Some(index) = chunk.indexes.get(&position.offset())
         {
             return Ok((key, there.slice(..index.summary.bytes() as usize), Arc::clone(index)));
         }
-        let bytes = self.batch(position, end)?;
-        let index = self.index_of(position, &bytes)?;
+        let bytes = self.batch(log, position, end)?;
+        let damaged = |flaw| Miss::Damaged { position, upto: None, flaw };
+        let index = Arc::new(BatchIndex::of(&parse(&bytes, &log.expect(position)).map_err(damaged)?));
         let (key, _, chunk) = self.at(position).expect("the batch is in a chunk, or has just become one");
         chunk.indexes.insert(position.offset(), Arc::clone(&index));
         self.entries.grow(key, index.memory());
         Ok((key, bytes, index))
     }
 
-    fn index_of(&self, position: Position, batch: &Bytes) -> Result<Arc<BatchIndex>, Looked> {
-        let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
-        Ok(Arc::new(BatchIndex::of(&parse(batch, &self.expect(position)).map_err(damaged)?)))
-    }
-
     /// The bytes of the batch at `position`, whole, in a segment whose batches end at `end`.
-    pub(in crate::storage::store) fn batch(&mut self, position: Position, end: u32) -> Result<Bytes, Looked> {
+    pub(in crate::storage::store) fn batch(&mut self, log: &Log, position: Position, end: u32) -> Result<Bytes, Miss> {
         let left = end.saturating_sub(position.offset());
         let Some((_, bytes, _)) = self.at(position) else {
-            return Err(Looked::Missing(position, READ_BYTES.min(left)));
+            return Err(Miss::Unread(position, READ_BYTES.min(left)));
         };
-        let damaged = |flaw| Looked::Damaged { position, upto: None, flaw };
-        let needed = match parse_index(&bytes, &self.expect(position)) {
+        let damaged = |flaw| Miss::Damaged { position, upto: None, flaw };
+        let needed = match parse_index(&bytes, &log.expect(position)) {
             Ok(batch) => batch.bytes(),
             Err(Flaw { defect: Defect::Short { needed, .. }, .. }) if needed <= left => {
                 let needed = needed.next_multiple_of(BLOCK_BYTES as u32);
                 let bytes = self.join(position, needed, left)?;
-                parse_index(&bytes, &self.expect(position)).map_err(damaged)?.bytes()
+                parse_index(&bytes, &log.expect(position)).map_err(damaged)?.bytes()
             }
             Err(flaw) => return Err(damaged(flaw)),
         };
@@ -422,23 +401,19 @@ impl Cache {
     }
 
     /// So many bytes from `position` on, of neighbouring extents.
-    fn join(&mut self, position: Position, needed: u32, left: u32) -> Result<Bytes, Looked> {
+    fn join(&mut self, position: Position, needed: u32, left: u32) -> Result<Bytes, Miss> {
         let mut joined = BytesMut::with_capacity(needed as usize);
         while joined.len() < needed as usize {
             let come = joined.len() as u32;
             let at = Position::new(position.segment(), position.offset() + come);
             match self.at(at).map(|(_, bytes, _)| bytes) {
                 Some(bytes) => joined.extend_from_slice(&bytes[..bytes.len().min((needed - come) as usize)]),
-                None if self.is_roomy() => return Err(Looked::Missing(at, READ_BYTES.min(left.saturating_sub(come)))),
+                None if self.is_roomy() => return Err(Miss::Unread(at, READ_BYTES.min(left.saturating_sub(come)))),
                 // What is there would have to give way to what is missing.
-                None => return Err(Looked::Missing(position, needed.max(READ_BYTES).min(left))),
+                None => return Err(Miss::Unread(position, needed.max(READ_BYTES).min(left))),
             }
         }
         Ok(joined.freeze())
-    }
-
-    fn expect(&self, position: Position) -> Expect {
-        Expect { log: self.log, store_tag: self.store_tag, position, next: None }
     }
 
     /// The bytes in memory from `position` on, and the chunk that holds them.
