@@ -24,7 +24,7 @@ use raft::{GetEntriesContext, Progress, ProgressState, Raft, RaftState, StateRol
 use super::entries::Entries;
 use super::lineage::Lineage;
 use super::message::{APPEND_ENTRIES_MAX, Body, Campaign, Message};
-use super::state::{Members, ORIGIN};
+use super::state::{Members, ORIGIN, State};
 use crate::base::server_id::ServerId;
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, RaftEntry};
@@ -50,18 +50,6 @@ pub(super) struct Node {
     chance: u64,
 }
 
-/// What a node begins with.
-#[derive(Debug)]
-pub(super) struct Beginning {
-    pub(super) me: ServerId,
-    pub(super) term: u64,
-    pub(super) vote: Option<ServerId>,
-    pub(super) members: Members,
-    pub(super) entries: Entries,
-    /// Whether followers are told of each commit at once, and not with the next append or heartbeat.
-    pub(super) announces_commits: bool,
-}
-
 /// The log as the crate reads it. The crate's unstable entries are moved here after each call that makes some.
 struct Storage {
     entries: Entries,
@@ -70,21 +58,23 @@ struct Storage {
 }
 
 impl Node {
-    pub(super) fn new(beginning: Beginning) -> Self {
-        let Beginning { me, term, vote, members, entries, announces_commits } = beginning;
+    pub(super) fn new(state: &State, entries: Entries) -> Self {
+        let State { id, me, term, vote, ref members, .. } = *state;
         let config = raft::Config {
             max_size_per_msg: APPEND_BYTES,
             max_inflight_msgs: APPENDS_IN_FLIGHT_MAX,
             check_quorum: true,
             pre_vote: true,
-            skip_bcast_commit: !announces_commits,
+            // All servers act on what the meta group commits, so its followers are told at once, and not with the next
+            // append or heartbeat.
+            skip_bcast_commit: !id.is_meta(),
             ..raft::Config::new(me.get())
         };
-        let proposed_members = entries.after(entries.base().index).filter_map(|it| proposal(it, &members)).collect();
+        let proposed_members = entries.after(entries.base().index).filter_map(|it| proposal(it, members)).collect();
         let (vote, commit) = (vote.map_or(0, ServerId::get), entries.base().index);
         let storage = Storage { entries, hard_state: HardState { term, vote, commit, ..HardState::default() } };
         let raft = Raft::new(&config, storage, &LOGGER).expect("the configuration is constant and valid");
-        let mut node = Self { raft, committed_members: members, proposed_members, chance: 0 };
+        let mut node = Self { raft, committed_members: members.clone(), proposed_members, chance: 0 };
         node.configure();
         node.rest();
         node
@@ -256,6 +246,8 @@ impl Node {
     fn body_of(&self, message: eraftpb::Message, shared: u64, sleep: u64) -> Option<Body> {
         let named = EntryId { term: message.log_term, index: message.index };
         let (read, members_version) = (read_number(&message.context), self.members().version);
+        let request =
+            |campaign| Body::RequestVote { campaign, last: named, members_version, lineage: Lineage::default() };
         Some(match message.msg_type {
             MessageType::MsgAppend => {
                 let probes = self.raft.prs().get(message.to).is_some_and(|to| to.state == ProgressState::Probe);
@@ -275,16 +267,9 @@ impl Node {
                 Body::Heartbeat { commit, committed: self.commit(), shared, read, sleep }
             }
             MessageType::MsgHeartbeatResponse => Body::HeartbeatResponse { read, sleep, needs_transfer: false },
-            MessageType::MsgRequestPreVote => Body::RequestVote {
-                campaign: Campaign::PreVote,
-                last: named,
-                members_version,
-                lineage: Lineage::default(),
-            },
-            MessageType::MsgRequestVote => {
-                let campaign = if message.context.is_empty() { Campaign::Election } else { Campaign::Handover };
-                Body::RequestVote { campaign, last: named, members_version, lineage: Lineage::default() }
-            }
+            MessageType::MsgRequestPreVote => request(Campaign::PreVote),
+            MessageType::MsgRequestVote if message.context.is_empty() => request(Campaign::Election),
+            MessageType::MsgRequestVote => request(Campaign::Handover),
             MessageType::MsgRequestPreVoteResponse => Body::Vote { is_pre_vote: true, is_granted: !message.reject },
             MessageType::MsgRequestVoteResponse => Body::Vote { is_pre_vote: false, is_granted: !message.reject },
             _ => return None,

@@ -29,7 +29,7 @@ use super::frame::Sender;
 use super::lineage::Lineage;
 use super::links::{Change, ChangeKind, Links};
 use super::message::{Body, Message, Step};
-use super::raft::{Beginning, Node};
+use super::raft::Node;
 use super::state::{Members, ORIGIN, State, is_as_good};
 use super::timing::HEARTBEAT_NS;
 use super::{Birth, Elections, Event, GroupId, Limits, MemberStatus, Role, Seat, Status};
@@ -236,7 +236,7 @@ impl Group {
         Self {
             of,
             told: entries.applied(),
-            node: node_of(&state, entries),
+            node: Node::new(&state, entries),
             members_version: state.members.version,
             state,
             is_state_changed: false,
@@ -555,7 +555,7 @@ impl Group {
     /// Goes on with the entries that the store has. The state must be written.
     fn reload_entries(&mut self, cx: &mut Context<'_>) {
         let Some(replica) = cx.store.replica(self.of) else { return };
-        self.node = node_of(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
+        self.node = Node::new(&self.state, Entries::new(replica.applied(), replica.unapplied().cloned()));
         (self.told, self.is_incomplete, self.held) =
             (replica.applied().index, replica.is_incomplete(), Held::default());
         self.led_term = 0;
@@ -704,18 +704,6 @@ impl Group {
         }
         self.node.step(from, message);
     }
-}
-
-fn node_of(state: &State, entries: Entries) -> Node {
-    Node::new(Beginning {
-        me: state.me,
-        term: state.term,
-        vote: state.vote,
-        members: state.members.clone(),
-        entries,
-        // All servers act on what the meta group commits.
-        announces_commits: state.id.is_meta(),
-    })
 }
 
 fn is_sound(entry: &RaftEntry) -> bool {

@@ -9,13 +9,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::sending::CHUNK_WEIGHT;
-use super::{Context, Group, Wants, node_of};
+use super::{Context, Group, Wants};
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::log::Pending;
 use crate::storage::replication::entries::Entries;
 use crate::storage::replication::lineage::Lineage;
 use crate::storage::replication::message::{Body, Message, Step};
+use crate::storage::replication::raft::Node;
 use crate::storage::replication::state::Members;
 use crate::storage::store::{EntryId, Incoming, Received};
 
@@ -145,7 +146,7 @@ impl Group {
             old.after(at.index).for_each(|entry| entries.put(entry.clone()));
         }
         let state_pending = self.write_state(cx);
-        self.node = node_of(&self.state, entries);
+        self.node = Node::new(&self.state, entries);
         self.node.follow(leader, self.state.term);
         (self.told, self.receiving) = (at.index, None);
         self.confirm(leader, at.index);
