@@ -41,21 +41,11 @@ pub(super) struct Message {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     /// Entries that follow `previous`. No member needs those up to `shared` any more.
-    Append {
-        previous: EntryId,
-        commit: u64,
-        shared: u64,
-        entries: Vec<RaftEntry>,
-    },
+    Append { previous: EntryId, commit: u64, shared: u64, entries: Vec<RaftEntry> },
     /// The log is the leader's, and flushed, up to this index.
-    Appended {
-        index: u64,
-    },
+    Appended { index: u64 },
     /// The entry at `index` is not there, or another. The logs may agree at `hint`.
-    Rejected {
-        index: u64,
-        hint: EntryId,
-    },
+    Rejected { index: u64, hint: EntryId },
     /// `read` and `sleep` number a read and a request to sleep, or are 0.
     Heartbeat {
         commit: EntryId,
@@ -66,25 +56,13 @@ pub(super) enum Body {
         sleep: u64,
     },
     /// Repeats the numbers of a heartbeat.
-    HeartbeatResponse {
-        read: u64,
-        sleep: u64,
-        needs_transfer: bool,
-    },
-    RequestVote {
-        campaign: Campaign,
-        last: EntryId,
-        members_version: u64,
-        lineage: Lineage,
-    },
-    Vote {
-        is_pre_vote: bool,
-        is_granted: bool,
-    },
+    HeartbeatResponse { read: u64, sleep: u64, needs_transfer: bool },
+    /// The sender campaigns, with a log that ends at `last`.
+    RequestVote { campaign: Campaign, last: EntryId, members_version: u64, lineage: Lineage },
+    /// The answer to that.
+    Vote { is_pre_vote: bool, is_granted: bool },
     /// The sender leads no longer. The successor campaigns at once.
-    Resign {
-        successor: Option<ServerId>,
-    },
+    Resign { successor: Option<ServerId> },
     /// The sender takes part, and waits to hear from a leader or a candidate.
     Hello,
     /// The sender has started, and asks what it may have forgotten.
@@ -94,31 +72,32 @@ pub(super) enum Body {
         seeks_after: Option<EntryId>,
     },
     /// Those, instead of a report.
-    Stranded {
-        previous: EntryId,
-        entries: Vec<RaftEntry>,
-    },
-    /// Answers the inquiry of a `boot` and `round`. The sender knows that entry `committed` is, and may not have it.
-    /// `matched` is what the sender, as leader, knew of the requester's log.
-    Report {
-        boot: u64,
-        round: u64,
-        last: EntryId,
-        committed: EntryId,
-        is_leader: bool,
-        matched: u64,
-        /// The latest that are certain, and those in effect.
-        members: Box<[Members; 2]>,
-        lineage: Lineage,
-        /// Told only with a lineage.
-        claim: Claim,
-    },
+    Stranded { previous: EntryId, entries: Vec<RaftEntry> },
+    /// The answer to an inquiry.
+    Report(Report),
     /// The members of a later epoch than the receiver has named.
     Forced(Box<Members>),
     /// A step of the transfer with this number.
     Transfer(u64, Step),
     /// Of the round of a repair with this number. Its term means nothing.
     Repair(u64, Repair),
+}
+
+/// Answers the inquiry of a `boot` and `round`. The sender knows that entry `committed` is, and may not have it.
+/// `matched` is what the sender, as leader, knew of the requester's log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Report {
+    pub(super) boot: u64,
+    pub(super) round: u64,
+    pub(super) last: EntryId,
+    pub(super) committed: EntryId,
+    pub(super) is_leader: bool,
+    pub(super) matched: u64,
+    /// The latest that are certain, and those in effect.
+    pub(super) members: Box<[Members; 2]>,
+    pub(super) lineage: Lineage,
+    /// Told only with a lineage.
+    pub(super) claim: Claim,
 }
 
 /// The messages of a repair.
@@ -142,27 +121,16 @@ pub(super) enum Campaign {
 /// The messages of a transfer, in their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
+    /// The follower is to apply nothing more, and to say what it has.
     Offer,
     /// The follower has what comes before `start`, and knows that `commit` is committed.
-    Accept {
-        start: u64,
-        commit: EntryId,
-    },
+    Accept { start: u64, commit: EntryId },
     /// The chunks make the state as of `at`.
-    Begin {
-        at: EntryId,
-        members: Box<Members>,
-        lineage: Lineage,
-    },
+    Begin { at: EntryId, members: Box<Members>, lineage: Lineage },
     /// Counted from 0.
-    Chunk {
-        number: u64,
-        data: Bytes,
-    },
+    Chunk { number: u64, data: Bytes },
     /// The follower's store has taken so many chunks.
-    Taken {
-        count: u64,
-    },
+    Taken { count: u64 },
     /// The follower does not go on.
     Abort,
 }
@@ -206,7 +174,7 @@ impl Message {
     pub(super) fn has_lineage(&self) -> bool {
         match &self.body {
             Body::RequestVote { lineage, .. }
-            | Body::Report { lineage, .. }
+            | Body::Report(Report { lineage, .. })
             | Body::Transfer(_, Step::Begin { lineage, .. }) => !lineage.is_empty(),
             _ => false,
         }
@@ -250,7 +218,7 @@ impl Message {
                 numbers(out, &[STRANDED, previous.term, previous.index]);
                 return put_entries(out, entries);
             }
-            Body::Report { boot, round, last, committed, is_leader, matched, members, lineage, claim } => {
+            Body::Report(Report { boot, round, last, committed, is_leader, matched, members, lineage, claim }) => {
                 numbers(out, &[REPORT, boot, round, last.term, last.index, committed.term, committed.index]);
                 numbers(out, &[is_leader.into(), matched]);
                 members.iter().for_each(|members| members.put(out));
@@ -337,7 +305,7 @@ impl Message {
                 let previous = entry_id(reader)?;
                 Body::Stranded { previous, entries: take_entries(reader, previous, term, keep)? }
             }
-            REPORT => Body::Report {
+            REPORT => Body::Report(Report {
                 boot: number(reader)?,
                 round: number(reader)?,
                 last: entry_id(reader)?,
@@ -350,7 +318,7 @@ impl Message {
                     [] => Claim::default(),
                     _ => Claim { is_sure: take_flag(reader)?, last_time: number(reader)?, commit: number(reader)? },
                 },
-            },
+            }),
             FORCED => Body::Forced(Box::new(Members::take(reader)?)),
             kind @ FETCH..=BEHIND => Body::Repair(number(reader)?, take_repair(kind, reader, keep)?),
             kind => {

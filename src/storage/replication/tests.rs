@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use super::frame::{self, Fitness, Item, Sender};
 use super::lineage::Lineage;
-use super::message::{Address, Body, Campaign, Claim, Message, Repair, Step};
+use super::message::{Address, Body, Campaign, Claim, Message, Repair, Report, Step};
 use super::state::{Members, ORIGIN, State};
 use super::{Birth, GroupId, Groups, Limits, Transport, split};
 use crate::base::clock::Clock;
@@ -108,7 +108,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
         20 => {
             let lineage = lineage(random);
             let claim = Claim { is_sure: random.bool(), last_time: random.u64(..), commit: index(random) };
-            Body::Report {
+            Body::Report(Report {
                 boot: 0,
                 round: random.u64(..3),
                 last: id(random),
@@ -118,7 +118,7 @@ fn any_message(random: &mut Rng, near: EntryId) -> Message {
                 members: Box::new([any_members(random), any_members(random)]),
                 claim: if lineage.is_empty() { Claim::default() } else { claim },
                 lineage,
-            }
+            })
         }
         _ => Body::Transfer(
             1,

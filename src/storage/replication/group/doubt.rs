@@ -42,7 +42,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::lineage::Lineage;
-use crate::storage::replication::message::{Body, Claim, Message};
+use crate::storage::replication::message::{Body, Claim, Report};
 use crate::storage::replication::state::{MEMBERS_MAX, Members, ORIGIN, is_as_good};
 use crate::storage::replication::timing::{CAUTION_NS, RETRY_NS, STAGGER_NS};
 use crate::storage::rules::{Rule, broken};
@@ -56,7 +56,7 @@ pub(super) struct Doubt {
     /// This round has met a new boot of a server.
     has_met_start: bool,
     /// The best of the last round that was believed. Until there is one, the replica takes no part.
-    goal: Option<Report>,
+    goal: Option<Reported>,
     /// The highest that was reported.
     term: u64,
     /// The version of the latest members that are known to be committed.
@@ -80,23 +80,17 @@ struct Asked {
     voter_in: Option<u64>,
     boot: Option<u64>,
     /// Of this round.
-    report: Option<Report>,
+    report: Option<Reported>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Report {
+struct Reported {
     last: EntryId,
     committed: EntryId,
     /// The term of its sender, if that leads it or has led it.
     leads: Option<u64>,
     /// If its sender has committed another history.
     rival: Option<(Claim, ServerId)>,
-}
-
-impl Report {
-    fn is_met_by(self, last: EntryId) -> bool {
-        is_as_good(last, self.committed) && is_as_good(last, self.last)
-    }
 }
 
 impl Doubt {
@@ -172,7 +166,7 @@ impl Doubt {
         if std::mem::take(&mut self.has_met_start) && (is_in_doubt || self.goal.is_some()) {
             return self.begin_round();
         }
-        let mut goal = Report { last: ORIGIN, committed: self.committed, leads: None, rival: None };
+        let mut goal = Reported { last: ORIGIN, committed: self.committed, leads: None, rival: None };
         // Nobody could be elected with what only a learner has.
         for report in self.servers.iter().filter(|asked| self.stands(asked.voter_in)).filter_map(|asked| asked.report) {
             (goal.last, goal.committed) = (goal.last.max(report.last), goal.committed.max(report.committed));
@@ -189,7 +183,7 @@ impl Doubt {
     }
 
     fn is_met_by(&self, last: EntryId) -> bool {
-        self.goal.is_some_and(|goal| goal.is_met_by(last))
+        self.goal.is_some_and(|goal| is_as_good(last, goal.committed) && is_as_good(last, goal.last))
     }
 }
 
@@ -299,8 +293,8 @@ impl Group {
         let members = Box::new([self.node.certain_members().clone(), self.node.members().clone()]);
         let (committed, is_leader) = (self.known_commit(cx), self.led_term == self.node.term());
         let (lineage, claim) = (self.whole_lineage(cx), self.claim(cx));
-        let report = Body::Report { boot, round, last, committed, is_leader, matched, members, lineage, claim };
-        self.send(cx, from, report);
+        let report = Report { boot, round, last, committed, is_leader, matched, members, lineage, claim };
+        self.send(cx, from, Body::Report(report));
         if round == 0 {
             self.doubt.iter_mut().for_each(|doubt| doubt.note_first_round(from));
         }
@@ -351,40 +345,27 @@ impl Group {
         ORIGIN
     }
 
-    pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, message: Message) {
-        let Body::Report {
-            boot: requester,
-            round,
-            mut last,
-            mut committed,
-            is_leader,
-            matched,
-            mut members,
-            lineage,
-            claim,
-        } = message.body
-        else {
-            return;
-        };
+    pub(super) fn take_report(&mut self, cx: &mut Context<'_>, from: ServerId, boot: u64, term: u64, report: Report) {
+        let Report { round, mut last, mut committed, is_leader, matched, mut members, lineage, claim, .. } = report;
         let is_rival = !lineage.is_empty() && committed != ORIGIN && self.has_diverged_from(cx, &lineage, committed);
         let rival = is_rival.then_some((claim, from));
         if is_rival || self.is_of_other_history(cx, &lineage, last.max(committed)) {
             // It has nothing of this history that the replica lacks.
             (last, committed, *members) = Default::default();
         }
-        let Some(doubt) = self.doubt.as_mut().filter(|_| requester == cx.common.links.boot()) else { return };
+        let Some(doubt) = self.doubt.as_mut().filter(|_| report.boot == cx.common.links.boot()) else { return };
         doubt.learn_members(self.state.me, members.each_ref());
         doubt.meet(from, boot);
-        doubt.term = doubt.term.max(message.term);
+        doubt.term = doubt.term.max(term);
         if is_leader {
-            self.reported_term = self.reported_term.max(message.term);
+            self.reported_term = self.reported_term.max(term);
         }
         // Any other later report would only move the goal.
         let (is_of_round, is_awaited) = (round == doubt.round, is_leader && doubt.awaits_leader());
         if let Some(asked) = doubt.server(from).filter(|asked| is_of_round && (asked.report.is_none() || is_awaited)) {
-            asked.report = Some(Report { last, committed, leads: is_leader.then_some(message.term), rival });
+            asked.report = Some(Reported { last, committed, leads: is_leader.then_some(term), rival });
         }
-        if doubt.goal.is_none() && message.term >= self.node.term() && matched > self.node.entries().last().index {
+        if doubt.goal.is_none() && term >= self.node.term() && matched > self.node.entries().last().index {
             self.record_doubt();
         }
         let [certain, _] = *members;

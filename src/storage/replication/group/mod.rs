@@ -316,7 +316,7 @@ impl Group {
                 }
             }
             Body::Inquiry { round, .. } => self.answer_inquiry(cx, from, sender.boot, round, matched),
-            Body::Report { .. } => self.take_report(cx, from, sender.boot, message),
+            Body::Report(report) => self.take_report(cx, from, sender.boot, term, report),
             Body::Forced(members) => _ = self.learn_members(cx, *members),
             _ if self.is_waiting_for_reports() => self.ask_too(cx.now, from),
             Body::Repair(..) => unreachable!("the repairer takes those"),
