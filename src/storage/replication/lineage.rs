@@ -3,7 +3,7 @@
 //! No two elections choose the same term (see [`super::raft`]), so an [`EntryId`] stands for one entry and for all before it,
 //! also where volumes were set back. A lineage is written as a count and the ids.
 
-use super::state::{ORIGIN, put_entry_id, take_entry_id};
+use super::state::{ORIGIN, take_entry_id};
 use crate::storage::log::format::varint::{self, Reader};
 use crate::storage::store::EntryId;
 
@@ -102,7 +102,7 @@ impl Lineage {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         if !self.is_empty() {
             varint::put(out, self.0.len() as u64);
-            self.ids().for_each(|id| put_entry_id(out, id));
+            self.ids().for_each(|id| id.encode(out));
         }
     }
 

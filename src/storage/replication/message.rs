@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use super::GroupId;
 use super::lineage::Lineage;
-use super::state::{Members, put_entry_id, put_server, take_counter, take_entry_id, take_flag, take_server, take_term};
+use super::state::{Members, put_server, take_counter, take_entry_id, take_flag, take_server, take_term};
 use crate::base::server_id::ServerId;
 use crate::storage::log::format::varint::{self, Reader};
 use crate::storage::store::{EntryId, RaftEntry, Supply};
@@ -212,7 +212,7 @@ impl Message {
             Body::Hello => numbers(out, &[HELLO]),
             Body::Inquiry { round, seeks_after } => {
                 numbers(out, &[INQUIRY, round, seeks_after.is_some().into()]);
-                seeks_after.into_iter().for_each(|last| put_entry_id(out, last));
+                seeks_after.into_iter().for_each(|last| last.encode(out));
             }
             Body::Stranded { previous, entries } => {
                 numbers(out, &[STRANDED, previous.term, previous.index]);
@@ -233,8 +233,7 @@ impl Message {
             }
             Body::Transfer(transfer, Step::Offer) => numbers(out, &[OFFER, transfer]),
             Body::Transfer(transfer, Step::Accept { start, commit }) => {
-                numbers(out, &[ACCEPT, transfer, start]);
-                put_entry_id(out, commit);
+                numbers(out, &[ACCEPT, transfer, start, commit.term, commit.index]);
             }
             Body::Transfer(transfer, Step::Begin { at, members, lineage }) => {
                 numbers(out, &[BEGIN, transfer, at.term, at.index]);

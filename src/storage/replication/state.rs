@@ -137,7 +137,7 @@ impl State {
         varint::put(&mut out, self.term);
         put_server(&mut out, self.vote);
         out.push(self.is_in_doubt.into());
-        put_entry_id(&mut out, self.committed);
+        self.committed.encode(&mut out);
         self.members.put(&mut out);
         if with_lineage {
             self.lineage.put(&mut out);
@@ -173,11 +173,6 @@ pub(super) fn put_server(out: &mut Vec<u8>, server: Option<ServerId>) {
 /// The outer `None` is for bytes that end too early.
 pub(super) fn take_server(reader: &mut Reader<'_>) -> Option<Option<ServerId>> {
     Some(ServerId::new(u64::from_le_bytes(reader.array().ok()?)))
-}
-
-pub(super) fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
-    varint::put(out, id.term);
-    varint::put(out, id.index);
 }
 
 /// Only [`ORIGIN`] has a zero: the crate takes term 0 for that of any entry that it lacks.

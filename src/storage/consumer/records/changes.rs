@@ -30,6 +30,16 @@ pub(crate) struct Run {
     pub(crate) len: u64,
 }
 
+/// Entries of one run in a record that is believed.
+pub(crate) const RUN_MAX: u64 = 1 << 24;
+
+pub(crate) fn push_run(runs: &mut Vec<Run>, seq: u64, consumer_seq: u64) {
+    match runs.last_mut().filter(|run| run.len < RUN_MAX) {
+        Some(run) if run.seq + run.len == seq && run.consumer_seq + run.len == consumer_seq => run.len += 1,
+        _ => runs.push(Run { seq, consumer_seq, len: 1 }),
+    }
+}
+
 /// Messages with consecutive numbers that a member of a group holds now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owned {
@@ -135,13 +145,8 @@ impl Changes {
     }
 
     pub(crate) fn delivered(&mut self, seq: u64, consumer_seq: u64) {
-        if !self.note(ENTRIES) {
-            return;
-        }
-        let delivered = &mut self.lists().delivered;
-        match delivered.last_mut() {
-            Some(run) if run.seq + run.len == seq && run.consumer_seq + run.len == consumer_seq => run.len += 1,
-            _ => delivered.push(Run { seq, consumer_seq, len: 1 }),
+        if self.note(ENTRIES) {
+            push_run(&mut self.lists().delivered, seq, consumer_seq);
         }
     }
 

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use super::changes::{
     ACKNOWLEDGED, ALL, CONFIG, CUT, DELAYS, DELIVERED, EACH, ENTRIES, EXHAUSTED, FILTERED_FROM, FLOOR, MEMBERS, OWNERS,
-    Owned, REPEATED, RESERVED, RESET, Run, WHOLE, push_owned,
+    Owned, REPEATED, RESERVED, RESET, RUN_MAX, Run, WHOLE, push_owned, push_run,
 };
 use super::waits::{Dating, recorded_beginning};
 use crate::base::clock::{Clock, Tick, Time};
@@ -46,8 +46,6 @@ use crate::storage::log::format::varint::{ReadError, Reader, put, put_bytes, put
 pub const RESERVED_BLOCK: u64 = if cfg!(test) { 16 } else { 4096 };
 
 const VERSION: u8 = 1;
-/// Entries of one run in a record that is believed.
-const RUN_MAX: u64 = 1 << 24;
 /// The highest number of a delivery or of a stored message. A position, which clients choose, may be any number.
 pub(crate) const NUMBER_MAX: u64 = 1 << 63;
 
@@ -239,19 +237,8 @@ impl Consumer {
             put_list(self.each.iter(), self.each.len(), out);
         }
         self.put_numbers(parts, out);
-        let mut runs: Vec<Run> = Vec::new();
-        for entry in self.ledger.iter() {
-            match runs.last_mut() {
-                Some(run)
-                    if run.len < RUN_MAX
-                        && run.seq + run.len == entry.seq
-                        && run.consumer_seq + run.len == entry.consumer_seq =>
-                {
-                    run.len += 1;
-                }
-                _ => runs.push(Run { seq: entry.seq, consumer_seq: entry.consumer_seq, len: 1 }),
-            }
-        }
+        let mut runs = Vec::new();
+        self.ledger.iter().for_each(|entry| push_run(&mut runs, entry.seq, entry.consumer_seq));
         put_runs(&runs, out);
         let keeps = self.config.counts == Counts::Kept;
         let repeated = self.ledger.iter().filter(|entry| keeps && entry.deliveries != 1);
@@ -341,9 +328,7 @@ impl Consumer {
             self.cut(reader.number()?);
         }
         if parts & EACH != 0 {
-            let mut each = Vec::new();
-            get_list(&mut reader, |seq| each.push(seq))?;
-            self.each = each.into_iter().collect();
+            self.each = get_seqs(&mut reader)?.into_iter().collect();
         }
         if parts & DELIVERED != 0 {
             self.delivered = get_pair(&mut reader)?;
@@ -361,18 +346,9 @@ impl Consumer {
         }
         // All lists are read before the first is applied: which deliveries are entered depends on the later lists.
         let runs = if parts & ENTRIES != 0 { get_runs(&mut reader)? } else { Vec::new() };
-        let mut repeated = Vec::new();
-        if parts & REPEATED != 0 {
-            get_pairs(&mut reader, |seq, count| repeated.push((seq, count)))?;
-        }
-        let mut exhausted = Vec::new();
-        if parts & EXHAUSTED != 0 {
-            get_list(&mut reader, |seq| exhausted.push(seq))?;
-        }
-        let mut acknowledged = Vec::new();
-        if parts & ACKNOWLEDGED != 0 {
-            get_pairs(&mut reader, |first, more| acknowledged.push((first, first.saturating_add(more))))?;
-        }
+        let repeated = if parts & REPEATED != 0 { get_pairs(&mut reader)? } else { Vec::new() };
+        let exhausted = if parts & EXHAUSTED != 0 { get_seqs(&mut reader)? } else { Vec::new() };
+        let acknowledged = if parts & ACKNOWLEDGED != 0 { get_ranges(&mut reader)? } else { Vec::new() };
         let named = if parts & MEMBERS != 0 { Some(get_members(&mut reader)?) } else { None };
         let owned = if parts & OWNERS != 0 { get_owned(&mut reader)? } else { Vec::new() };
         let delays = if parts & DELAYS != 0 { get_delays(&mut reader)? } else { Vec::new() };
@@ -558,15 +534,6 @@ fn put_list(list: impl Iterator<Item = u64>, len: usize, out: &mut Vec<u8>) {
     });
 }
 
-fn get_list(reader: &mut Reader<'_>, mut each: impl FnMut(u64)) -> Result<(), Flaw> {
-    let mut seq = 0u64;
-    for _ in 0..reader.count()? {
-        seq = seq.checked_add(reader.number()?).ok_or(Flaw::Number)?;
-        each(seq);
-    }
-    Ok(())
-}
-
 fn put_pairs(pairs: impl Iterator<Item = (u64, u64)>, out: &mut Vec<u8>) {
     let pairs: Vec<_> = pairs.collect();
     put(out, pairs.len() as u64);
@@ -578,13 +545,33 @@ fn put_pairs(pairs: impl Iterator<Item = (u64, u64)>, out: &mut Vec<u8>) {
     }
 }
 
-fn get_pairs(reader: &mut Reader<'_>, mut each: impl FnMut(u64, u64)) -> Result<(), Flaw> {
-    let mut seq = 0u64;
+/// A list whose elements begin with the difference of their sequence numbers. `rest` reads the rest of one.
+fn get_list<T>(
+    reader: &mut Reader<'_>,
+    rest: impl Fn(u64, &mut Reader<'_>) -> Result<T, Flaw>,
+) -> Result<Vec<T>, Flaw> {
+    let (mut list, mut seq) = (Vec::new(), 0u64);
     for _ in 0..reader.count()? {
         seq = seq.checked_add(reader.number()?).ok_or(Flaw::Number)?;
-        each(seq, reader.number()?);
+        list.push(rest(seq, reader)?);
     }
-    Ok(())
+    Ok(list)
+}
+
+fn get_seqs(reader: &mut Reader<'_>) -> Result<Vec<u64>, Flaw> {
+    get_list(reader, |seq, _| Ok(seq))
+}
+
+fn get_pairs(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, Flaw> {
+    get_list(reader, |seq, rest| Ok((seq, rest.number()?)))
+}
+
+fn get_ranges(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, Flaw> {
+    get_list(reader, |first, rest| Ok((first, first.saturating_add(rest.number()?))))
+}
+
+fn get_delays(reader: &mut Reader<'_>) -> Result<Vec<(u64, Delay)>, Flaw> {
+    get_list(reader, |seq, rest| Ok((seq, Delay { since: rest.signed()?, duration_ns: rest.signed()? })))
 }
 
 fn put_delays(delays: impl ExactSizeIterator<Item = (u64, Delay)>, out: &mut Vec<u8>) {
@@ -596,16 +583,6 @@ fn put_delays(delays: impl ExactSizeIterator<Item = (u64, Delay)>, out: &mut Vec
         put_signed(out, delay.duration_ns);
         before = seq;
     }
-}
-
-fn get_delays(reader: &mut Reader<'_>) -> Result<Vec<(u64, Delay)>, Flaw> {
-    let mut delays = Vec::new();
-    let mut seq = 0u64;
-    for _ in 0..reader.count()? {
-        seq = seq.checked_add(reader.number()?).ok_or(Flaw::Number)?;
-        delays.push((seq, Delay { since: reader.signed()?, duration_ns: reader.signed()? }));
-    }
-    Ok(delays)
 }
 
 fn put_runs(runs: &[Run], out: &mut Vec<u8>) {
@@ -637,13 +614,11 @@ fn get_runs(reader: &mut Reader<'_>) -> Result<Vec<Run>, Flaw> {
 }
 
 fn get_members(reader: &mut Reader<'_>) -> Result<Vec<(u16, u64)>, Flaw> {
-    let mut members = Vec::new();
-    get_pairs(reader, |index, key| members.push((index, key)))?;
     let small = |(index, key): (u64, u64)| {
         let index = u16::try_from(index).ok().filter(|index| *index != NOBODY && key != 0);
         index.map(|index| (index, key)).ok_or(Flaw::Number)
     };
-    members.into_iter().map(small).collect()
+    get_pairs(reader)?.into_iter().map(small).collect()
 }
 
 fn put_owned(owned: &[Owned], out: &mut Vec<u8>) {

@@ -79,7 +79,7 @@ impl RaftEntry {
 }
 
 impl EntryId {
-    pub(super) fn encode(self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
         put(out, self.term);
         put(out, self.index);
     }
