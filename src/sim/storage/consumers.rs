@@ -240,7 +240,7 @@ impl World {
             assert!(!consumer.acked.contains(&seq), "{context} comes again although it is acknowledged");
             assert!(sent.delivery.consumer_seq > consumer.last_delivery, "{context}: {:?}", sent.delivery);
             consumer.last_delivery = sent.delivery.consumer_seq;
-            let is_new = !sent.delivery.is_redelivery();
+            let is_new = sent.delivery.deliveries <= 1;
             if is_new {
                 assert!(seq > consumer.highest, "{context} after {}", consumer.highest);
                 consumer.highest = seq;

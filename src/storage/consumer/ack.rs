@@ -145,11 +145,8 @@ impl Consumer {
         });
         self.ledger = ledger;
         self.raise_floor();
-        match of_seq {
-            Some(found) if !self.ledger.is_empty() => {
-                self.lift_floor(Pair { consumer_seq: found.consumer_seq, stream_seq: seq });
-            }
-            _ => {}
+        if let Some(found) = of_seq.filter(|_| !self.ledger.is_empty()) {
+            self.lift_floor(Pair { consumer_seq: found.consumer_seq, stream_seq: seq });
         }
         Reply::Done(of_seq.unwrap_or(last))
     }

@@ -77,14 +77,6 @@ pub struct Delivery {
     pub(crate) num_pending: u64,
 }
 
-impl Delivery {
-    /// Whether it may have been received before.
-    #[must_use]
-    pub fn is_redelivery(&self) -> bool {
-        self.deliveries > 1
-    }
-}
-
 /// The length of numbers with dots between them.
 fn bytes_of(numbers: [u64; 5]) -> u64 {
     numbers.iter().map(|number| u64::from(number.checked_ilog10().unwrap_or(0)) + 2).sum::<u64>() - 1
@@ -346,9 +338,7 @@ impl Consumer {
             member.pending += 1;
         }
     }
-}
 
-impl Consumer {
     /// The message of [`Want::Again`] or [`Want::This`] cannot be read. It is given up, and so not acknowledged.
     pub(crate) fn unreadable(&mut self, seq: u64) {
         match self.ledger.find(seq) {

@@ -115,12 +115,8 @@ impl Ledger {
 
     /// Appends an entry with a higher sequence number than all before.
     pub(super) fn push(&mut self, entry: PendingAck) {
-        assert!(
-            self.last_seq().is_none_or(|last| last < entry.seq),
-            "{} is not after {:?}",
-            entry.seq,
-            self.last_seq()
-        );
+        let last = self.last_seq();
+        assert!(last.is_none_or(|last| last < entry.seq), "{} is not after {last:?}", entry.seq);
         if self.entries.len() == self.entries.capacity() {
             self.entries.reserve_exact((self.entries.len() / 2).max(CAPACITY_LEAST));
         }
@@ -294,9 +290,7 @@ impl Ledger {
     }
 
     fn note(&mut self, chunk: usize, deadline: Tick) {
-        if deadline < self.minima[chunk] {
-            self.minima[chunk] = deadline;
-        }
+        self.minima[chunk] = self.minima[chunk].min(deadline);
         self.earliest = self.earliest.min(deadline);
     }
 

@@ -192,15 +192,10 @@ impl Consumer {
         }
     }
 
-    /// The consumer is being deleted: ends all pull requests.
-    pub(crate) fn close(&mut self) {
-        self.end_requests(Ended::Deleted);
-    }
-
     /// Ends all pull requests.
     pub(crate) fn end_requests(&mut self, reason: Ended) {
         if let Some(requests) = &mut self.requests {
-            requests.close(reason, &mut self.events);
+            requests.end_where(reason, &mut self.events, |_| true);
         }
     }
 

@@ -105,9 +105,7 @@ impl Consumer {
     /// All unacknowledged messages come again, in order of their sequence numbers, before anything else.
     pub(crate) fn redeliver_all(&mut self) {
         self.queue.clear();
-        let mut seqs = mem::take(&mut self.queue);
-        self.ledger.queue_all(|seq| seqs.push_back(seq));
-        self.queue = seqs;
+        self.ledger.queue_all(|seq| self.queue.push_back(seq));
     }
 
     /// It has been opened, and acknowledgements are cumulative. A crash may have kept recorded deliveries from arriving, so

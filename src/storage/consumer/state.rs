@@ -332,11 +332,8 @@ impl Consumer {
     pub(crate) fn next_expiry(&self) -> Option<Tick> {
         let expires = self.requests.as_ref().map_or(NEVER, |requests| requests.earliest());
         // A message is given up in time also when all workers are dead.
-        let given_up = self
-            .config
-            .max_deliver
-            .and(self.ledger.first())
-            .map_or(NEVER, |_| self.gives_up_from.unwrap_or(self.ledger.earliest()));
+        let limited = self.config.max_deliver.and(self.ledger.first());
+        let given_up = limited.map_or(NEVER, |_| self.gives_up_from.unwrap_or(self.ledger.earliest()));
         Some(expires.min(given_up).min(self.inactive_at())).filter(|deadline| *deadline != NEVER)
     }
 

@@ -8,6 +8,7 @@ use super::streams::Streams;
 use super::{NO_STREAM, NotFound, Store, StreamSlot, encode_meta};
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
+use crate::storage::consumer::Ended;
 use crate::storage::log::{Control, Durable, Kind, Log, Pending, StreamId, Urgency};
 use crate::storage::stream::{
     self, Admitted, BatchRefused, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
@@ -71,7 +72,7 @@ impl Store {
     ) -> Result<Pending, NotFound> {
         let mut slot = self.streams.remove(of).ok_or(NotFound)?;
         for (number, consumer) in &mut slot.consumers {
-            consumer.consumer.close();
+            consumer.consumer.end_requests(Ended::Deleted);
             let key = super::ConsumerKey { stream: of, number: *number };
             consumer.consumer.drain_events().for_each(|event| outlet.event(key, event));
         }

@@ -71,7 +71,7 @@ impl Store {
         let slot = self.streams.slot_mut(key.stream).ok_or(NotFound)?;
         let mut entry = slot.consumers.remove(&key.number).ok_or(NotFound)?;
         slot.audience.leave(key.number, &entry.consumer.config().filters, entry.holds);
-        entry.consumer.close();
+        entry.consumer.end_requests(consumer::Ended::Deleted);
         entry.consumer.drain_events().for_each(|event| outlet.event(key, event));
         let in_memory = entry.consumer.config().memory || slot.is_unrecorded();
         self.writer().interest_reduced(now, key.stream);

@@ -89,6 +89,10 @@ impl Waiting {
         Event::RequestEnded { request: self.id, reason, messages_left: self.left, bytes_left }
     }
 
+    fn ends_when_dry(&self) -> bool {
+        self.ask.no_wait && (self.ask.expires.is_none() || self.got_any)
+    }
+
     fn conditional(&self) -> bool {
         self.ask.min_pending.is_some() || self.ask.min_ack_pending.is_some()
     }
@@ -161,10 +165,8 @@ impl Requests {
         self.queue.iter().map(|waiting| {
             let batch = NonZeroU32::new(waiting.left).expect("a request ends with its last message");
             let expires = waiting.ask.expires.filter(|_| !(waiting.ask.no_wait && waiting.got_any));
-            (
-                waiting.id,
-                PullRequest { batch, expires, max_bytes: waiting.bytes_left.and_then(NonZeroU64::new), ..waiting.ask },
-            )
+            let max_bytes = waiting.bytes_left.and_then(NonZeroU64::new);
+            (waiting.id, PullRequest { batch, expires, max_bytes, ..waiting.ask })
         })
     }
 
@@ -251,9 +253,7 @@ impl Requests {
     /// There are no more messages: ends those that do not wait.
     pub(crate) fn dry(&mut self, events: &mut Vec<Event>) {
         if self.impatient > 0 {
-            self.end_where(Ended::NoMessages, events, |waiting| {
-                waiting.ask.no_wait && (waiting.ask.expires.is_none() || waiting.got_any)
-            });
+            self.end_where(Ended::NoMessages, events, Waiting::ends_when_dry);
         }
     }
 
@@ -264,14 +264,9 @@ impl Requests {
             let pinned = self.pinned;
             self.end_where(Ended::NoMessages, events, |waiting| {
                 let is_served = if pins { waiting.pin == pinned } else { waiting.met(pending, ack_pending) };
-                waiting.ask.no_wait && (waiting.ask.expires.is_none() || waiting.got_any) && !is_served
+                waiting.ends_when_dry() && !is_served
             });
         }
-    }
-
-    /// Ends all.
-    pub(crate) fn close(&mut self, reason: Ended, events: &mut Vec<Event>) {
-        self.end_where(reason, events, |_| true);
     }
 
     pub(crate) fn shrink(&mut self) {
@@ -282,7 +277,7 @@ impl Requests {
         self.queue.capacity() * size_of::<Waiting>()
     }
 
-    fn end_where(&mut self, reason: Ended, events: &mut Vec<Event>, ends: impl Fn(&Waiting) -> bool) {
+    pub(crate) fn end_where(&mut self, reason: Ended, events: &mut Vec<Event>, ends: impl Fn(&Waiting) -> bool) {
         let mut place = 0;
         while place < self.queue.len() {
             if ends(&self.queue[place]) {

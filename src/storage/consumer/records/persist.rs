@@ -26,7 +26,6 @@
 //! A delta may be applied to a state that contains it: what it says is absolute, and what it both delivers and
 //! acknowledges leaves no trace.
 
-use std::fmt;
 use std::sync::Arc;
 
 use super::changes::{
@@ -74,22 +73,6 @@ pub enum Flaw {
     /// A snapshot is expected and this is none.
     NotWhole,
 }
-
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Short => "a consumer's record ends early",
-            Self::Long => "a consumer's record is too long",
-            Self::Unknown => "a consumer's record is of an unknown version",
-            Self::Number => "a consumer's record holds a number that is too large",
-            Self::Config => "a consumer's record holds an invalid configuration",
-            Self::Order => "a consumer's record delivers messages in a wrong order",
-            Self::NotWhole => "a consumer's record is not a snapshot",
-        })
-    }
-}
-
-impl std::error::Error for Flaw {}
 
 impl From<ReadError> for Flaw {
     fn from(error: ReadError) -> Self {

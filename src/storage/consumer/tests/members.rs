@@ -90,7 +90,7 @@ fn a_leaving_member_hands_over_after_a_delay() {
     rig.now += MS;
     let sent = rig.pump();
     assert_eq!((of(&sent, b), of(&sent, c)), (vec![1, 7], vec![4, 10]), "in turn, beyond their credit");
-    assert!(sent.iter().all(|sent| sent.how.is_redelivery()));
+    assert!(sent.iter().all(|sent| sent.how.deliveries > 1));
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn time_ends_a_request() {
     assert_eq!(ends(&mut rig), []);
     rig.pass(2 * SECOND);
     assert_eq!(ends(&mut rig), [(id, Ended::Expired, 2, 0)]);
-    rig.consumer.close();
+    rig.consumer.end_requests(Ended::Deleted);
     assert!(matches!(ends(&mut rig)[..], [(_, Ended::Deleted, 1, 0)]));
 }
 
