@@ -15,19 +15,18 @@ use crate::base::clock::Clock;
 use crate::base::server_id::ServerId;
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, GroupId, Status};
-use crate::storage::store::ValueWatch;
 use crate::storage::stream;
 
 /// The replica, once the server is in a cluster, and how far its committed values have been read.
 #[derive(Debug)]
 pub(crate) struct MetaReplica {
     of: Option<StreamId>,
-    watch: ValueWatch,
+    applied: Option<u64>,
 }
 
 impl MetaReplica {
     pub(crate) fn new(of: Option<StreamId>) -> Self {
-        Self { of, watch: ValueWatch::default() }
+        Self { of, applied: None }
     }
 
     /// Founds or joins a group. A former replica is of another history: it is set aside, and all values are read anew.
@@ -58,15 +57,22 @@ impl MetaReplica {
 
     /// The index up to which the values have been read; `None` before the first time.
     pub(crate) fn applied(&self) -> Option<u64> {
-        self.watch.applied()
+        self.applied
     }
 
+    /// Whether the replica has applied more since. Its values cannot be read while a transfer replaces them.
     pub(crate) fn has_changes(&self, log: &SharedLog) -> bool {
-        self.of.is_some_and(|of| self.watch.is_behind(&log.store, of))
+        let replica = self.of.and_then(|of| log.store.replica(of));
+        replica.is_some_and(|it| !it.is_incomplete() && Some(it.applied().index) != self.applied)
     }
 
-    /// See [`ValueWatch::take_changes`].
+    /// The keys that were set or removed since the last time, and all keys the first time; `None` unless it has changes.
     pub(crate) fn take_changes(&mut self, log: &mut SharedLog) -> Option<Vec<Vec<u8>>> {
-        self.watch.take_changes(&mut log.store, self.of?)
+        let of = self.of.filter(|_| self.has_changes(log))?;
+        let changed = log.store.streams.take_changed_keys(of);
+        Some(match self.applied.replace(log.store.replica(of)?.applied().index) {
+            Some(_) => changed.into_iter().collect(),
+            None => log.store.committed_values(of).map(|(key, _)| key.to_vec()).collect(),
+        })
     }
 }

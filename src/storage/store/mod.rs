@@ -96,9 +96,9 @@ pub(crate) use reads::search::Backwards;
 pub use reads::search::Search;
 pub use reads::views::Barrier;
 pub(crate) use reads::views::Hold;
+pub(crate) use replica::Progress as ReplicaProgress;
 pub use replica::repair::{RepairFigures, Supply, Supplying};
 pub use replica::{Chunk, EntryId, Fitting, Incoming, Lack, Outgoing, Proposal, RECORDS, RaftEntry, Received, Replica};
-pub(crate) use replica::{Progress as ReplicaProgress, ValueWatch};
 pub use scrub::Scrubbing;
 pub use turn::Next;
 

@@ -31,7 +31,6 @@ pub(super) mod repair;
 pub(super) mod stranded;
 mod tenure;
 mod transfer;
-mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -43,7 +42,6 @@ pub use self::leading::Proposal;
 pub(super) use self::records::{Recovery, restore};
 use self::tenure::OpenConsumers;
 pub use self::transfer::{Chunk, Incoming, Outgoing, Received};
-pub(crate) use self::watch::ValueWatch;
 use super::agenda::Agenda;
 use super::consumer_replay::growth_by;
 use super::format_state::FormatState;
@@ -533,6 +531,11 @@ impl Store {
 }
 
 impl Streams {
+    /// The keys of a replica's committed values that were set or removed since the last call. For one reader only.
+    pub(crate) fn take_changed_keys(&mut self, of: StreamId) -> BTreeSet<Vec<u8>> {
+        std::mem::take(self.replica_mut(of).committed.changed.get_or_insert_default())
+    }
+
     /// Makes a follower in memory what it is after a start.
     pub(crate) fn empty_replica(&mut self, of: StreamId) {
         let replica = self.replica_mut(of);
