@@ -9,7 +9,7 @@ use super::world::{ID, STORE};
 use crate::base::clock::Clock;
 use crate::storage::log::recovery::Files;
 use crate::storage::log::segments::Sizes;
-use crate::storage::log::{self, AlignedBuf, BLOCK_BYTES, DiskFault, Outcome, Request, Slot, StreamId};
+use crate::storage::log::{self, AlignedBuf, BLOCK_BYTES, DiskFault, Outcome, Request, Slot, StreamId, Urgency};
 use crate::storage::store::{Options, Store};
 use crate::storage::stream::Config;
 
@@ -49,7 +49,7 @@ impl Case {
     fn commit(&mut self, states: &[(usize, &[u8])]) {
         let (now, protocol) = (&Clock::at(1), &mut Protocol::default());
         for (replica, state) in states {
-            self.store.replicator().save_replica_state(now, self.replicas[*replica], state);
+            self.store.replicator().save_replica_state(now, self.replicas[*replica], state, Urgency::Now);
         }
         loop {
             let mut requests = Vec::new();
@@ -163,7 +163,12 @@ fn the_first_commit_of_a_segment_is_no_exception() {
     let mut case = Case::new(1 << 20);
     let (now, protocol, noted, mut requests) =
         (&Clock::at(1), &mut Protocol::default(), case.disk.note().unwrap(), Vec::new());
-    case.store.replicator().save_replica_state(now, case.replicas[0], &[LAST, &noise(3 * BLOCK_BYTES)].concat());
+    case.store.replicator().save_replica_state(
+        now,
+        case.replicas[0],
+        &[LAST, &noise(3 * BLOCK_BYTES)].concat(),
+        Urgency::Now,
+    );
     case.store.turn(now, protocol, &mut requests);
     // A commit that fails is written again at the beginning of the next segment.
     let [Request::Commit { id, .. }] = requests[..] else { panic!("nothing else is to be done") };

@@ -16,7 +16,7 @@ use super::{Birth, Elections, Event, GroupId, Seat, Status, StepDownError, Trans
 use crate::base::clock::{Clock, Tick};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
-use crate::storage::log::{LogId, Pending, SpaceClass, StreamId};
+use crate::storage::log::{LogId, SpaceClass, StreamId};
 use crate::storage::store::{Next, Proposal, Set, Store};
 use crate::storage::stream;
 
@@ -237,7 +237,8 @@ impl Groups {
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = Group::first_state(id, me, members, birth);
         let (of, pending) = store.create_replica(now, config, meta, &state.encode(false));
-        self.add(now, store, (of, pending), state, (members, birth));
+        let group = Group::create(&mut context(now, store, &mut self.common), (of, pending), state, (members, birth));
+        self.add(now, store, of, group);
         of
     }
 
@@ -254,21 +255,15 @@ impl Groups {
         let me = self.me.expect("groups are created after the start");
         assert!(!self.by_id.contains_key(&id), "{id:?} has one replica in a log");
         let state = State { members: Members::new(0, &[me], servers), ..Group::first_state(id, me, &[], Birth::Fresh) };
-        let pending = store.convert_to_replica(now, of, &state.encode(false), values);
-        pending.map(|pending| self.add(now, store, (of, pending), state, (&[me], Birth::Fresh))).is_some()
+        let Some(pending) = store.convert_to_replica(now, of, &state.encode(false), values) else { return false };
+        let group =
+            Group::create(&mut context(now, store, &mut self.common), (of, pending), state, (&[me], Birth::Fresh));
+        self.add(now, store, of, group);
+        true
     }
 
-    fn add(
-        &mut self,
-        now: &Clock,
-        store: &mut Store,
-        new: (StreamId, Pending),
-        state: State,
-        beginning: (&[ServerId], Birth),
-    ) {
-        let (of, _) = new;
-        self.by_id.insert(state.id, of);
-        let group = Group::create(&mut context(now, store, &mut self.common), new, state, beginning);
+    fn add(&mut self, now: &Clock, store: &mut Store, of: StreamId, group: Group) {
+        self.by_id.insert(group.id(), of);
         self.insert(of, group);
         self.review_format(now, store);
         self.touch(of);

@@ -250,11 +250,8 @@ impl Links {
             for endpoint in link.endpoints.iter_mut().filter(|endpoint| !endpoint.is_lost && is_silent(endpoint.heard))
             {
                 endpoint.is_lost = true;
-                self.changes.push(Change {
-                    server: link.server,
-                    log: Some(endpoint.sender.log),
-                    kind: ChangeKind::Lost,
-                });
+                let log = Some(endpoint.sender.log);
+                self.changes.push(Change { server: link.server, log, kind: ChangeKind::Lost });
             }
         }
     }

@@ -62,6 +62,9 @@ pub(super) struct State {
 }
 
 impl Members {
+    /// What is added to the version of members that no leader has committed, and an operator forces on a group.
+    pub(crate) const LEAP: u64 = 1 << 32;
+
     /// Those of `servers` that are no `voters` are learners.
     pub(crate) fn new(version: u64, voters: &[ServerId], servers: &[ServerId]) -> Self {
         let voters = BTreeSet::from_iter(voters.iter().copied().take(MEMBERS_MAX));

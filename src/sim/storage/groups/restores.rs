@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::storage::branches::{Branch, times_reached};
+use crate::storage::log::Urgency;
 
 impl Cluster {
     /// Kills all servers, and gives their disks.
@@ -60,7 +61,7 @@ fn a_replica_without_the_record_of_its_term_takes_that_of_its_entries() {
     cluster.store(1, 100);
     cluster.await_rest(500, 1);
     let (now, Server { store, .. }) = cluster.touch(1);
-    let pending = store.replicator().save_replica_state(&now, of, &first_state);
+    let pending = store.replicator().save_replica_state(&now, of, &first_state, Urgency::Now);
     cluster.until(100, "a flush", |cluster| cluster.servers[1].store.commits.is_flushed(pending));
     cluster.kill(1);
     cluster.restart(1);

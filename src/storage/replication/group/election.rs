@@ -29,7 +29,7 @@ pub(super) struct Following {
     /// When the leader's replica has last spoken, or this one was woken.
     heard: Tick,
     /// The number of the leader's request to sleep; 0 while awake.
-    sleep: u64,
+    pub(super) sleep: u64,
     /// The commit index in the last heartbeat of the present leader.
     pub(super) leader_commit: Option<u64>,
     /// The leader of this term has resigned. Its appends may come later than that news.
@@ -58,16 +58,8 @@ impl Following {
         }
     }
 
-    pub(super) fn sleep(&self) -> u64 {
-        self.sleep
-    }
-
     pub(super) fn is_asleep(&self) -> bool {
         self.sleep != 0
-    }
-
-    pub(super) fn set_sleep(&mut self, sleep: u64) {
-        self.sleep = sleep;
     }
 
     pub(super) fn leader_changed(&mut self, cx: &mut Context<'_>, has_leader: bool) {
@@ -122,11 +114,6 @@ impl Group {
         self.node.forget_leader();
         self.note_role(cx);
         self.schedule_campaign(cx, lost, delay_ns);
-    }
-
-    /// Gives the lead up without a handover, and leaves the next election to the others.
-    pub(super) fn resign(&mut self, cx: &mut Context<'_>) {
-        self.lose_leader(cx, UNFIT_NS);
     }
 
     /// `absent` has no place in the order.

@@ -17,7 +17,7 @@ use crate::storage::replication::{Event, StepDownError};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handover {
-    successor: ServerId,
+    pub(super) successor: ServerId,
     phase: Phase,
     /// When the phase ends at the latest.
     until: Tick,
@@ -38,10 +38,6 @@ enum Phase {
 }
 
 impl Handover {
-    pub(super) fn successor(self) -> ServerId {
-        self.successor
-    }
-
     pub(super) fn takes_proposals(self, now: u64) -> bool {
         match self.phase {
             Phase::CatchingUp { .. } | Phase::Announced { .. } | Phase::Yielding { .. } => true,
@@ -88,9 +84,7 @@ impl Group {
 
     /// Whether it leads, and is giving that up or could.
     pub(in crate::storage::replication) fn can_hand_over(&self, now: Tick, links: &Links) -> bool {
-        self.leading
-            .as_ref()
-            .is_some_and(|leading| leading.handover.is_some() || self.successor(now, links, None).is_some())
+        self.has_handover() || self.successor(now, links, None).is_some()
     }
 
     pub(in crate::storage::replication) fn continue_handover(&mut self) {

@@ -19,6 +19,7 @@ use super::{Context, Group};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
+use crate::storage::log::Urgency;
 use crate::storage::replication::Event;
 use crate::storage::replication::lineage::{History, Lineage};
 use crate::storage::replication::message::{Address, Body, Claim};
@@ -56,7 +57,7 @@ impl Group {
             self.state.lineage.shorten();
         }
         if self.records_lineage(cx) {
-            cx.store.replicator().note_replica_state(cx.clock, self.of, &self.state.encode(true));
+            cx.store.replicator().save_replica_state(cx.clock, self.of, &self.state.encode(true), Urgency::RideAlong);
         }
     }
 

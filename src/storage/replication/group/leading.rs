@@ -137,7 +137,7 @@ impl Group {
         }
         // Followers that sleep would wait for ever.
         if self.node.leader().is_none() {
-            let successor = leading.handover.map(Handover::successor).filter(|_| leading.term == self.node.term());
+            let successor = leading.handover.map(|it| it.successor).filter(|_| leading.term == self.node.term());
             self.send_to_members(cx, &Body::Resign { successor });
         }
     }
@@ -241,13 +241,9 @@ impl Group {
         leading.followers.retain(|follower| self.node.members().has(follower.id));
         for id in self.node.members().all().filter(|id| *id != self.state.me) {
             if leading.follower_mut(id).is_none() {
-                leading.followers.push(Follower {
-                    id,
-                    unanswered_since: None,
-                    sleep: 0,
-                    transfer: None,
-                    offered_removals: None,
-                });
+                let follower =
+                    Follower { id, unanswered_since: None, sleep: 0, transfer: None, offered_removals: None };
+                leading.followers.push(follower);
             }
         }
     }

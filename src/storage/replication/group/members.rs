@@ -60,11 +60,6 @@ enum Standing {
     Removed,
 }
 
-impl Members {
-    /// What is added to the version of members that no leader has committed, and an operator forces on a group.
-    pub(crate) const LEAP: u64 = 1 << 32;
-}
-
 impl Group {
     /// Returns whether it is taken.
     pub(in crate::storage::replication) fn set_goal(&mut self, number: u64, voters: &[ServerId]) -> bool {

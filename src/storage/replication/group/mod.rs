@@ -37,7 +37,7 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::storage::branches::{Branch, reach};
-use crate::storage::log::{LogId, Pending, StreamId};
+use crate::storage::log::{LogId, Pending, StreamId, Urgency};
 use crate::storage::rules::{Rule, broken};
 use crate::storage::store::{EntryId, Fitting, Lack, Notice, RECORDS, RaftEntry, Replica, Store};
 use doubt::Doubt;
@@ -170,17 +170,9 @@ struct Held(Vec<(ServerId, Message)>);
 impl Group {
     /// The state of a replica that is about to be created.
     pub(super) fn first_state(id: GroupId, me: ServerId, members: &[ServerId], birth: Birth) -> State {
-        let members = if birth == Birth::Late { Members::default() } else { Members::new(0, members, &[]) };
-        State {
-            id,
-            me,
-            term: 1,
-            vote: None,
-            is_in_doubt: birth == Birth::Late,
-            committed: ORIGIN,
-            members,
-            lineage: Lineage::default(),
-        }
+        let is_in_doubt = birth == Birth::Late;
+        let members = if is_in_doubt { Members::default() } else { Members::new(0, members, &[]) };
+        State { id, me, term: 1, vote: None, is_in_doubt, committed: ORIGIN, members, lineage: Lineage::default() }
     }
 
     /// A new replica, whose record waits for `pending`.
@@ -398,7 +390,7 @@ impl Group {
 
     pub(super) fn status(&self, now: Tick, replica: &Replica, links: &Links) -> Status {
         let (node, me) = (&self.node, self.state.me);
-        let is_reachable = |server| server == me || links.is_reachable(server, self.log_of(server));
+        let is_reachable = |server| self.is_reachable(links, server);
         let member = |id| MemberStatus {
             id,
             is_voter: node.members().is_voter(id),
@@ -462,6 +454,10 @@ impl Group {
         cx.store.stream(self.of).is_some_and(|stream| stream.config().is_memory())
     }
 
+    fn other_members(&self) -> impl Iterator<Item = ServerId> {
+        self.node.members().all().filter(|id| *id != self.state.me)
+    }
+
     fn log_of(&self, server: ServerId) -> Option<LogId> {
         self.peers.iter().find(|peer| peer.id == server).map(|peer| peer.log)
     }
@@ -504,12 +500,12 @@ impl Group {
     }
 
     fn send_to_members(&self, cx: &mut Context<'_>, body: &Body) {
-        self.node.members().all().filter(|to| *to != self.state.me).for_each(|to| self.send(cx, to, body.clone()));
+        self.other_members().for_each(|to| self.send(cx, to, body.clone()));
     }
 
     /// Sends or holds the messages that the node has made.
     fn dispatch(&mut self, cx: &mut Context<'_>) {
-        let sleep = self.leading.as_ref().map_or(self.following.sleep(), |leading| leading.sleep());
+        let sleep = self.leading.as_ref().map_or(self.following.sleep, |leading| leading.sleep());
         // A single voter is elected before its vote is flushed. After a crash it would lead the same term again.
         let is_term_flushed = self.state.term == self.node.term() && cx.store.commits.is_flushed(self.vote_pending);
         let lacks_state = self.is_incomplete && self.receiving.is_none();
@@ -570,7 +566,7 @@ impl Group {
         (self.state.term, self.state.vote) = (self.node.term(), self.node.vote());
         self.state.members.clone_from(self.node.committed_members());
         let state = self.state.encode(self.records_lineage(cx));
-        let pending = cx.store.replicator().save_replica_state(cx.clock, self.of, &state);
+        let pending = cx.store.replicator().save_replica_state(cx.clock, self.of, &state, Urgency::Now);
         if has_voted {
             self.vote_pending = pending;
         }
@@ -664,7 +660,7 @@ impl Group {
         match &mut message.body {
             Body::Heartbeat { committed, shared, sleep, .. } => {
                 (self.shared, self.following.leader_commit) = (*shared, Some(*committed));
-                self.following.set_sleep(*sleep);
+                self.following.sleep = *sleep;
                 // No leader sleeps while it sends a transfer.
                 self.receiving.take_if(|_| *sleep != 0);
             }

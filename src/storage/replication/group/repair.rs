@@ -211,12 +211,6 @@ impl Repairer {
     }
 }
 
-impl Group {
-    fn other_members(&self) -> impl Iterator<Item = ServerId> {
-        self.node.members().all().filter(|id| *id != self.state.me)
-    }
-}
-
 /// What gets lost is asked for again.
 fn send(cx: &mut Context<'_>, to: ServerId, group: GroupId, number: u64, repair: Repair) {
     let _ =

@@ -54,10 +54,6 @@ impl Load {
         let until = if now < self.last + SUCCESSION_NS { now + BUSY_NS } else { self.until };
         *self = Self { bytes: self.bytes + bytes as u64, last: now, until };
     }
-
-    fn ignored(self) -> Self {
-        Self { until: Tick::MIN, ..self }
-    }
 }
 
 /// How far a transfer is ahead of its pace, as of a time and of the [`Load`] then.
@@ -223,10 +219,8 @@ impl Group {
                 self.node.replicate(id);
                 wants.again |= self.node.is_behind_base(id);
             } else if is_present && self.send_transfer(cx, wants, id, &mut sending) {
-                self.leading
-                    .iter_mut()
-                    .zip([sending])
-                    .for_each(|(to, sending)| to.followers[at].transfer = Some(sending));
+                let Some(leading) = &mut self.leading else { return };
+                leading.followers[at].transfer = Some(sending);
             } else {
                 self.node.probe(id);
             }
@@ -265,7 +259,8 @@ impl Group {
             _ => {}
         }
         let commits = |id| id == self.state.me || id != to && self.keeps_up(cx.now, &cx.common.links, id);
-        let load = if self.node.members().is_majority(commits) { cx.common.load } else { cx.common.load.ignored() };
+        let is_paced = self.node.members().is_majority(commits);
+        let load = if is_paced { cx.common.load } else { Load { until: Tick::MIN, ..cx.common.load } };
         while let Phase::Running(outgoing) = &mut sending.phase
             && sending.untaken.iter().map(|(weight, _)| weight).sum::<usize>() <= sending.window
         {

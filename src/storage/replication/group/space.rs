@@ -16,7 +16,7 @@ use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::storage::replication::frame::Fitness;
 use crate::storage::replication::links::Links;
-use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS};
+use crate::storage::replication::timing::{ABSTENTION_NS, BLOCKED_NS, EXHAUSTED_NS, UNFIT_NS};
 use crate::storage::store::{EntryId, Fitting, RaftEntry};
 
 /// Since when a commit index has not advanced for want of space.
@@ -89,7 +89,8 @@ impl Group {
         self.leading.iter_mut().for_each(|leading| (leading.lacks_room, leading.blockage) = (lacks_room, blockage));
         if is_blocked && blockage.is_some_and(|blockage| cx.now - blockage.since >= BLOCKED_NS) {
             self.abstention = Some(Blockage { since: cx.now, commit });
-            self.resign(cx);
+            // Without a handover: the next election is left to the others.
+            self.lose_leader(cx, UNFIT_NS);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Streams that are *set aside*: they keep their messages for `leat store dump`, and nothing serves them again.
 
 use crate::base::clock::Clock;
-use crate::storage::log::StreamId;
+use crate::storage::log::{StreamId, Urgency};
 use crate::storage::store::Store;
 use crate::storage::store::streams::Streams;
 use crate::storage::stream::Config;
@@ -30,7 +30,7 @@ impl Store {
         // Its last entries may be acknowledged, and would pin their segments for ever.
         let replica = self.streams.replica_mut(of);
         let last = replica.applied.index + replica.unapplied.len() as u64;
-        self.replicator().save_replica_state(now, of, &[]);
+        self.replicator().save_replica_state(now, of, &[], Urgency::Now);
         self.commit_entries(now, of, last);
         // Those of an incomplete replica cannot be applied. Only a checkpoint records that they are dropped.
         if !self.streams.replica_mut(of).unapplied.is_empty() {

@@ -559,15 +559,9 @@ impl Streams {
 
 impl Replicator<'_> {
     /// Records what a replica must not forget beside its entries: term, vote, members.
-    pub(crate) fn save_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) -> Pending {
+    pub(crate) fn save_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8], urgency: Urgency) -> Pending {
         self.streams.replica_mut(of).state = state.into();
-        self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::Now)
-    }
-
-    /// The same where nothing waits for it.
-    pub(crate) fn note_replica_state(&mut self, now: &Clock, of: StreamId, state: &[u8]) {
-        self.streams.replica_mut(of).state = state.into();
-        self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), Urgency::RideAlong);
+        self.log.control(now, Some(of), Kind::RaftMark, &records::state(state), urgency)
     }
 
     /// How many of these entries a follower may append: the disk has space, and does not lag too far behind. Those
