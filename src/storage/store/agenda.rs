@@ -12,8 +12,8 @@ pub(super) struct Agenda {
     pub(super) notices: Vec<Notice>,
     /// A read or a commit has completed: deferred look-ups and publishes can be retried.
     pub(super) has_found: bool,
-    /// A transfer goes on in the next turn, and no read is under way that would bring one.
-    pub(super) searches_ids: bool,
+    /// A transfer or a repair goes on in the next turn, and no read is under way that would bring one.
+    pub(super) needs_turn: bool,
     /// There may be something to clean.
     pub(super) is_cleaner_awake: bool,
 }

@@ -9,7 +9,7 @@ use super::{NO_STREAM, NotFound, Store, StreamSlot, encode_meta};
 use crate::base::clock::Clock;
 use crate::base::work::WorkMeter;
 use crate::storage::consumer::Ended;
-use crate::storage::log::{Control, Durable, Kind, Log, Pending, StreamId, Urgency};
+use crate::storage::log::{Durable, Kind, Log, Pending, StreamId, Urgency};
 use crate::storage::stream::{
     self, Admitted, BatchRefused, Full, Inbound, Purge, Purged, RefusalReason, Refused, Stream,
 };
@@ -116,8 +116,7 @@ impl Store {
         let (stream, draft, mut recorder) = self.writer().decide(now, of).ok_or(refusal(NO_STREAM))?;
         let is_in_memory = matches!(recorder.destination, Destination::Memory(..));
         assert!(values.is_none() || !is_in_memory, "values would outlast a stream in memory");
-        let record = values.map(|values| (values.set(), values.record()));
-        recorder.values = record.map(|(of, content)| Control { of, kind: Kind::Protocol, content });
+        recorder.values = values.map(Values::control);
         let (outcome, messages) = match messages {
             Messages::One(one) => {
                 (draft.on(stream).admit(now, one, &mut recorder).map_err(refusal), std::slice::from_ref(one))

@@ -331,7 +331,7 @@ impl Cleaning<'_> {
         if self.reader.streams.is_occupied(work.segment) {
             // Something is left that could not be moved, such as a message that is damaged.
             if self.reader.streams.next_replicated_segment(work.segment) == Some(work.segment) {
-                self.reader.repairs.suspects.add(work.segment, false);
+                self.reader.repairs.suspect(work.segment, false);
             }
             return self.reader.log.not_worth_cleaning(work.segment);
         }

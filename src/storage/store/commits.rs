@@ -68,14 +68,6 @@ impl Commits {
         self.marked.drain(..)
     }
 
-    pub(super) fn has_paused(&self) -> bool {
-        !self.paused.is_empty()
-    }
-
-    pub(super) fn take_paused(&mut self) -> BTreeSet<StreamId> {
-        std::mem::take(&mut self.paused)
-    }
-
     /// Gives back memory that only work needs.
     pub(super) fn rest(&mut self) {
         self.unproven.shrink_to_fit();
@@ -173,13 +165,16 @@ impl<'a> Writer<'a> {
         pauses
     }
 
+    /// Wakes those streams when it has.
+    pub(super) fn resume_paused(&mut self) {
+        if !self.commits.paused.is_empty() && self.log.admit_removals() {
+            std::mem::take(&mut self.commits.paused).into_iter().for_each(|of| self.streams.wake(of));
+        }
+    }
+
     pub(super) fn proven(&mut self, proof: &Durable) {
-        assert!(
-            self.commits.proof.is_none_or(|before| before <= *proof),
-            "{proof:?} comes after {:?}",
-            self.commits.proof
-        );
-        self.commits.proof = Some(*proof);
+        let before = self.commits.proof.replace(*proof);
+        assert!(before.is_none_or(|before| before <= *proof), "{proof:?} comes after {before:?}");
         while let Some((_, wake)) = pop_covered(&mut self.commits.unproven, proof) {
             match wake {
                 Wake::Stream(of) => {
@@ -230,7 +225,7 @@ impl Streams {
 }
 
 /// Takes off the front what a proof covers.
-fn pop_covered<T>(queue: &mut VecDeque<(Pending, T)>, proof: &Durable) -> Option<(Pending, T)> {
+pub(super) fn pop_covered<T>(queue: &mut VecDeque<(Pending, T)>, proof: &Durable) -> Option<(Pending, T)> {
     let covered = queue.front().is_some_and(|(pending, _)| proof.covers(*pending));
     if covered { queue.pop_front() } else { None }
 }

@@ -8,7 +8,7 @@ use super::streams::Streams;
 use super::{NotFound, Store};
 use crate::base::clock::Clock;
 use crate::storage::log::format::varint;
-use crate::storage::log::{Kind, Pending, StreamId, Urgency};
+use crate::storage::log::{Control, Kind, Pending, StreamId, Urgency};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -39,12 +39,8 @@ impl Values {
         varint::put_bytes(&mut self.record, &record_of(key, value));
     }
 
-    pub(super) fn set(&self) -> StreamId {
-        self.set
-    }
-
-    pub(super) fn record(&self) -> &[u8] {
-        &self.record
+    pub(super) fn control(&self) -> Control<'_> {
+        Control { of: self.set, kind: Kind::Protocol, content: &self.record }
     }
 }
 

@@ -197,21 +197,18 @@ pub trait Outlet {
 
     /// Whether a consumer that [commits its deliveries](Consumer::commit_deliveries) may make any in this turn. If not,
     /// it gives no message up either, and has to be woken.
-    fn can_hold(&mut self, consumer: ConsumerKey) -> bool {
-        let _ = consumer;
+    fn can_hold(&mut self, _consumer: ConsumerKey) -> bool {
         true
     }
 
     /// Whether a consumer may have more unacknowledged messages although memory is short.
-    fn may_grow(&self, consumer: ConsumerKey) -> bool {
-        let _ = consumer;
+    fn may_grow(&self, _consumer: ConsumerKey) -> bool {
         false
     }
 
     /// Whether a member or a pull request can take a message. Asked before each delivery, and before the message is
     /// looked for.
-    fn takes(&mut self, consumer: ConsumerKey, to: Target) -> Takes {
-        let _ = (consumer, to);
+    fn takes(&mut self, _consumer: ConsumerKey, _to: Target) -> Takes {
         Takes::Now
     }
 
@@ -224,23 +221,17 @@ pub trait Outlet {
 
     /// A consumer's part of this turn is over. What it has delivered may leave when `pending` is committed: see
     /// [`Consumer::commit_deliveries`]. Its unacknowledged messages take `ledger_bytes` of memory.
-    fn served(&mut self, consumer: ConsumerKey, pending: Pending, ledger_bytes: usize) {
-        let _ = (consumer, pending, ledger_bytes);
-    }
+    fn served(&mut self, _consumer: ConsumerKey, _pending: Pending, _ledger_bytes: usize) {}
 
     /// What waits for this proof may be answered.
     fn flushed(&mut self, proof: &Durable);
 
     /// A marker has taken the place of a subject's last message, which was too old.
-    fn marked(&mut self, stream: StreamId, marked: &stream::Marked) {
-        let _ = (stream, marked);
-    }
+    fn marked(&mut self, _stream: StreamId, _marked: &stream::Marked) {}
 
     /// Messages of a stream have gone although nobody has asked for that just now: they were too old, or are needed no
     /// longer. Of a follower, each change is told so.
-    fn shrunk(&mut self, stream: StreamId) {
-        let _ = stream;
-    }
+    fn shrunk(&mut self, _stream: StreamId) {}
 
     /// Something for the operator.
     fn notice(&mut self, notice: &Notice);

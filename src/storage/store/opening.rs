@@ -13,7 +13,7 @@ use super::key_values::KeyValues;
 use super::replica;
 use super::replica::repair::Repairs;
 use super::streams::Streams;
-use super::{Access, ConsumerKey, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
+use super::{Access, ConsumerSlot, Options, Store, StreamSlot, decode_meta};
 use crate::base::clock::{Clock, Time};
 use crate::storage::consumer::Consumer;
 use crate::storage::log::format::varint;
@@ -111,13 +111,8 @@ impl Store {
         let (replicas, replica_records) = to_read
             .filter_map(|(of, slot)| slot.leave_group().map(|(progress, records)| ((*of, progress), (*of, records))))
             .unzip();
-        let mut report = Report {
-            repairs: recovered.repairs,
-            senseless: opening.senseless,
-            batches: recovered.batches,
-            replicas,
-            replica_records,
-        };
+        let Recovered { repairs, batches, .. } = recovered;
+        let mut report = Report { repairs, senseless: opening.senseless, batches, replicas, replica_records };
         let latest = opening.streams.values().filter_map(|slot| slot.stream.last_time()).max();
         // Mirrors and restored streams have the times of other clocks, which must not put this one forward.
         let latest = latest.min(recovered.written_at);
@@ -144,12 +139,11 @@ impl Store {
             opened.log.expect_files_back(&recovered.empty);
             report.repairs.extend(recovered.empty.into_iter().map(|slot| Repair::EmptyFile { slot }));
         }
-        if report
-            .repairs
-            .iter()
-            .any(|repair| matches!(repair, Repair::NewestMissing { .. } | Repair::NewestShort { .. }))
-        {
-            report.repairs.extend(opened.streams.unknown_ends());
+        // What is known of the streams' ends where that of the log is lost.
+        if report.repairs.iter().any(|it| matches!(it, Repair::NewestMissing { .. } | Repair::NewestShort { .. })) {
+            for (of, slot) in opened.streams.iter().filter(|(_, slot)| !slot.stream.config().is_memory()) {
+                report.repairs.push(Repair::EndUnknown { stream: *of, last_seq: slot.stream.last_seq() });
+            }
         }
         // Nothing goes on the word of a damaged log.
         let is_damaged = report.senseless > 0 || report.repairs.iter().any(Repair::is_damage);
@@ -175,10 +169,8 @@ impl Store {
             }
             opened.cache.found(*of, slot.stream.config().accounting);
         }
-        let streams = opened.streams.ids().collect::<Vec<_>>();
-        for of in streams {
-            let consumers = opened.consumers(of).collect::<Vec<ConsumerKey>>();
-            for key in consumers {
+        for of in Vec::from_iter(opened.streams.ids()) {
+            for key in Vec::from_iter(opened.streams.consumers(of)) {
                 opened.writer().recount(key);
             }
             // Time has passed, and limits that need reads may not have been reached.
@@ -217,15 +209,7 @@ impl Repairs {
             _ => None,
         }));
         let damaged = log.segments().filter(|it| slots.contains(&it.slot)).map(|it| it.segment);
-        log.missing().chain(damaged).for_each(|segment| self.suspects.add(segment, true));
-    }
-}
-
-impl Streams {
-    /// What is known of the streams' ends where that of the log is lost.
-    fn unknown_ends(&self) -> impl Iterator<Item = Repair> {
-        let on_disk = self.iter().filter(|(_, slot)| !slot.stream.config().is_memory());
-        on_disk.map(|(of, slot)| Repair::EndUnknown { stream: *of, last_seq: slot.stream.last_seq() })
+        log.missing().chain(damaged).for_each(|segment| self.suspect(segment, true));
     }
 }
 

@@ -11,7 +11,7 @@
 mod check;
 mod verification;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::task::Poll;
 
@@ -60,22 +60,12 @@ pub(crate) struct Scrub {
     pub(crate) verifier: Verifier,
 }
 
-/// Segments to be examined, and whether each is known to have damage. Only a store with replicas has any.
-#[derive(Debug, Default)]
-pub(super) struct Suspects(BTreeMap<SegmentNo, bool>);
-
 #[derive(Debug)]
 struct Pass {
     began: Tick,
     check: SegmentCheck,
     /// Later segments are left to the next pass, or that of a busy log would never end.
     last: SegmentNo,
-}
-
-impl Suspects {
-    pub(super) fn add(&mut self, segment: SegmentNo, is_damaged: bool) {
-        *self.0.entry(segment).or_default() |= is_damaged;
-    }
 }
 
 impl Scrub {
@@ -102,7 +92,7 @@ impl Scrub {
     fn turn(&mut self, reader: &mut Reader<'_>, now: &Clock) -> Option<Tick> {
         let due = self.due?;
         self.replace_damaged(reader, now);
-        if let Some((first, _)) = reader.repairs.suspects.0.first_key_value() {
+        if let Some((first, _)) = reader.repairs.suspects.first_key_value() {
             let segment = self.examined.map_or(*first, |(segment, ..)| segment);
             return self.examine(reader, segment).is_ready().then_some(now.tick());
         }
@@ -112,7 +102,7 @@ impl Scrub {
         if due <= now.tick() && self.go_on_with_pass(reader, now.tick()).is_pending() {
             return None;
         }
-        if reader.repairs.suspects.0.is_empty() { self.due } else { Some(now.tick()) }
+        if reader.repairs.suspects.is_empty() { self.due } else { Some(now.tick()) }
     }
 
     fn go_on_with_pass(&mut self, reader: &mut Reader<'_>, now: Tick) -> Poll<()> {
@@ -159,7 +149,10 @@ impl Scrub {
                 Some((of, seq, stream.place_of(seq)?, stream.last_of_entry(seq)))
             });
             let Some((of, seq, position, last_of_entry)) = next else {
-                self.end_examination(reader.repairs, segment);
+                self.examined = None;
+                if reader.repairs.suspects.remove(&segment) == Some(true) {
+                    self.damaged.insert(segment);
+                }
                 break;
             };
             self.examined = Some((segment, of, seq));
@@ -171,13 +164,6 @@ impl Scrub {
             self.examined = Some((segment, of, last.max(seq) + 1));
         }
         Poll::Ready(())
-    }
-
-    fn end_examination(&mut self, repairs: &mut Repairs, segment: SegmentNo) {
-        self.examined = None;
-        if repairs.suspects.0.remove(&segment) == Some(true) {
-            self.damaged.insert(segment);
-        }
     }
 
     /// Whether a segment may be overwritten of which not all can be read.

@@ -40,9 +40,7 @@ impl Store {
         }
         self.reader().retry_failed_reads(now);
         self.replicas.end_rides(&mut self.streams, now);
-        if self.commits.has_paused() && self.log.admit_removals() {
-            self.commits.take_paused().into_iter().for_each(|of| self.streams.wake(of));
-        }
+        self.writer().resume_paused();
         // Woken during these loops: handled next turn.
         let woken = self.streams.woken().len();
         self.scanning.begin_turn();
@@ -118,8 +116,7 @@ impl Store {
             || !self.scanning.is_empty();
         // Groups take no turns during a stop.
         let again = again || !self.checkpoints.is_stopping() && self.replicas.has_proposals(&self.log, &self.streams);
-        let again = std::mem::take(&mut self.repairs.needs_turn) || again;
-        let again = std::mem::take(&mut self.agenda.searches_ids) || again;
+        let again = std::mem::take(&mut self.agenda.needs_turn) || again;
         let again = self.replicas.drop_retired_consumers() || again;
         let again = self.cache.end_turn() || again;
         Next { again, deadline: deadlines.into_iter().flatten().min() }
@@ -184,15 +181,12 @@ impl Store {
             if self.cleaner.holds_erased(run) {
                 self.log.erase(now, &[run.position.segment()]);
             }
-            match part {
-                None => self.place(run),
-                Some(part) => {
-                    if let Some(runs) = self.commits.add_part(part, run) {
-                        for run in self.entry_flushed(now, part.transaction, runs) {
-                            self.place(&run);
-                        }
-                    }
-                }
+            let Some(part) = part else {
+                self.place(run);
+                continue;
+            };
+            if let Some(runs) = self.commits.add_part(part, run) {
+                self.entry_flushed(now, part.transaction, runs).iter().for_each(|run| self.place(run));
             }
         }
     }

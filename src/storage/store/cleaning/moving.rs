@@ -70,11 +70,8 @@ impl Cleaning<'_> {
     /// The stream of a run, if that may hold messages that are needed. A sample takes what is yet to be compressed.
     fn owner(&self, run: &Run<'_>, is_sample: bool) -> Option<StreamId> {
         let of = run.entry.stream.filter(|_| run.entry.kind == Kind::Messages)?;
-        let slot = self
-            .reader
-            .streams
-            .slot(of)
-            .filter(|slot| !is_sample || slot.compresses && run.entry.codec == codec::PLAIN)?;
+        let is_plain = run.entry.codec == codec::PLAIN;
+        let slot = self.reader.streams.slot(of).filter(|slot| !is_sample || slot.compresses && is_plain)?;
         slot.stream.next_needed(run.entry.first_seq).is_some_and(|seq| seq <= run.entry.last_seq).then_some(of)
     }
 

@@ -29,22 +29,14 @@ pub(in crate::storage::store) struct Source {
     /// It goes on behind a batch that cannot be read.
     pub(super) passes_damage: bool,
     /// It has passed blocks at which no sound batch begins.
-    has_skipped: bool,
+    pub(in crate::storage::store) has_skipped: bool,
     /// The last batch was the one that ends the segment.
-    is_behind_seal: bool,
+    pub(in crate::storage::store) is_behind_seal: bool,
 }
 
 impl Source {
     pub(in crate::storage::store) fn new(segment: SegmentNo, passes_damage: bool) -> Self {
         Self { at: Some(reads::first_batch(segment)), passes_damage, ..Self::default() }
-    }
-
-    pub(in crate::storage::store) fn has_skipped(&self) -> bool {
-        self.has_skipped
-    }
-
-    pub(in crate::storage::store) fn is_behind_seal(&self) -> bool {
-        self.is_behind_seal
     }
 
     /// Whether each read has succeeded, and has brought only batches.

@@ -108,12 +108,8 @@ impl Reader<'_> {
             let Some(entry) = slot.consumers.get_mut(&key.number) else { return false };
             let Some(count) = &mut entry.count else { return true };
             if count.next == 0 {
-                count.ask_subjects(
-                    &slot.stream,
-                    &slot.draft,
-                    &entry.consumer.config().filters,
-                    entry.consumer.next_seq(),
-                );
+                let consumer = &entry.consumer;
+                count.ask_subjects(&slot.stream, &slot.draft, &consumer.config().filters, consumer.next_seq());
                 if count.next == 0 {
                     self.streams.wake_consumer(key);
                     return false;

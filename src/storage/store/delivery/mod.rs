@@ -123,11 +123,9 @@ impl Store {
                 Takes::Now => {}
                 Takes::Later => break self.streams.keep_selected(key, None),
                 Takes::Never => {
-                    if let Target::Request(request) = to {
-                        entry.cancel(request);
-                        continue;
-                    }
-                    break;
+                    let Target::Request(request) = to else { break };
+                    entry.cancel(request);
+                    continue;
                 }
             }
             has_lease = has_lease || self.has_delivery_lease(now, key);

@@ -128,10 +128,7 @@ impl Reader<'_> {
             // says where: only numbers within the block count.
             let upto = block.upto.min(run.last_seq);
             for index in run.index_of(block.from).. {
-                let Some((message, _)) = run.get(index) else { break };
-                if message.seq > upto {
-                    break;
-                }
+                let Some((message, _)) = run.get(index).filter(|(message, _)| message.seq <= upto) else { break };
                 if slot.stream.is_live(message.seq) && wanted(message.subject) {
                     let seq = message.seq;
                     return NextMessage::Found(run, seq);

@@ -265,13 +265,10 @@ impl Reader<'_> {
         near: Option<&Arc<DecodedRun>>,
         waiter: Wake,
     ) -> Fetched {
-        let begun = self
-            .reads
-            .searches
-            .iter()
-            .position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
+        let searches = &mut self.reads.searches;
+        let begun = searches.iter().position(|search| (search.stream, search.seq, search.from) == (of, seq, position));
         let mut search = begun
-            .and_then(|index| self.reads.searches.remove(index))
+            .and_then(|index| searches.remove(index))
             .unwrap_or_else(|| MessageSearch::new(of, seq, position, near.map(|run| run.position)));
         let looked = self.cache.look(self.log, &mut search);
         for lead in self.cache.take_leads() {
@@ -298,7 +295,8 @@ impl Reader<'_> {
                     self.damaged(of, position, flaw);
                     if self.streams.is_repairable(of, seq) {
                         self.repairs.want(of, seq..=last.max(seq));
-                        self.repairs.suspects.add(position.segment(), true);
+                        self.agenda.needs_turn = true;
+                        self.repairs.suspect(position.segment(), true);
                     }
                 }
                 Fetched::Lost(Some(last))

@@ -151,11 +151,9 @@ impl Reader<'_> {
         direction: Direction,
     ) -> Indexed<Option<u64>> {
         let is_forward = direction == Direction::Forward;
-        let nearest = self
-            .streams
-            .stream(of)
-            .map(|stream| if is_forward { stream.next(block.from) } else { stream.prev(block.upto) });
-        let Some(Lookup::Found { seq, .. }) = nearest else { return Indexed::Unknown };
+        let Some(stream) = self.streams.stream(of) else { return Indexed::Unknown };
+        let nearest = if is_forward { stream.next(block.from) } else { stream.prev(block.upto) };
+        let Lookup::Found { seq, .. } = nearest else { return Indexed::Unknown };
         if !(block.from..=block.upto).contains(&seq) || !self.by_index().may_select(block) {
             return Indexed::Unknown;
         }

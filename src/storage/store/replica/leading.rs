@@ -18,7 +18,7 @@ use super::{Replicas, Replicator, Role};
 use crate::base::clock::{Clock, Tick};
 use crate::storage::log::format::varint;
 use crate::storage::log::{Durable, Kind, Log, Message, Pending, RIDE_ALONG_NS, SpaceClass, StreamId, Urgency};
-use crate::storage::store::commits::Writer;
+use crate::storage::store::commits::{Writer, pop_covered};
 use crate::storage::store::key_values::Set;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{ConsumerKey, Store, StreamSlot};
@@ -224,8 +224,7 @@ impl Leadership {
 
     /// The next consumer whose wait is over.
     pub(super) fn pop_proven(&mut self) -> Option<ConsumerKey> {
-        let is_over = self.unproven.front().zip(self.proof).is_some_and(|((pending, _), proof)| proof.covers(*pending));
-        is_over.then(|| self.unproven.pop_front()).flatten().map(|(_, key)| key)
+        pop_covered(&mut self.unproven, &self.proof?).map(|(_, key)| key)
     }
 
     /// Gives back memory that only work needs.

@@ -265,10 +265,6 @@ impl Replica {
         matches!(self.role, Role::Leader(_))
     }
 
-    pub(super) fn leader(&self) -> Option<&Leadership> {
-        if let Role::Leader(leader) = &self.role { Some(leader) } else { None }
-    }
-
     #[inline]
     pub(super) fn leader_mut(&mut self) -> Option<&mut Leadership> {
         if let Role::Leader(leader) = &mut self.role { Some(leader) } else { None }
@@ -344,7 +340,7 @@ impl StreamSlot {
 
     #[inline]
     pub(super) fn leader(&self) -> Option<&Leadership> {
-        self.replica.as_ref()?.leader()
+        if let Role::Leader(leader) = &self.replica.as_ref()?.role { Some(leader) } else { None }
     }
 
     #[inline]

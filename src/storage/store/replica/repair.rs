@@ -19,12 +19,13 @@ use super::entry::{Body, BodyBuilder};
 use super::stranded::Stranded;
 use crate::base::clock::Clock;
 use crate::storage::log::log::Moved;
-use crate::storage::log::{Log, Message, PlacedRun, Position, SpaceClass, StreamId, fragments, needs_fragments};
+use crate::storage::log::{
+    Log, Message, PlacedRun, Position, SegmentNo, SpaceClass, StreamId, fragments, needs_fragments,
+};
 use crate::storage::store::agenda::Agenda;
 use crate::storage::store::cleaning::Cleaner;
 use crate::storage::store::reads::cache::DecodedRun;
 use crate::storage::store::reads::{Fetched, Pattern, Reader};
-use crate::storage::store::scrub::Suspects;
 use crate::storage::store::streams::Streams;
 use crate::storage::store::{Notice, Store, Wake};
 use crate::storage::stream::index::seqs::Seqs;
@@ -70,12 +71,11 @@ pub(crate) struct Repairs {
     /// Opening has found damage.
     pub(in crate::storage::store) was_damaged: bool,
     pub(crate) stranded: Stranded,
-    pub(in crate::storage::store) suspects: Suspects,
+    /// Segments to be examined, and whether each is known to have damage. Only a store with replicas has any.
+    pub(in crate::storage::store) suspects: BTreeMap<SegmentNo, bool>,
     streams: BTreeMap<StreamId, Damage>,
     /// How often more has become wanted.
     findings: u64,
-    /// That has happened since the groups have had their part of the turn.
-    pub(in crate::storage::store) needs_turn: bool,
     /// The message that a reader has last waited for.
     awaited: Option<(StreamId, u64)>,
     repaired: u64,
@@ -162,6 +162,10 @@ impl Supplying {
 }
 
 impl Repairs {
+    pub(in crate::storage::store) fn suspect(&mut self, segment: SegmentNo, is_damaged: bool) {
+        *self.suspects.entry(segment).or_default() |= is_damaged;
+    }
+
     /// The last of the wanted numbers that follow each other from `seq` on, if that is wanted.
     pub(in crate::storage::store) fn wanted_from(&self, of: StreamId, seq: u64) -> Option<u64> {
         let wanted = &self.streams.get(&of)?.wanted;
@@ -171,7 +175,7 @@ impl Repairs {
     /// Notes messages that cannot be read.
     pub(in crate::storage::store) fn want(&mut self, of: StreamId, seqs: RangeInclusive<u64>) {
         self.streams.entry(of).or_default().wanted.insert_range(seqs);
-        (self.findings, self.needs_turn) = (self.findings + 1, true);
+        self.findings += 1;
     }
 
     /// Returns whether a message is wanted. If so, `waiter` is woken when that may have ended.

@@ -75,10 +75,8 @@ impl Replicator<'_> {
             return;
         };
         let (consumers, audience) = (std::mem::take(consumers), std::mem::take(audience));
-        let open = replica
-            .opening
-            .take()
-            .map_or(OpenConsumers { applied: replica.applied, consumers, audience }, |open| *open);
+        let opening = replica.opening.take();
+        let open = opening.map_or(OpenConsumers { applied: replica.applied, consumers, audience }, |open| *open);
         self.replicas.retired.extend(Some(open).filter(|open| open.consumers.len() > CONSUMERS_PER_TURN));
     }
 }

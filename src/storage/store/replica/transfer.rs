@@ -158,7 +158,7 @@ impl Outgoing {
             self.push_ids_and_end(reader.streams);
         }
         if self.ready.is_empty() {
-            reader.agenda.searches_ids |= self.end.is_some();
+            reader.agenda.needs_turn |= self.end.is_some();
             return if self.end.is_some() { Chunk::Later } else { Chunk::End };
         }
         let (mut chunk, bytes) = (Vec::new(), self.ready.len().min(CHUNK_BYTES));
@@ -297,20 +297,14 @@ impl Store {
             incoming.received += reader.rest().len() as u64;
         }
         match self.take_items(now, of, incoming) {
-            Ok(None) => Received::Taken,
-            Ok(Some((at, pending))) => Received::Complete(at, pending),
+            Ok(received) => received,
             Err(Unfinished::Later) => Received::Later,
             Err(Unfinished::Invalid) => Received::Invalid,
         }
     }
 
     /// Carries out the items that are there in whole. Returns what the last one has brought about, if it was among them.
-    fn take_items(
-        &mut self,
-        now: &Clock,
-        of: StreamId,
-        incoming: &mut Incoming,
-    ) -> Result<Option<(EntryId, Pending)>, Unfinished> {
+    fn take_items(&mut self, now: &Clock, of: StreamId, incoming: &mut Incoming) -> Result<Received, Unfinished> {
         while let Some((&[kind, length @ ..], rest)) = incoming.items.split_first_chunk::<ITEM_HEAD_BYTES>() {
             let length = u32::from_le_bytes(length) as usize;
             require(length <= ITEM_BYTES_MAX, Unfinished::Invalid)?;
@@ -330,22 +324,19 @@ impl Store {
                         Some(self.replicator().take_window(now, of, item, incoming.has_ids_upto)?);
                 }
                 (IDS, Some(_)) => {
-                    self.replicator().take_ids(
-                        now,
-                        of,
-                        item,
-                        incoming.replaced_id_bytes.as_mut().ok_or(Unfinished::Invalid)?,
-                    )?;
+                    let replaced = incoming.replaced_id_bytes.as_mut().ok_or(Unfinished::Invalid)?;
+                    self.replicator().take_ids(now, of, item, replaced)?;
                 }
                 (END, Some((at, _))) => {
                     let ids = if incoming.replaced_id_bytes.is_some() { EndingIds::None } else { EndingIds::All };
-                    return Ok(Some((at, self.take_end(now, of, at, (item, ids), &mut incoming.former_bytes)?)));
+                    let pending = self.take_end(now, of, at, (item, ids), &mut incoming.former_bytes)?;
+                    return Ok(Received::Complete(at, pending));
                 }
                 _ => return Err(Unfinished::Invalid),
             }
             incoming.items.advance(ITEM_HEAD_BYTES + length);
         }
-        Ok(None)
+        Ok(Received::Taken)
     }
 
     fn take_beginning(
@@ -499,10 +490,8 @@ impl Replicator<'_> {
     /// Appends the record of an item that takes the place of `former` bytes in checkpoints.
     fn record_item(&mut self, now: &Clock, of: StreamId, record: &[u8], former: usize) -> Result<(), Unfinished> {
         if !self.streams.existing(of).stream.config().is_memory() {
-            require(
-                self.log.has_room() && self.log.has_space_for(SpaceClass::State { bytes: record.len(), former }),
-                Unfinished::Later,
-            )?;
+            let class = SpaceClass::State { bytes: record.len(), former };
+            require(self.log.has_room() && self.log.has_space_for(class), Unfinished::Later)?;
             self.log.expect_growth(record.len() - former);
             self.log.control(now, Some(of), Kind::RaftMark, record, Urgency::Now);
         }

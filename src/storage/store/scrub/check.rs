@@ -82,7 +82,7 @@ impl SegmentCheck {
             && let Poll::Ready(Some((summary, read))) = self.source.next_batch(reader)
         {
             let batch = Batch::of(summary, &read);
-            self.is_damaged |= self.source.has_skipped() || batch.runs().any(|run| run.stored().is_err());
+            self.is_damaged |= self.source.has_skipped || batch.runs().any(|run| run.stored().is_err());
             bytes += batch.bytes() as usize;
             self.source.advance(batch.bytes());
         }
@@ -94,12 +94,12 @@ impl SegmentCheck {
         let Self { segment, head, ref source, is_damaged } = *self;
         // A file that is cut or stale may have nothing wrong with what it holds.
         let is_newest = log.is_in_service(segment) && log.segment_after(segment).is_none();
-        let is_whole = source.is_behind_seal() || is_newest && source.has_read_all();
+        let is_whole = source.is_behind_seal || is_newest && source.has_read_all();
         let is_damaged = is_damaged || matches!(head, Head::Damaged | Head::Unreadable);
         if is_whole && !is_damaged {
             return Verdict::Sound;
         }
-        repairs.suspects.add(segment, is_damaged);
+        repairs.suspect(segment, is_damaged);
         let is_recognised = head != Head::Unreadable && (head != Head::Damaged || source.has_read_all());
         if is_recognised { Verdict::Suspect } else { Verdict::Unrecognisable }
     }

@@ -95,12 +95,8 @@ impl Verifier {
         Some(Round { replicas, segments, ..Round::default() })
     }
 
-    fn end_round(
-        &mut self,
-        log: &mut Log,
-        streams: &Streams,
-        Round { replicas, unrecognisable, needs_checkpoint, .. }: Round,
-    ) {
+    fn end_round(&mut self, log: &mut Log, streams: &Streams, round: Round) {
+        let Round { replicas, unrecognisable, needs_checkpoint, .. } = round;
         self.awaits_checkpoint = needs_checkpoint;
         if needs_checkpoint {
             log.request_checkpoint();

@@ -148,16 +148,13 @@ impl DecodedRun {
                 record_bytes: record.bytes,
             });
         }
+        Ok(Self::new(position, bytes.clone(), SmallVec::from_vec(places)))
+    }
+
+    #[inline]
+    fn new(position: Position, bytes: Bytes, places: SmallVec<[MessageSpans; 1]>) -> Self {
         let [first_seq, last_seq] = [places.first(), places.last()].map(|place| place.map_or(0, |place| place.seq));
-        Ok(Self {
-            position,
-            first_seq,
-            last_seq,
-            bytes: bytes.clone(),
-            shares_bytes: false,
-            places: SmallVec::from_vec(places),
-            births: None,
-        })
+        Self { position, first_seq, last_seq, bytes, shares_bytes: false, places, births: None }
     }
 
     /// A message that is kept in memory.
@@ -188,15 +185,6 @@ impl DecodedRun {
             expires: message.expires,
             record_bytes,
         };
-        let (first_seq, last_seq) = (message.seq, message.seq);
-        Self {
-            position,
-            first_seq,
-            last_seq,
-            bytes: bytes.into(),
-            shares_bytes: false,
-            places: SmallVec::from_buf([place]),
-            births,
-        }
+        Self { births, ..Self::new(position, bytes.into(), SmallVec::from_buf([place])) }
     }
 }

@@ -145,11 +145,8 @@ impl IndexReader<'_> {
         }
     }
 
-    pub(super) fn slices_read(
-        &mut self,
-        SliceRead { of, index, offset, bytes, slices, queue }: SliceRead,
-        read: &[u8],
-    ) {
+    pub(super) fn slices_read(&mut self, asked: SliceRead, read: &[u8]) {
+        let SliceRead { of, index, offset, bytes, slices, queue } = asked;
         self.indexes.slice_bytes -= bytes;
         for slice in slices {
             let content = slice.content.within(read, offset).filter(|_| self.indexes.upkeep.is_current(index));
