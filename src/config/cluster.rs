@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::access::accounts::Access;
 use super::access::permissions::{self, Permissions};
 use super::compression::{self, Compression, Mode};
-use super::keys::{Key, KeyDescription, read, rows};
+use super::keys::{Key, read};
 use super::links::{self, LinkOptions, ServerUrl};
 use super::{Options, PortSpec};
 
@@ -284,9 +284,4 @@ pub(crate) fn listen(cluster: &mut ClusterOptions, text: &str) -> Result<(), Str
         cluster.link.credentials = url.credentials;
     }
     Ok(())
-}
-
-/// The keys of the block.
-pub(crate) fn cluster_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }

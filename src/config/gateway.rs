@@ -1,7 +1,7 @@
 //! The `gateway` block: connections to other clusters.
 
 use super::grammar::{Map, Value};
-use super::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use super::keys::{Item, Key, KeyReader};
 use super::links::{self, LinkOptions, ServerUrl};
 use super::listeners::tls::{self, TlsPeers};
 use crate::wire::tls::TlsOptions;
@@ -82,7 +82,7 @@ pub(crate) fn gateway_url(text: &str) -> Result<ServerUrl, String> {
     ServerUrl::parse(text, DEFAULT_PORT)
 }
 
-const KEYS: &[Key<GatewayOptions>] = &[
+pub(crate) const KEYS: &[Key<GatewayOptions>] = &[
     Key::<GatewayOptions>::text(&["name"], "C", "Name of this cluster", |gateway, text| {
         gateway.name = links::name(text)?;
         Ok(())
@@ -170,9 +170,4 @@ pub(super) fn options(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> Opt
         reader.notices.push(super::Diagnostic { at: item.at.clone(), what });
     }
     is_on.then_some(gateway)
-}
-
-/// The keys of the block.
-pub(super) fn gateway_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::config::keys::{KeyDescription, Reload, Status};
+use crate::config::keys::{KeyDescription, Reload, Status, rows};
 use crate::config::server::SECTIONS;
 
 const HEAD: &str = "\
@@ -19,7 +19,7 @@ pub(crate) fn sample() -> String {
     for section in SECTIONS {
         // Writing to a String cannot fail.
         let _ = write!(text, "\n## {}\n", section.title);
-        for row in section.rows() {
+        for row in rows(section.keys) {
             write_row(&mut text, &row, 0);
         }
     }

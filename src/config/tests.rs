@@ -414,7 +414,7 @@ fn findings() {
 }
 
 fn all_rows() -> Vec<KeyDescription> {
-    SECTIONS.iter().flat_map(super::server::Section::rows).collect()
+    SECTIONS.iter().flat_map(|section| super::keys::rows(section.keys)).collect()
 }
 
 /// No name means two things in one block, and every key has a help text and something to show.
@@ -441,7 +441,7 @@ fn the_sample_shows_defaults() {
     let mut checked = 0;
     let plain = SECTIONS.iter().filter(|section| ["Addresses", "Logging", "Limits"].contains(&section.title));
     let mut pairs: Vec<(KeyDescription, &str)> =
-        plain.flat_map(super::server::Section::rows).map(|row| (row, "")).collect();
+        plain.flat_map(|section| super::keys::rows(section.keys)).map(|row| (row, "")).collect();
     let leat = all_rows().into_iter().find(|row| row.names == ["leat"]).unwrap();
     pairs.extend(leat.inner.into_iter().map(|row| (row, "leat")));
     for (row, block) in pairs {

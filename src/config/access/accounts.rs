@@ -13,7 +13,7 @@ use crate::config::access::permissions::{self, Permissions};
 use crate::config::grammar::{Map, Value};
 use crate::config::jetstream::{self, StorageLimits, Tiers};
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Item, Key, KeyReader, rows};
 
 /// Users and accounts with their permissions, beyond one user or token for everybody.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -100,7 +100,7 @@ pub(crate) const DEFAULT_ACCOUNT: &str = "$G";
 /// The system account, if no other one is named.
 const SYSTEM_ACCOUNT: &str = "$SYS";
 
-const ACCOUNT: &[Key<Account>] = &[
+pub(crate) const ACCOUNT: &[Key<Account>] = &[
     Key::<Account>::other(
         &["users"],
         "array of users",
@@ -111,7 +111,7 @@ const ACCOUNT: &[Key<Account>] = &[
             Ok(())
         },
     )
-    .entries(authorization::user_rows)
+    .entries(|| rows(authorization::USER))
     .live(),
     Key::<Account>::other(
         &["default_permissions"],
@@ -134,7 +134,7 @@ const ACCOUNT: &[Key<Account>] = &[
             Ok(())
         },
     )
-    .entries(exports::export_rows)
+    .entries(|| rows(exports::EXPORT))
     .live(),
     Key::<Account>::other(
         &["imports"],
@@ -146,7 +146,7 @@ const ACCOUNT: &[Key<Account>] = &[
             Ok(())
         },
     )
-    .entries(exports::import_rows)
+    .entries(|| rows(exports::IMPORT))
     .live(),
     Key::<Account>::other(
         &["mappings", "maps"],
@@ -173,7 +173,7 @@ const ACCOUNT: &[Key<Account>] = &[
         "Streams of the account and their limits",
         |account, item, reader| jetstream::account(&mut account.storage, item, reader),
     )
-    .entries(jetstream::account_rows)
+    .entries(|| rows(jetstream::ACCOUNT))
     .live(),
     Key::<Account>::text(&["nkey"], "\"A…\"", "Public nkey of the account", |account, text| {
         account.nkey = Some(read::public_nkey(text, &KeyPairType::Account, "an account")?);
@@ -289,11 +289,6 @@ fn account(name: &str, map: &Map, reader: &mut KeyReader) -> Account {
     let mut account = Account { name: name.to_owned(), ..Account::default() };
     reader.keys(map, ACCOUNT, &mut account);
     account
-}
-
-/// The keys of an account, for the sample.
-pub(crate) fn account_rows() -> Vec<KeyDescription> {
-    rows(ACCOUNT)
 }
 
 impl Access {

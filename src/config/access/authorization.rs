@@ -11,7 +11,7 @@ use crate::config::access::accounts::Access;
 use crate::config::access::permissions::{self, Permissions};
 use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Diagnostic, Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Diagnostic, Item, Key, KeyReader, rows};
 use crate::config::values::duration;
 use crate::config::{Options, Secret};
 
@@ -164,7 +164,7 @@ pub(crate) const KEYS: &[Key<AuthorizationBlock>] = &[
             Ok(())
         },
     )
-    .entries(user_rows)
+    .entries(|| rows(USER))
     .live(),
     Key::<AuthorizationBlock>::other(
         &["default_permissions", "default_permission", "permissions"],
@@ -279,7 +279,7 @@ pub(crate) fn login_timeout(item: &Item<'_>, reader: &mut KeyReader) -> Result<D
 
 /// User as the file has it, not yet checked.
 #[derive(Default)]
-struct RawUser {
+pub(crate) struct RawUser {
     user: Option<String>,
     password: Option<Secret>,
     nkey: Option<String>,
@@ -288,7 +288,7 @@ struct RawUser {
     proxy_required: bool,
 }
 
-const USER: &[Key<RawUser>] = &[
+pub(crate) const USER: &[Key<RawUser>] = &[
     Key::text(&["user", "username"], "app", "User name", |user, text| {
         user.user = Some(text.to_owned());
         Ok(())
@@ -428,11 +428,6 @@ pub(crate) fn single_user(item: &Item<'_>, map: &Map, owner: &str, reader: &mut 
         reader.warn(item.at, what);
     }
     block
-}
-
-/// Keys of a user as the sample shows them.
-pub(crate) fn user_rows() -> Vec<KeyDescription> {
-    rows(USER)
 }
 
 /// Refuses names and nkeys that occur twice among all users of the server.

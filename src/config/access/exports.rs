@@ -14,7 +14,7 @@ use crate::config::access::exporters::{self, Exporter, Exporters};
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Diagnostic, Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
 
 /// Something an account offers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ pub(crate) enum ImportKind {
 }
 
 #[derive(Default)]
-struct RawExport {
+pub(crate) struct RawExport {
     stream: Option<String>,
     service: Option<String>,
     accounts: Option<Vec<String>>,
@@ -112,7 +112,7 @@ struct RawExport {
     allow_trace: Option<bool>,
 }
 
-const EXPORT: &[Key<RawExport>] = &[
+pub(crate) const EXPORT: &[Key<RawExport>] = &[
     Key::text(&["stream"], "\"events.>\"", "Messages on this subject", |raw, text| {
         raw.stream = Some(read::subject(text)?);
         Ok(())
@@ -264,7 +264,7 @@ pub(crate) fn percentage(node: &ValueNode) -> Result<u8, String> {
 }
 
 #[derive(Default)]
-struct RawImport {
+pub(crate) struct RawImport {
     stream: Option<(String, String)>,
     service: Option<(String, String)>,
     prefix: Option<String>,
@@ -273,7 +273,7 @@ struct RawImport {
     allow_trace: Option<bool>,
 }
 
-const IMPORT: &[Key<RawImport>] = &[
+pub(crate) const IMPORT: &[Key<RawImport>] = &[
     Key::other(&["stream"], "{ account, subject }", "{ account: B, subject: a }", "Messages", |raw, item, reader| {
         raw.stream = Some(remote(item, reader)?);
         Ok(())
@@ -323,16 +323,6 @@ fn remote(item: &Item<'_>, reader: &mut KeyReader) -> Result<(String, String), S
         return Err("Expect an account name and a subject".to_owned());
     }
     Ok((raw.account, raw.subject))
-}
-
-/// Keys of an export, for the sample.
-pub(crate) fn export_rows() -> Vec<KeyDescription> {
-    rows(EXPORT)
-}
-
-/// Keys of an import, for the sample.
-pub(crate) fn import_rows() -> Vec<KeyDescription> {
-    rows(IMPORT)
 }
 
 /// Reads the imports of an account.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::config::Secret;
 use crate::config::grammar::Value;
-use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Item, Key, KeyReader};
 
 /// How long a lookup waits, unless the block says so: a little less than a login may take.
 pub(crate) const TIMEOUT: Duration = Duration::from_millis(1900);
@@ -74,7 +74,7 @@ pub(crate) enum Deletion {
 
 /// The block as the file has it.
 #[derive(Default)]
-struct Block {
+pub(crate) struct Block {
     kind: String,
     dir: Option<PathBuf>,
     allow_delete: bool,
@@ -85,7 +85,7 @@ struct Block {
     limit: i64,
 }
 
-const KEYS: &[Key<Block>] = &[
+pub(crate) const KEYS: &[Key<Block>] = &[
     Key::text(&["type"], "full", "full or cache", |block, text| {
         block.kind = text.to_ascii_lowercase();
         Ok(())
@@ -121,11 +121,6 @@ const KEYS: &[Key<Block>] = &[
         },
     ),
 ];
-
-/// The keys of the block, for the sample.
-pub(crate) fn resolver_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
-}
 
 /// Reads `resolver`.
 pub(crate) fn resolver(item: &Item<'_>, reader: &mut KeyReader) -> Result<Resolver, String> {

@@ -10,7 +10,7 @@ pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 use super::Secret;
 use super::grammar::{Value, ValueNode};
 use super::keys::read;
-use super::keys::{Comparison, Item, Key, KeyChange, KeyDescription, KeyReader, compare, rows};
+use super::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, rows};
 use super::reload::LogValue;
 
 /// Why a key changes nothing.
@@ -18,7 +18,7 @@ const ALWAYS_FLUSHED: &str = "whatever is acknowledged has been flushed before";
 const META_CHECKPOINTS: &str = "the meta group is checkpointed and cleaned with the log that it is in";
 const OWN_QUEUES: &str = "requests wait in the order in which they come, and are bounded by what connections may send";
 
-const KEYS: &[Key<Options>] = &[
+pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::boolean(&["enabled", "enable"], "true", "Streams are stored", |options, on| {
         options.is_disabled = !on;
     }),
@@ -391,17 +391,7 @@ impl LogValue for Option<Secret> {
     }
 }
 
-/// The keys of the block.
-pub(crate) fn jetstream_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
-}
-
-/// The keys of the block of an account.
-pub(crate) fn account_rows() -> Vec<KeyDescription> {
-    rows(ACCOUNT)
-}
-
-struct AccountBlock {
+pub(crate) struct AccountBlock {
     is_enabled: bool,
     limits: StorageLimits,
 }
@@ -416,7 +406,7 @@ macro_rules! account_limit {
     };
 }
 
-const ACCOUNT: &[Key<AccountBlock>] = &[
+pub(crate) const ACCOUNT: &[Key<AccountBlock>] = &[
     Key::<AccountBlock>::boolean(&["enabled"], "true", "Streams are stored", |block, on| block.is_enabled = on),
     account_limit!(&["max_memory", "max_mem", "mem", "memory"], "Memory for streams", max_memory),
     account_limit!(&["max_store", "max_file", "max_disk", "store", "disk"], "Disk space for streams", max_storage),

@@ -306,7 +306,7 @@ impl<T> Key<T> {
         self
     }
 
-    fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn is_called(&self, name: &str) -> bool {
         self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
@@ -431,11 +431,6 @@ pub(crate) struct Item<'a> {
 /// The keys of a map.
 pub(crate) fn items(map: &Map) -> impl Iterator<Item = Item<'_>> {
     map.entries().map(|(key, entry)| Item { key, at: &entry.key_at, node: &entry.node, is_variable: entry.is_variable })
-}
-
-/// True if one of these keys is called so.
-pub(crate) fn has_key<T>(tables: &[&[Key<T>]], name: &str) -> bool {
-    tables.iter().copied().flatten().any(|key| key.is_called(name))
 }
 
 /// Something to tell about a place in a file.

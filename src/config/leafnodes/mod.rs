@@ -14,7 +14,7 @@ use super::access::accounts::Access;
 use super::access::authorization::{self, Identity, User};
 use super::compression::{self, Compression, Mode};
 use super::grammar::{Map, Value};
-use super::keys::{Item, Key, KeyDescription, KeyReader, read, rows};
+use super::keys::{Item, Key, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
 use super::listeners::tls::{self, TlsPeers};
 use super::{DEFAULT_ACCOUNT, Secret};
@@ -379,9 +379,4 @@ fn set_text(field: &mut Option<String>, text: &str) -> Result<(), String> {
 /// Zero asks for the default.
 fn given(time: Duration) -> Option<Duration> {
     (!time.is_zero()).then_some(time.min(TIME_MAX))
-}
-
-/// The keys of the block.
-pub(super) fn leafnode_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }

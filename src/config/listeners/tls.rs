@@ -10,7 +10,7 @@ use super::ocsp;
 use crate::config::Options;
 use crate::config::grammar::{Map, Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Item, Key, KeyReader, rows};
 use crate::wire::tls::{Certificate, HandshakeFirst, TlsOptions, TlsVersion, load_authorities, load_certificate};
 
 /// Time that `handshake_first: auto` waits for the client.
@@ -309,11 +309,6 @@ pub(crate) fn set_by_flag(
         options.tls = Some(tls);
     }
     Ok(())
-}
-
-/// The keys of the block.
-pub(crate) fn tls_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }
 
 fn finish(raw: &mut TlsBlock, place: TlsPeers) -> Result<(), String> {

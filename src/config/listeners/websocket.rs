@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::access::accounts::Access;
 use crate::config::grammar::{Map, Value};
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Item, Key, KeyReader, rows};
 use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::{PortSpec, Secret};
 use crate::wire::tls::TlsOptions;
@@ -141,7 +141,7 @@ macro_rules! name {
     };
 }
 
-const KEYS: &[Key<WebsocketOptions>] = &[
+pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
     Key::<WebsocketOptions>::other(
         &["listen"],
         "port or \"host:port\"",
@@ -242,11 +242,6 @@ pub(crate) fn options(map: &Map, reader: &mut KeyReader) -> WebsocketOptions {
     let mut options = WebsocketOptions::default();
     reader.keys(map, KEYS, &mut options);
     options
-}
-
-/// The keys of the block.
-pub(crate) fn websocket_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }
 
 /// Reads the `authorization` block of a listener that takes one user or a token.

@@ -41,7 +41,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         },
     )
     .compared(Comparison { differ: |old, new| old.access.accounts != new.access.accounts, show: |_| String::new() })
-    .entries(accounts::account_rows)
+    .entries(|| rows(accounts::ACCOUNT))
     .live(),
     Key::<Options>::other(
         &["mappings", "maps"],
@@ -68,7 +68,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["tls"],
         "TLS for clients",
         |options, item, map, reader| options.tls = Some(tls::options(item, map, TlsPeers::Clients, reader)),
-        tls::tls_rows,
+        || rows(tls::KEYS),
     )
     .compared(Comparison {
         differ: |old, new| old.tls != new.tls || reload::websocket_tls(old) != reload::websocket_tls(new),
@@ -109,7 +109,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["websocket", "ws"],
         "A listener for NATS over WebSocket",
         |options, _, map, reader| options.websocket = Some(websocket::options(map, reader)),
-        websocket::websocket_rows,
+        || rows(websocket::KEYS),
     )
     .compared(Comparison {
         differ: |old, new| reload::websocket_without_tls(old) != reload::websocket_without_tls(new),
@@ -168,7 +168,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         differ: |old, new| old.access.operators.resolver != new.access.operators.resolver,
         show: |options| format!("{:?}", options.access.operators.resolver),
     })
-    .entries(resolver::resolver_rows)
+    .entries(|| rows(resolver::KEYS))
     .field("AccountResolver"),
     Key::<Options>::other(
         &["resolver_preload"],

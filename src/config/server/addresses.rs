@@ -1,6 +1,6 @@
 //! Addresses to listen on, to tell clients, and to watch the server.
 
-use crate::config::keys::{Comparison, Key, compare, read, switch};
+use crate::config::keys::{Key, compare, read, switch};
 use crate::config::reload::LogValue as _;
 use crate::config::{Options, values};
 

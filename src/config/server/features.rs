@@ -1,6 +1,6 @@
 //! Streams, and connections to other servers.
 
-use crate::config::keys::{Comparison, Key, compare, flag, read};
+use crate::config::keys::{Comparison, Key, compare, flag, read, rows};
 use crate::config::reload::LogValue as _;
 use crate::config::unsupported::mqtt;
 use crate::config::{Options, cluster, gateway, jetstream, leafnodes, streaming};
@@ -13,7 +13,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "Serve JetStream: streams, consumers, key-value and object stores",
         jetstream::server,
     )
-    .entries(jetstream::jetstream_rows)
+    .entries(|| rows(jetstream::KEYS))
     .live()
     .switch(&["-js"])
     .flag_set_by(|options, text| flag::switch(&mut options.jetstream, text)),
@@ -42,7 +42,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["cluster"],
         "Routes to the other servers of a cluster",
         |options, _, map, reader| reader.keys(map, cluster::KEYS, options.cluster.get_or_insert_default()),
-        cluster::cluster_rows,
+        || rows(cluster::KEYS),
     )
     .compared(Comparison { differ: |old, new| old.cluster != new.cluster, show: |_| String::new() })
     .live()
@@ -52,7 +52,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["gateway"],
         "Connections to other clusters",
         |options, item, map, reader| options.gateway = gateway::options(item, map, reader),
-        gateway::gateway_rows,
+        || rows(gateway::KEYS),
     )
     .compared(Comparison { differ: |old, new| old.gateway != new.gateway, show: |_| String::new() })
     .live(),
@@ -60,15 +60,15 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["leafnodes", "leaf"],
         "Servers that join accounts of this one, or that this one joins",
         |options, _, map, reader| reader.keys(map, leafnodes::KEYS, &mut options.leafnodes),
-        leafnodes::leafnode_rows,
+        || rows(leafnodes::KEYS),
     )
     .compared(Comparison { differ: |old, new| old.leafnodes != new.leafnodes, show: |_| String::new() })
     .live(),
     Key::<Options>::block(
         streaming::BLOCK,
         "Serve NATS Streaming, as any other setting of it does",
-        |options, _, map, reader| streaming::block(map, reader, options.streaming.get_or_insert_default()),
-        streaming::streaming_rows,
+        |options, _, map, reader| reader.keys(map, streaming::GENERAL, options.streaming.get_or_insert_default()),
+        || rows(streaming::GENERAL),
     )
     .switch(&[])
     .flag_set_by(|options, text| flag::switch(&mut options.streaming, text)),
@@ -76,7 +76,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         &["mqtt"],
         "A listener for MQTT",
         |options, _, map, reader| options.access.mqtt_maps_certificates = mqtt::check(map, reader),
-        mqtt::mqtt_rows,
+        || rows(mqtt::KEYS),
     )
     .of(mqtt::FEATURE),
 ];

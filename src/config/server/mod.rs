@@ -1,7 +1,7 @@
 //! The keys at the top level of a configuration file, and those of the `leat` block.
 
 use crate::config::grammar::Map;
-use crate::config::keys::{Key, KeyChange, KeyDescription, KeyReader, items, read, rows};
+use crate::config::keys::{Key, KeyChange, KeyReader, items, read, rows};
 use crate::config::{Options, streaming};
 
 /// Sets a field from an integer; as a flag it may not be negative.
@@ -54,13 +54,7 @@ pub(crate) mod logging;
 /// A section of the sample file.
 pub(crate) struct Section {
     pub(crate) title: &'static str,
-    keys: &'static [Key<Options>],
-}
-
-impl Section {
-    pub(crate) fn rows(&self) -> Vec<KeyDescription> {
-        rows(self.keys)
-    }
+    pub(crate) keys: &'static [Key<Options>],
 }
 
 pub(crate) const SECTIONS: &[Section] = &[
@@ -89,7 +83,7 @@ pub(crate) fn keys_with_streaming(map: &Map, reader: &mut KeyReader, options: &m
     let tables = tables();
     for item in items(map) {
         let is_known = reader.key(&item, &tables, options)
-            || streaming::key(&item, reader, options.streaming.get_or_insert_default());
+            || reader.key(&item, &[streaming::GENERAL], options.streaming.get_or_insert_default());
         if !is_known {
             reader.unknown("", &item, "");
         }

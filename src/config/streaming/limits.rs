@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    ChannelOverride, Comparison, Item, Key, KeyDescription, KeyReader, LogValue, Map, Options, Overrides, Value,
-    compare, rows, signed, time_or_negative,
+    ChannelOverride, Item, Key, KeyReader, LogValue, Map, Options, Overrides, Value, compare, rows, signed,
+    time_or_negative,
 };
 use crate::config::keys::read;
 use crate::config::values::duration;
@@ -100,21 +100,10 @@ const CHANNEL: &[Key<ChannelOverride>] = &[
     time_of_channel!(MAX_INACTIVITY, "\"0s\"", "Time without use", max_inactivity),
 ];
 
-/// Reads the block.
-pub(super) fn read(map: &Map, reader: &mut KeyReader, options: &mut Options) {
-    reader.keys(map, KEYS, options);
-}
-
-/// The keys of the block.
-pub(super) fn limit_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
-}
-
 fn channels(options: &mut Options, item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
     let Value::Map(map) = &item.node.value else {
         return Err(format!("expected {} to be a map, got {}", item.key, item.node.value.kind()));
     };
-    let mut overrides = std::mem::take(&mut options.limits.overrides);
     let mut read = Vec::new();
     for (name, entry) in map.entries() {
         let Value::Map(limits) = &entry.node.value else {
@@ -129,8 +118,7 @@ fn channels(options: &mut Options, item: &Item<'_>, reader: &mut KeyReader) -> R
             false => reader.error(&entry.key_at, format!("invalid channel name \"{}\"", name.escape_debug())),
         }
     }
-    overrides = overrides.with(read)?;
-    options.limits.overrides = overrides;
+    options.limits.overrides = std::mem::take(&mut options.limits.overrides).with(read)?;
     Ok(())
 }
 

@@ -16,9 +16,7 @@ pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, Overrides, Store
 pub(crate) use options::{Cipher, Clustering, NODES_MAX, Options, StoreType, is_node_id};
 
 use crate::config::grammar::{Map, Value};
-use crate::config::keys::{
-    Comparison, Item, Key, KeyChange, KeyDescription, KeyReader, compare, has_key, items, rows, switch,
-};
+use crate::config::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, items, rows, switch};
 use crate::config::keys::{flag, read};
 use crate::config::reload::LogValue;
 use crate::config::values::duration;
@@ -134,8 +132,8 @@ pub(super) const GENERAL: &[Key<Options>] = &[
     Key::<Options>::block(
         &["store_limits", "limits", "storelimits"],
         "Limits of channels",
-        |options, _, map, reader| limits::read(map, reader, options),
-        limits::limit_rows,
+        |options, _, map, reader| reader.keys(map, limits::KEYS, options),
+        || rows(limits::KEYS),
     ),
     Key::<Options>::block(
         &["file_options", "file"],
@@ -250,24 +248,9 @@ pub(super) fn set_of_cluster(
     set(options.streaming.get_or_insert_default().clustering.as_mut().unwrap_or(&mut Clustering::default()))
 }
 
-/// Reads the block.
-pub(super) fn block(map: &Map, reader: &mut KeyReader, options: &mut Options) {
-    reader.keys(map, GENERAL, options);
-}
-
-/// Reads a key of the block that stands at the top level. Whether it is one.
-pub(super) fn key(item: &Item<'_>, reader: &mut KeyReader, options: &mut Options) -> bool {
-    reader.key(item, &[GENERAL], options)
-}
-
 /// True if a key of the block is called so.
 pub(super) fn is_key(name: &str) -> bool {
-    has_key(&[GENERAL], name)
-}
-
-/// The keys of the block.
-pub(super) fn streaming_rows() -> Vec<KeyDescription> {
-    rows(GENERAL)
+    GENERAL.iter().any(|key| key.is_called(name))
 }
 
 /// True if a file has the block, so that its other keys are not for the service.
@@ -278,11 +261,11 @@ pub(super) fn has_block(root: &Map) -> bool {
 /// Reads a file that is for the service alone: the block if there is one, or else all keys.
 pub(super) fn file(root: &Map, reader: &mut KeyReader, options: &mut Options) {
     if !has_block(root) {
-        return block(root, reader, options);
+        return reader.keys(root, GENERAL, options);
     }
     for item in items(root).filter(is_block) {
         match &item.node.value {
-            Value::Map(map) => block(map, reader, options),
+            Value::Map(map) => reader.keys(map, GENERAL, options),
             other => reader.error(item.at, format!("expected {} to be a map, got {}", item.key, other.kind())),
         }
     }

@@ -337,6 +337,6 @@ fn the_sample_shows_defaults() {
         }
     }
     let mut checked = 0;
-    check(super::streaming_rows(), "", &mut checked);
+    check(super::rows(super::GENERAL), "", &mut checked);
     assert!(checked > 18, "{checked}");
 }

@@ -2,13 +2,13 @@
 
 use super::{Discarded, host, listen, number, port, server_tls, switch, time, word};
 use crate::config::grammar::Map;
-use crate::config::keys::{Key, KeyDescription, KeyReader, rows};
+use crate::config::keys::{Key, KeyReader};
 use crate::config::listeners::websocket;
 
 /// Feature that the block is for.
 pub(crate) const FEATURE: &str = "MQTT";
 
-const KEYS: &[Key<Discarded>] = &[
+pub(crate) const KEYS: &[Key<Discarded>] = &[
     listen("\"0.0.0.0:1883\""),
     host(),
     port("1883"),
@@ -49,9 +49,4 @@ pub(crate) fn check(map: &Map, reader: &mut KeyReader) -> bool {
     let mut block = Discarded::default();
     reader.keys(map, KEYS, &mut block);
     block.maps_certificates
-}
-
-/// The keys of the block.
-pub(crate) fn mqtt_rows() -> Vec<KeyDescription> {
-    rows(KEYS)
 }
