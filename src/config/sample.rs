@@ -45,16 +45,16 @@ fn write_row(text: &mut String, row: &KeyDescription, depth: usize) {
     }
     // Writing to a String cannot fail.
     let _ = writeln!(text, "\n{indent}# {} ({}).", row.help, remarks.join("; "));
-    if !row.is_block || row.inner.is_empty() {
+    if !row.is_block || (row.inner)().is_empty() {
         let default = if row.default.is_empty() { "{}" } else { row.default };
         let _ = writeln!(text, "{indent}#{name}: {default}");
-        for inner in &row.inner {
+        for inner in &(row.inner)() {
             let _ = writeln!(text, "{indent}#   {}: {} ({})", inner.names.join(", "), inner.help, inner.what);
         }
         return;
     }
     let _ = writeln!(text, "{indent}#{name}: {{");
-    for inner in &row.inner {
+    for inner in &(row.inner)() {
         write_row(text, inner, depth + 1);
     }
     let _ = writeln!(text, "{indent}#}}");

@@ -428,7 +428,7 @@ fn the_tables_are_sound() {
                 assert_eq!(*name, name.to_ascii_lowercase());
                 assert!(seen.insert(*name), "{name} stands twice in {block}");
             }
-            check(&row.inner, row.names[0]);
+            check(&(row.inner)(), row.names[0]);
         }
     }
     check(&all_rows(), "the top level");
@@ -443,7 +443,7 @@ fn the_sample_shows_defaults() {
     let mut pairs: Vec<(KeyDescription, &str)> =
         plain.flat_map(|section| super::keys::rows(section.keys)).map(|row| (row, "")).collect();
     let leat = all_rows().into_iter().find(|row| row.names == ["leat"]).unwrap();
-    pairs.extend(leat.inner.into_iter().map(|row| (row, "leat")));
+    pairs.extend((leat.inner)().into_iter().map(|row| (row, "leat")));
     for (row, block) in pairs {
         if row.status != Status::Works || row.is_example {
             continue;
@@ -486,8 +486,8 @@ proptest! {
         let row = pick.get(&rows);
         let value = VALUES[value];
         let _ = read(format!("{}: {value}", row.names[0]));
-        if !row.inner.is_empty() {
-            let key = inner.get(&row.inner).names[0];
+        if !(row.inner)().is_empty() {
+            let key = inner.get(&(row.inner)()).names[0];
             let _ = read(format!("{} {{ {key}: {value} }}", row.names[0]));
             let _ = read(format!("{} {{ A {{ {key}: {value} }} }}", row.names[0]));
             let _ = read(format!("{}: [ {{ {key}: {value} }} ]", row.names[0]));

@@ -80,27 +80,24 @@ pub(crate) fn sections() -> Vec<(&'static str, Vec<Flag>)> {
 
 /// The flags of a table. `prefix` stands before names that are those of the keys.
 fn flags<T>(keys: &'static [Key<T>], prefix: &str, within: Scope<T>) -> Vec<Flag> {
-    keys.iter().filter_map(|key| flag(key, prefix, key.row().status, within)).collect()
+    keys.iter().filter_map(|key| flag(key, prefix, within)).collect()
 }
 
-fn flag<T>(key: &'static Key<T>, prefix: &str, status: Status, within: Scope<T>) -> Option<Flag> {
+fn flag<T>(key: &'static Key<T>, prefix: &str, within: Scope<T>) -> Option<Flag> {
     let spelling = key.spelling.as_ref()?;
-    let row = key.row();
+    let row = &key.description;
     let mut names: Vec<String> = spelling.names.iter().map(|name| (*name).to_owned()).collect();
     if spelling.has_name_of_key {
         names.push(format!("--{prefix}{}", row.names[0]));
     }
-    let set: Result<Setter, String> = match status {
+    let set: Result<Setter, String> = match row.status {
         Status::Works => Ok(Box::new(move |options, text| within(options, &mut |target| key.set_text(target, text)))),
         Status::NoEffect(reason) => Err(reason.to_owned()),
         Status::Unavailable(feature) => Err(format!("{feature} is not available in this version")),
     };
     let default = row.default.trim_matches('"');
-    let help = match &set {
-        Err(_) => row.help.to_owned(),
-        Ok(_) if row.is_example || default.is_empty() => row.help.to_owned(),
-        Ok(_) => format!("{} (default: {default})", row.help),
-    };
+    let has_default = set.is_ok() && !row.is_example && !default.is_empty();
+    let help = if has_default { format!("{} (default: {default})", row.help) } else { row.help.to_owned() };
     Some(Flag { names, value: spelling.value, help, set })
 }
 

@@ -40,20 +40,12 @@ type TextSetter<T> = fn(&mut T, &str) -> Result<(), String>;
 
 /// One key of a block whose settings are a `T`.
 pub(crate) struct Key<T: 'static> {
-    names: &'static [&'static str],
+    description: KeyDescription,
     kind: Kind<T>,
-    default: &'static str,
-    help: &'static str,
-    reload: Reload,
-    status: Status,
-    /// The keys inside.
-    inner: Option<fn() -> Vec<KeyDescription>>,
     /// Comparison of its values when the file is read again. Of keys that share a setting one has it.
     compare: Option<Comparison<T>>,
     /// The reference's name of the setting in messages; the key's own if empty.
     field: &'static str,
-    /// `default` is an example: there is no default that could be written.
-    is_example: bool,
     /// Names on the command line; the setting is in the file only if absent.
     pub(crate) spelling: Option<FlagNames>,
     /// Reads the text of the flag, where its notation differs from that of the file.
@@ -102,20 +94,27 @@ pub(crate) enum Status {
 
 impl<T> Key<T> {
     const fn new(names: &'static [&'static str], default: &'static str, help: &'static str, kind: Kind<T>) -> Self {
-        Self {
+        let what = match kind {
+            Kind::Boolean(_) => "boolean",
+            Kind::Integer(_) | Kind::Limit(_) | Kind::Port(_) => "integer",
+            Kind::Text(_) | Kind::Path(_) => "string",
+            Kind::Duration(_) => "duration",
+            Kind::Seconds(_) => "seconds or duration",
+            Kind::Other(what, _) => what,
+            Kind::Block(_) => "map",
+        };
+        let description = KeyDescription {
             names,
-            kind,
+            what,
+            is_block: matches!(kind, Kind::Block(_)),
             default,
+            is_example: false,
             help,
             reload: Reload::Restart,
             status: Status::Works,
-            inner: None,
-            compare: None,
-            field: "",
-            is_example: false,
-            spelling: None,
-            set_by_flag: None,
-        }
+            inner: Vec::new,
+        };
+        Self { description, kind, compare: None, field: "", spelling: None, set_by_flag: None }
     }
 
     /// `true false yes no on off`.
@@ -221,13 +220,13 @@ impl<T> Key<T> {
 
     /// Sets the keys inside, where a value is a list of maps or has several forms.
     pub(crate) const fn entries(mut self, rows: fn() -> Vec<KeyDescription>) -> Self {
-        self.inner = Some(rows);
+        self.description.inner = rows;
         self
     }
 
     /// Marks a key that a reload can change.
     pub(crate) const fn live(mut self) -> Self {
-        self.reload = Reload::Live;
+        self.description.reload = Reload::Live;
         self
     }
 
@@ -247,9 +246,9 @@ impl<T> Key<T> {
     pub(crate) fn change(&self, old: &T, new: &T) -> Option<KeyChange> {
         let compare = self.compare.as_ref().filter(|compare| (compare.differ)(old, new))?;
         Some(KeyChange {
-            key: self.names[0],
-            field: if self.field.is_empty() { self.names[0] } else { self.field },
-            reload: self.reload,
+            key: self.description.names[0],
+            field: if self.field.is_empty() { self.description.names[0] } else { self.field },
+            reload: self.description.reload,
             old: (compare.show)(old),
             new: (compare.show)(new),
         })
@@ -262,19 +261,19 @@ impl<T> Key<T> {
 
     /// Marks a key that changes nothing, and tells those why who give it as a flag.
     pub(crate) const fn without_effect_because(mut self, reason: &'static str) -> Self {
-        self.status = Status::NoEffect(reason);
+        self.description.status = Status::NoEffect(reason);
         self
     }
 
     /// Marks a key that is shown with an example, because nothing is its default.
     pub(crate) const fn example(mut self) -> Self {
-        self.is_example = true;
+        self.description.is_example = true;
         self
     }
 
     /// Marks a key of a feature that is not there yet.
     pub(crate) const fn of(mut self, feature: &'static str) -> Self {
-        self.status = Status::Unavailable(feature);
+        self.description.status = Status::Unavailable(feature);
         self
     }
 
@@ -307,15 +306,16 @@ impl<T> Key<T> {
     }
 
     pub(crate) fn is_called(&self, name: &str) -> bool {
-        self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
+        self.description.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 
     fn apply(&self, target: &mut T, item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
         let named = |what: String| format!("field \"{}\": {what}", item.key);
         match &self.kind {
             Kind::Boolean(set) => set(target, read::boolean(item.node).map_err(named)?),
-            Kind::Integer(set) => read::integer(item.node).and_then(|number| set(target, number)).map_err(named)?,
-            Kind::Limit(set) => read::integer(item.node).and_then(|number| set(target, number)).map_err(named)?,
+            Kind::Integer(set) | Kind::Limit(set) => {
+                read::integer(item.node).and_then(|number| set(target, number)).map_err(named)?
+            }
             Kind::Port(set) => set(target, read::integer(item.node).and_then(read::port).map_err(named)?),
             Kind::Text(set) => set(target, read::text(item.node).map_err(named)?)?,
             Kind::Path(set) => {
@@ -356,32 +356,9 @@ impl<T> Key<T> {
             Kind::Path(_) if text.is_empty() => return Err("an empty path".to_owned()),
             Kind::Path(set) => set(target, Some(PathBuf::from(text))),
             Kind::Duration(set) | Kind::Seconds(set) => set(target, duration::parse(text)?),
-            Kind::Other(..) | Kind::Block(_) => unreachable!("{:?} is no flag", self.names),
+            Kind::Other(..) | Kind::Block(_) => unreachable!("{:?} is no flag", self.description.names),
         }
         Ok(())
-    }
-
-    pub(crate) fn row(&self) -> KeyDescription {
-        let what = match &self.kind {
-            Kind::Boolean(_) => "boolean",
-            Kind::Integer(_) | Kind::Limit(_) | Kind::Port(_) => "integer",
-            Kind::Text(_) | Kind::Path(_) => "string",
-            Kind::Duration(_) => "duration",
-            Kind::Seconds(_) => "seconds or duration",
-            Kind::Other(what, _) => what,
-            Kind::Block(_) => "map",
-        };
-        KeyDescription {
-            names: self.names,
-            what,
-            is_block: matches!(self.kind, Kind::Block(_)),
-            default: self.default,
-            is_example: self.is_example,
-            help: self.help,
-            reload: self.reload,
-            status: self.status,
-            inner: self.inner.map(|rows| rows()).unwrap_or_default(),
-        }
     }
 }
 
@@ -397,10 +374,12 @@ pub(crate) struct KeyChange {
 }
 
 /// Description of a key, for the sample file and for help.
+#[derive(Clone, Copy)]
 pub(crate) struct KeyDescription {
     pub(crate) names: &'static [&'static str],
     pub(crate) what: &'static str,
     pub(crate) default: &'static str,
+    /// `default` is an example: there is no default that could be written.
     pub(crate) is_example: bool,
     pub(crate) help: &'static str,
     pub(crate) reload: Reload,
@@ -408,12 +387,12 @@ pub(crate) struct KeyDescription {
     /// True if the value is a map and nothing else.
     pub(crate) is_block: bool,
     /// The keys inside.
-    pub(crate) inner: Vec<KeyDescription>,
+    pub(crate) inner: fn() -> Vec<KeyDescription>,
 }
 
 /// All keys of a table.
 pub(crate) fn rows<T>(keys: &[Key<T>]) -> Vec<KeyDescription> {
-    keys.iter().map(Key::row).collect()
+    keys.iter().map(|key| key.description).collect()
 }
 
 /// A key as it stands in a file.
@@ -497,7 +476,7 @@ impl KeyReader {
         if let Err(what) = key.apply(target, item, self) {
             self.error(item.at, what);
         }
-        self.note(key.status, item);
+        self.note(key.description.status, item);
         true
     }
 

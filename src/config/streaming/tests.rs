@@ -328,7 +328,7 @@ fn the_sample_shows_defaults() {
                 continue;
             }
             if row.is_block {
-                check(row.inner, &format!("{outer}{name} {{ "), checked);
+                check((row.inner)(), &format!("{outer}{name} {{ "), checked);
                 continue;
             }
             let text = format!("{outer}{name}: {}{}", row.default, " }".repeat(outer.matches('{').count()));
