@@ -1,8 +1,7 @@
 //! Differences between two configurations, and whether they can be applied without a restart.
 //!
-//! Driven by the tables of keys: a key that is marked live gives a [`Change`], any other one refuses the whole.
+//! Driven by the tables of keys: a key that is marked live gives a line for the log, any other one refuses the whole.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,16 +14,6 @@ use crate::config::values::duration;
 use crate::config::{ListenAddress, Options, PortSpec, host_and_port, jetstream, streaming};
 use crate::wire::tls::{HandshakeFirst, TlsOptions};
 
-/// A change that has been or can be applied, as the log line says it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Change(String);
-
-impl fmt::Display for Change {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 /// A change that needs a restart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("config reload not supported for {field}: old={old}, new={new}")]
@@ -34,11 +23,11 @@ pub(crate) struct NotReloadable {
     new: String,
 }
 
-/// Changes from `old` to `new`.
+/// Changes from `old` to `new`, as lines for the log.
 ///
 /// # Errors
 /// The first change that needs a restart; then nothing is to be applied.
-pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
+pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<String>, NotReloadable> {
     let refusals = [switched_tls, switched_map, changed_streaming, moved_cluster, changed_gateway, moved_leafnodes];
     if let Some(refusal) = refusals.iter().find_map(|refusal| refusal(old, new)) {
         return Err(refusal);
@@ -61,7 +50,7 @@ pub(crate) fn diff(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloa
         if !is_live {
             return Err(NotReloadable { field: field.to_owned(), old: old_value, new: new_value });
         }
-        lines.extend(applied(change.key, &new_value, old, new).into_iter().map(Change));
+        lines.extend(applied(change.key, &new_value, old, new));
     }
     Ok(lines)
 }
@@ -89,7 +78,7 @@ fn changed_streaming(old: &Options, new: &Options) -> Option<NotReloadable> {
 }
 
 /// JetStream can be switched off and on, and limits that are given as numbers can rise, as in the reference.
-fn changed_jetstream(old: &Options, new: &Options) -> Result<Vec<Change>, NotReloadable> {
+fn changed_jetstream(old: &Options, new: &Options) -> Result<Vec<String>, NotReloadable> {
     let (Some(before), Some(after)) = (&old.jetstream, &new.jetstream) else {
         let has_streaming = old.streaming.is_some();
         let [old, new] = [old, new].map(|options| on_or_off(options.jetstream.as_ref()));
@@ -98,7 +87,7 @@ fn changed_jetstream(old: &Options, new: &Options) -> Result<Vec<Change>, NotRel
         } else if has_streaming {
             Err(NotReloadable { field: "jetstream, which shares its store with NATS Streaming".to_owned(), old, new })
         } else {
-            Ok(vec![Change("Reloaded: JetStream".to_owned())])
+            Ok(vec!["Reloaded: JetStream".to_owned()])
         };
     };
     let mut lines = Vec::new();
@@ -110,7 +99,7 @@ fn changed_jetstream(old: &Options, new: &Options) -> Result<Vec<Change>, NotRel
             "max_file_store" if before.max_storage.is_some() && before.max_storage < after.max_storage => key,
             _ => return Err(NotReloadable { field: format!("jetstream.{key}"), old, new }),
         };
-        lines.push(Change(format!("Reloaded: JetStream {name} = {new}")));
+        lines.push(format!("Reloaded: JetStream {name} = {new}"));
     }
     Ok(lines)
 }
@@ -279,7 +268,7 @@ macro_rules! shown_by_display {
     };
 }
 
-shown_by_display!(bool, usize, u64, u32, String);
+shown_by_display!(bool, usize, u64, u32, String, streaming::StoreType);
 
 impl LogValue for Duration {
     fn log_value(&self) -> String {
@@ -324,12 +313,6 @@ impl LogValue for Option<usize> {
     }
 }
 
-impl LogValue for Option<u8> {
-    fn log_value(&self) -> String {
-        self.unwrap_or(0).to_string()
-    }
-}
-
 impl LogValue for Option<String> {
     fn log_value(&self) -> String {
         self.clone().unwrap_or_default()
@@ -343,12 +326,6 @@ impl LogValue for Option<PathBuf> {
 }
 
 impl LogValue for Vec<String> {
-    fn log_value(&self) -> String {
-        format!("{self:?}")
-    }
-}
-
-impl LogValue for Vec<(String, String)> {
     fn log_value(&self) -> String {
         format!("{self:?}")
     }
@@ -398,7 +375,7 @@ mod tests {
         for (set, expected) in cases {
             let (old, mut new) = (Options::default(), Options::default());
             set(&mut new);
-            let lines: Vec<String> = diff(&old, &new).unwrap().iter().map(ToString::to_string).collect();
+            let lines: Vec<String> = diff(&old, &new).unwrap();
             assert_eq!(lines, *expected);
         }
     }
@@ -488,7 +465,7 @@ mod tests {
         ];
         for (old, new, expected) in cases {
             let outcome = diff(&old, &new).map_err(|refusal| refusal.to_string());
-            let lines = outcome.map(|changes| changes.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"));
+            let lines = outcome.map(|changes| changes.join("\n"));
             let refusal = |text| format!("config reload not supported for {text}");
             assert_eq!(lines, expected.map(str::to_owned).map_err(refusal));
         }

@@ -10,7 +10,7 @@ pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 use super::Secret;
 use super::grammar::{Value, ValueNode};
 use super::keys::read;
-use super::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, rows};
+use super::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, rows, switch};
 use super::reload::LogValue;
 
 /// Why a key changes nothing.
@@ -77,10 +77,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         },
     )
     .compared(compare!(domain)),
-    Key::<Options>::boolean(&["channels"], "false", "Serve channels of NATS Streaming as streams", |options, on| {
-        options.serves_channels = on;
-    })
-    .compared(compare!(serves_channels)),
+    switch!(&["channels"], "false", "Serve channels of NATS Streaming as streams", serves_channels),
     Key::<Options>::boolean(
         &["standalone"],
         "false",
@@ -100,10 +97,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::boolean(&["strict"], "true", "Refuse requests with unknown members", |options, on| {
         options.is_lenient = !on;
     })
-    .compared(Comparison {
-        differ: |old, new| old.is_lenient != new.is_lenient,
-        show: |options| (!options.is_lenient).log_value(),
-    }),
+    .compared(compare!(is_lenient, |options| (!options.is_lenient).log_value())),
     Key::<Options>::text(
         &["key", "ek", "encryption_key"],
         "\"\"",
@@ -261,10 +255,7 @@ const BATCH: &[Key<Options>] = &[
             options.batch.timeout = timeout.unwrap_or(options.batch.timeout);
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.batch.timeout != new.batch.timeout,
-        show: |options| show_nanos(Some(options.batch.timeout)),
-    }),
+    .compared(compare!(batch.timeout, |options| show_nanos(Some(options.batch.timeout)))),
 ];
 
 const LIMITS: &[Key<Options>] = &[
@@ -292,20 +283,14 @@ const LIMITS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.default_max_consumers != new.default_max_consumers,
-        show: |options| options.default_max_consumers().to_string(),
-    }),
+    .compared(compare!(default_max_consumers, |options| options.default_max_consumers().to_string())),
     Key::<Options>::duration(
         &["duplicate_window"],
         "unlimited",
         "Longest window of duplicate detection",
         |options, time: Duration| options.duplicate_window = i64::try_from(time.as_nanos()).ok(),
     )
-    .compared(Comparison {
-        differ: |old, new| old.duplicate_window != new.duplicate_window,
-        show: |options| show_nanos(options.duplicate_window),
-    }),
+    .compared(compare!(duplicate_window, |options| show_nanos(options.duplicate_window))),
     Key::<Options>::block(
         &["batch"],
         "Limits of atomic batches",

@@ -15,13 +15,13 @@ use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::flag::FlagNames;
 use crate::config::values::{self, duration};
 
-/// Compares a field of the `Options` at hand.
+/// Compares a field of the `Options` at hand. Messages show its `log_value`, or what a second argument makes of the options.
 macro_rules! compare {
     ($($field:ident).+) => {
-        Comparison {
-            differ: |old: &Options, new: &Options| old.$($field).+ != new.$($field).+,
-            show: |options: &Options| options.$($field).+.log_value(),
-        }
+        compare!($($field).+, |options| $crate::config::reload::LogValue::log_value(&options.$($field).+))
+    };
+    ($($field:ident).+, $show:expr) => {
+        $crate::config::keys::Comparison::<Options> { differ: |old, new| old.$($field).+ != new.$($field).+, show: $show }
     };
 }
 pub(crate) use compare;

@@ -40,7 +40,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison { differ: |old, new| old.access.accounts != new.access.accounts, show: |_| String::new() })
+    .compared(compare!(access.accounts, |_| String::new()))
     .entries(|| rows(accounts::ACCOUNT))
     .live(),
     Key::<Options>::other(
@@ -53,7 +53,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison { differ: |old, new| old.access.mappings != new.access.mappings, show: |_| String::new() })
+    .compared(compare!(access.mappings, |_| String::new()))
     .live(),
     text!(&["system_account", "system"], "\"$SYS\"", "Name of the system account", access.system_account)
         .field("SystemAccount"),
@@ -84,10 +84,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         Ok(())
     })
     .entries(|| rows(ocsp::STAPLING))
-    .compared(Comparison {
-        differ: |old, new| old.ocsp != new.ocsp,
-        show: |options| format!("{:?}", options.ocsp.mode).to_lowercase(),
-    })
+    .compared(compare!(ocsp, |options| format!("{:?}", options.ocsp.mode).to_lowercase()))
     .live(),
     Key::<Options>::other(
         &["ocsp_cache"],
@@ -100,10 +97,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         },
     )
     .entries(|| rows(ocsp::CACHE))
-    .compared(Comparison {
-        differ: |old, new| old.ocsp_cache != new.ocsp_cache,
-        show: |options| options.ocsp_cache.is_on.log_value(),
-    })
+    .compared(compare!(ocsp_cache, |options| options.ocsp_cache.is_on.log_value()))
     .live(),
     Key::<Options>::block(
         &["websocket", "ws"],
@@ -164,10 +158,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.access.operators.resolver != new.access.operators.resolver,
-        show: |options| format!("{:?}", options.access.operators.resolver),
-    })
+    .compared(compare!(access.operators.resolver, |options| format!("{:?}", options.access.operators.resolver)))
     .entries(|| rows(resolver::KEYS))
     .field("AccountResolver"),
     Key::<Options>::other(
@@ -180,10 +171,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.access.operators.preload != new.access.operators.preload,
-        show: |_| String::new(),
-    })
+    .compared(compare!(access.operators.preload, |_| String::new()))
     .live(),
     Key::<Options>::block(
         &["resolver_tls"],
@@ -193,10 +181,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         },
         Vec::new,
     )
-    .compared(Comparison {
-        differ: |old, new| old.access.operators.resolver_tls != new.access.operators.resolver_tls,
-        show: |_| String::new(),
-    })
+    .compared(compare!(access.operators.resolver_tls, |_| String::new()))
     .live(),
     Key::<Options>::other(
         &["resolver_pinned_accounts"],
@@ -219,10 +204,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.access.operators.default_sentinel != new.access.operators.default_sentinel,
-        show: |_| String::new(),
-    })
+    .compared(compare!(access.operators.default_sentinel, |_| String::new()))
     .live(),
 ];
 

@@ -1,7 +1,6 @@
 //! Addresses to listen on, to tell clients, and to watch the server.
 
 use crate::config::keys::{Key, compare, read, switch};
-use crate::config::reload::LogValue as _;
 use crate::config::{Options, values};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
@@ -125,7 +124,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         options.server_metadata = read::map_of_texts(item.node)?;
         Ok(())
     })
-    .compared(compare!(server_metadata))
+    .compared(compare!(server_metadata, |options| format!("{:?}", options.server_metadata)))
     .live(),
     switch!(&["proxy_protocol"], "false", "Connections begin with a PROXY protocol header", proxy_protocol)
         .field("ProxyProtocol"),

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use crate::config::grammar::Value;
-use crate::config::keys::{Comparison, Key, compare, read};
+use crate::config::keys::{Key, compare, read, switch};
 use crate::config::rates::Rates;
-use crate::config::reload::LogValue as _;
 use crate::config::{IoMethod, Options, values};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
@@ -31,10 +30,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             _ => set_cores(options, read::text(item.node)?),
         },
     )
-    .compared(Comparison {
-        differ: |old: &Options, new| old.cores != new.cores,
-        show: |options| values::format_processors(&options.cores),
-    })
+    .compared(compare!(cores, |options| values::format_processors(&options.cores)))
     .flag(&[], "list")
     .example()
     .flag_set_by(set_cores),
@@ -48,10 +44,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison {
-        differ: |old: &Options, new| old.io != new.io,
-        show: |options| options.io.map_or("auto", IoMethod::name).to_owned(),
-    })
+    .compared(compare!(io, |options| options.io.map_or("auto", IoMethod::name).to_owned()))
     .flag(&[], "method"),
     number!(&["spin_us"], "0", "Microseconds an idle core polls before it sleeps", spin_us, u64_value)
         .flag(&[], "number"),
@@ -72,10 +65,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "Directories, one for each disk, over which the logs of the cores are dealt; that of the store if absent",
         |options, item, _| set_data_dirs(options, read::texts(item.node)?.iter().map(String::as_str)),
     )
-    .compared(Comparison {
-        differ: |old: &Options, new| old.data_dirs != new.data_dirs,
-        show: |options| format!("{:?}", options.data_dirs),
-    })
+    .compared(compare!(data_dirs, |options| format!("{:?}", options.data_dirs)))
     .flag(&[], "list")
     .example()
     .flag_set_by(|options, text| set_data_dirs(options, text.split(','))),
@@ -112,26 +102,22 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         "What accounts and users may publish in a second; see `leat manual tenants`",
         |options, item, reader| Rates::read(item, reader).map(|rates| options.rates = rates),
     )
-    .compared(Comparison { differ: |old: &Options, new| old.rates != new.rates, show: |_| String::new() })
+    .compared(compare!(rates, |_| String::new()))
     .live()
     .example(),
-    Key::boolean(
+    switch!(
         &["prefer_local_queue_members"],
         "false",
         "Give a message for a queue group to a member on this server, if there is one",
-        |options: &mut Options, on| options.prefers_local_members = on,
+        prefers_local_members
     )
-    .compared(compare!(prefers_local_members))
     .live(),
-    Key::boolean(
+    switch!(
         &["drop_set_aside"],
         "false",
         "At the start, delete the copies of streams that were set aside",
-        |options: &mut Options, on| {
-            options.drops_set_aside = on;
-        },
+        drops_set_aside
     )
-    .compared(compare!(drops_set_aside))
     .switch(&[]),
     number!(
         &["ring_slots"],

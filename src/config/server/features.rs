@@ -1,7 +1,6 @@
 //! Streams, and connections to other servers.
 
-use crate::config::keys::{Comparison, Key, compare, flag, read, rows};
-use crate::config::reload::LogValue as _;
+use crate::config::keys::{Key, compare, flag, read, rows};
 use crate::config::unsupported::mqtt;
 use crate::config::{Options, cluster, gateway, jetstream, leafnodes, streaming};
 
@@ -17,13 +16,12 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     .live()
     .switch(&["-js"])
     .flag_set_by(|options, text| flag::switch(&mut options.jetstream, text)),
-    Key::<Options>::path(
+    path!(
         &["store_dir", "storedir"],
         "\"\"",
         "Directory of JetStream's store; leat-jetstream if nothing names one",
-        |options, path| options.store_dir = path,
+        store_dir
     )
-    .compared(compare!(store_dir))
     .flag(&["-sd"], "dir"),
     Key::<Options>::other(
         &["default_js_domain"],
@@ -34,17 +32,14 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             read::map_of_texts(item.node).map(|map| options.default_js_domains = map.into_iter().collect())
         },
     )
-    .compared(Comparison {
-        differ: |old, new| old.default_js_domains != new.default_js_domains,
-        show: |options| format!("{:?}", options.default_js_domains),
-    }),
+    .compared(compare!(default_js_domains, |options| format!("{:?}", options.default_js_domains))),
     Key::<Options>::block(
         &["cluster"],
         "Routes to the other servers of a cluster",
         |options, _, map, reader| reader.keys(map, cluster::KEYS, options.cluster.get_or_insert_default()),
         || rows(cluster::KEYS),
     )
-    .compared(Comparison { differ: |old, new| old.cluster != new.cluster, show: |_| String::new() })
+    .compared(compare!(cluster, |_| String::new()))
     .live()
     .flag(&[], "url")
     .flag_set_by(|options, text| cluster::listen(options.cluster.get_or_insert_default(), text)),
@@ -54,7 +49,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, map, reader| options.gateway = gateway::options(item, map, reader),
         || rows(gateway::KEYS),
     )
-    .compared(Comparison { differ: |old, new| old.gateway != new.gateway, show: |_| String::new() })
+    .compared(compare!(gateway, |_| String::new()))
     .live(),
     Key::<Options>::block(
         &["leafnodes", "leaf"],
@@ -62,7 +57,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, _, map, reader| reader.keys(map, leafnodes::KEYS, &mut options.leafnodes),
         || rows(leafnodes::KEYS),
     )
-    .compared(Comparison { differ: |old, new| old.leafnodes != new.leafnodes, show: |_| String::new() })
+    .compared(compare!(leafnodes, |_| String::new()))
     .live(),
     Key::<Options>::block(
         streaming::BLOCK,

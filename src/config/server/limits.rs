@@ -2,8 +2,7 @@
 
 use super::{or_zero, protocol_size, u32_value};
 use crate::config::grammar::Value;
-use crate::config::keys::{Comparison, Key, compare, read, switch};
-use crate::config::reload::LogValue as _;
+use crate::config::keys::{Key, compare, read, switch};
 use crate::config::values::duration;
 use crate::config::{Options, links};
 
@@ -40,7 +39,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(compare!(max_sub_tokens))
+    .compared(compare!(max_sub_tokens, |options| options.max_sub_tokens.unwrap_or(0).to_string()))
     .field("MaxSubTokens")
     .example(),
     number!(&["max_control_line"], "4KB", "Longest protocol line after its verb", max_control_line, protocol_size)
@@ -61,10 +60,10 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::text(&["write_timeout"], "default", "After write_deadline: close, or retry", |options, text| {
         links::retries_writes(text).map(|retries| options.retries_writes = retries)
     })
-    .compared(Comparison {
-        differ: |old: &Options, new| old.retries_writes != new.retries_writes,
-        show: |options| options.retries_writes.map_or("default", links::write_policy).to_owned(),
-    })
+    .compared(compare!(retries_writes, |options| options
+        .retries_writes
+        .map_or("default", links::write_policy)
+        .to_owned()))
     .live(),
     switch!(
         &["no_fast_producer_stall"],

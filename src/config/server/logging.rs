@@ -5,8 +5,7 @@ use std::path::Path;
 use super::{or_zero, u32_value};
 use crate::config::Options;
 use crate::config::grammar::{self, Map, Sources, Value, ValueNode};
-use crate::config::keys::{Comparison, Key, compare, read, switch};
-use crate::config::reload::LogValue as _;
+use crate::config::keys::{Key, compare, read, switch};
 
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,10 +49,7 @@ pub(crate) const OWN_KEYS: &[Key<Options>] = &[Key::<Options>::text(
     "How log lines are written: text, or json for one object per line",
     |options, name| LogFormat::named(name).map(|format| options.log_format = format),
 )
-.compared(Comparison {
-    differ: |old: &Options, new| old.log_format != new.log_format,
-    show: |options| options.log_format.name().to_owned(),
-})
+.compared(compare!(log_format, |options| options.log_format.name().to_owned()))
 .live()
 .flag(&[], "format")];
 
@@ -78,17 +74,8 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     )
     .field("LogSizeLimit")
     .flag_named(&["--log_size_limit"], "size"),
-    Key::<Options>::integer(
-        &["logfile_max_num", "log_max_num"],
-        "0",
-        "Log files to keep; 0 means all",
-        |options, number| {
-            options.logfile_max_num = or_zero(number)?;
-            Ok(())
-        },
-    )
-    .compared(compare!(logfile_max_num))
-    .field("LogMaxFiles"),
+    number!(&["logfile_max_num", "log_max_num"], "0", "Log files to keep; 0 means all", logfile_max_num, or_zero)
+        .field("LogMaxFiles"),
     switch!(&["syslog"], "false", "Log to the local syslog daemon", syslog).live().switch(&["-s"]),
     Key::<Options>::text(
         &["remote_syslog"],

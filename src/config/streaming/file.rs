@@ -1,7 +1,7 @@
 //! The `file_options` block. The log of this server checks, bounds, cleans and recovers its files by itself: most keys
 //! change nothing.
 
-use super::{Key, LogValue as _, OWN_FILES, Options, compare, signed, switch, time_or_negative};
+use super::{Key, OWN_FILES, Options, compare, signed, switch, time_or_negative};
 use crate::config::values::duration;
 
 /// The polynomial of IEEE CRC-32, as the reference writes it.

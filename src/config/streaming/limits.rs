@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use super::{
-    ChannelOverride, Item, Key, KeyReader, LogValue, Map, Options, Overrides, Value, compare, rows, signed,
-    time_or_negative,
-};
+use super::{ChannelOverride, Item, Key, KeyReader, Map, Options, Value, compare, rows, signed, time_or_negative};
 use crate::config::keys::read;
 use crate::config::values::duration;
 
@@ -68,7 +65,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         channels,
     )
     .entries(|| rows(CHANNEL))
-    .compared(compare!(limits.overrides)),
+    .compared(compare!(limits.overrides, |options| format!("{:?}", options.limits.overrides))),
 ];
 
 /// Sets a number of some channels.
@@ -128,10 +125,4 @@ fn not_negative(what: &str, number: i64) -> Result<u64, String> {
 
 fn time_of_limit(what: &str, text: &str, time: Option<Duration>) -> Result<Duration, String> {
     time.ok_or_else(|| format!("{what} limit cannot be negative ({text})"))
-}
-
-impl LogValue for Overrides {
-    fn log_value(&self) -> String {
-        format!("{self:?}")
-    }
 }

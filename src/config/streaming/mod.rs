@@ -16,7 +16,7 @@ pub(crate) use channel_limits::{ChannelLimits, ChannelOverride, Overrides, Store
 pub(crate) use options::{Cipher, Clustering, NODES_MAX, Options, StoreType, is_node_id};
 
 use crate::config::grammar::{Map, Value};
-use crate::config::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, items, rows, switch};
+use crate::config::keys::{Item, Key, KeyChange, KeyReader, compare, items, rows, switch};
 use crate::config::keys::{flag, read};
 use crate::config::reload::LogValue;
 use crate::config::values::duration;
@@ -167,7 +167,7 @@ pub(super) const GENERAL: &[Key<Options>] = &[
             Ok(())
         },
     )
-    .compared(Comparison { differ: |old, new| old.encryption_key != new.encryption_key, show: |_| String::new() })
+    .compared(compare!(encryption_key, |_| String::new()))
     .flag(&[], "key")
     .example(),
     Key::<Options>::block(
@@ -176,10 +176,7 @@ pub(super) const GENERAL: &[Key<Options>] = &[
         |options, _, map, reader| reader.keys(map, cluster::KEYS, options.clustering.get_or_insert_default()),
         || rows(cluster::KEYS),
     )
-    .compared(Comparison {
-        differ: |old, new| old.clustering != new.clustering,
-        show: |options| format!("{:?}", options.clustering),
-    })
+    .compared(compare!(clustering, |options| format!("{:?}", options.clustering)))
     .switch_named(&["--clustered"])
     .flag_set_by(|options, text| flag::switch(&mut options.clustering, text)),
     outer!(
@@ -188,7 +185,7 @@ pub(super) const GENERAL: &[Key<Options>] = &[
         urls,
         outer::urls
     )
-    .compared(Comparison { differ: |old, new| old.outer != new.outer, show: |_| String::new() })
+    .compared(compare!(outer, |_| String::new()))
     .flag(&["-ns"], "url"),
     text!(
         &["ft_group", "ft_group_name"],
@@ -279,12 +276,6 @@ fn is_block(item: &Item<'_>) -> bool {
 pub(super) fn changes(old: &Options, new: &Options) -> impl Iterator<Item = KeyChange> {
     let keys = GENERAL.iter().chain(limits::KEYS).chain(file::KEYS);
     keys.filter_map(|key| key.change(old, new))
-}
-
-impl LogValue for StoreType {
-    fn log_value(&self) -> String {
-        self.to_string()
-    }
 }
 
 impl LogValue for Option<Cipher> {
