@@ -247,14 +247,11 @@ pub(crate) const KEYS: &[Key<ClusterOptions>] = &[
     )
     .live()
     .example(),
-    Key::<ClusterOptions>::integer(
+    Key::<ClusterOptions>::any_integer(
         &["ping_max"],
         "2",
         "Unanswered pings before a server counts as lost; as for clients if absent",
-        |cluster, number| {
-            cluster.ping_max = (number > 0).then(|| u32::try_from(number).unwrap_or(u32::MAX));
-            Ok(())
-        },
+        |cluster, number| cluster.ping_max = (number > 0).then(|| u32::try_from(number).unwrap_or(u32::MAX)),
     )
     .live()
     .example(),

@@ -137,9 +137,8 @@ struct Block {
 }
 
 const KEYS: &[Key<Block>] = &[
-    Key::text(&["mode"], "s2_auto", "off, accept, s2_fast, s2_better, s2_best or s2_auto", |block, text| {
-        block.mode = text.to_owned();
-        Ok(())
+    Key::any_text(&["mode"], "s2_auto", "off, accept, s2_fast, s2_better, s2_best or s2_auto", |block, text| {
+        block.mode = text.to_owned()
     }),
     Key::other(
         &["rtt_thresholds", "thresholds", "rtts", "rtt"],

@@ -125,10 +125,7 @@ pub(crate) const KEYS: &[Key<GatewayOptions>] = &[
 ];
 
 const REMOTE: &[Key<RemoteOptions>] = &[
-    Key::text(&["name"], "D", "Name of the other cluster", |remote, text| {
-        remote.name = text.to_owned();
-        Ok(())
-    }),
+    Key::any_text(&["name"], "D", "Name of the other cluster", |remote, text| remote.name = text.to_owned()),
     Key::text(&["url"], "\"nats://d:7222\"", "Address", |remote, text| {
         remote.urls.push(gateway_url(text)?);
         Ok(())

@@ -8,6 +8,7 @@ use super::grammar::{Map, ValueNode};
 use super::keys::{Item, Key, KeyReader, read};
 use super::listeners::address;
 use super::listeners::tls::{self, TlsPeers};
+use super::values::non_empty;
 use super::{PortSpec, Secret, host_and_port, options};
 use crate::wire::tls::TlsOptions;
 
@@ -166,9 +167,8 @@ pub(super) const fn listen<T: AsMut<LinkOptions>>(example: &'static str) -> Key<
 }
 
 pub(super) const fn host<T: AsMut<LinkOptions>>() -> Key<T> {
-    Key::<T>::text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on", |block, text| {
-        block.as_mut().host = (!text.is_empty()).then(|| text.to_owned());
-        Ok(())
+    Key::<T>::any_text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on", |block, text| {
+        block.as_mut().host = non_empty(text)
     })
 }
 
@@ -178,9 +178,8 @@ pub(super) const fn port<T: AsMut<LinkOptions>>(example: &'static str) -> Key<T>
 }
 
 pub(super) const fn advertise<T: AsMut<LinkOptions>>(names: &'static [&'static str], example: &'static str) -> Key<T> {
-    Key::<T>::text(names, example, "Address to state to other servers", |block, text| {
-        block.as_mut().advertise = (!text.is_empty()).then(|| text.to_owned());
-        Ok(())
+    Key::<T>::any_text(names, example, "Address to state to other servers", |block, text| {
+        block.as_mut().advertise = non_empty(text)
     })
     .example()
 }
@@ -200,9 +199,8 @@ pub(super) const fn tls<T: AsMut<LinkOptions>>() -> Key<T> {
 
 pub(super) const fn connect_retries<T: AsMut<LinkOptions>>() -> Key<T> {
     let help = "Further attempts to connect to a server that was learnt of";
-    Key::<T>::integer(&["connect_retries"], "0", help, |block, number| {
-        block.as_mut().connect_retries = u32::try_from(number.max(0)).unwrap_or(u32::MAX);
-        Ok(())
+    Key::<T>::any_integer(&["connect_retries"], "0", help, |block, number| {
+        block.as_mut().connect_retries = u32::try_from(number.max(0)).unwrap_or(u32::MAX)
     })
 }
 

@@ -27,14 +27,8 @@ struct Entry {
 }
 
 const KEYS: &[Key<Entry>] = &[
-    Key::<Entry>::text(&["account"], "", "Name or public key", |entry, text| {
-        entry.account = Some(text.to_owned());
-        Ok(())
-    }),
-    Key::<Entry>::text(&["user"], "", "Name or public key", |entry, text| {
-        entry.user = Some(text.to_owned());
-        Ok(())
-    }),
+    Key::<Entry>::any_text(&["account"], "", "Name or public key", |entry, text| entry.account = Some(text.to_owned())),
+    Key::<Entry>::any_text(&["user"], "", "Name or public key", |entry, text| entry.user = Some(text.to_owned())),
     Key::<Entry>::limit(&["messages"], "-1", "In a second", |entry, number| limit(number).map(|it| entry.rate[0] = it)),
     Key::<Entry>::limit(&["bytes"], "-1", "In a second", |entry, number| limit(number).map(|it| entry.rate[1] = it)),
 ];

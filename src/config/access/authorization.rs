@@ -105,33 +105,26 @@ pub(crate) struct AuthorizationBlock {
 }
 
 pub(crate) const KEYS: &[Key<AuthorizationBlock>] = &[
-    Key::<AuthorizationBlock>::text(
+    Key::<AuthorizationBlock>::any_text(
         &["user", "username"],
         "\"app\"",
         "The one user name required of clients",
-        |block, text| {
-            block.user = Some(text.to_owned());
-            Ok(())
-        },
+        |block, text| block.user = Some(text.to_owned()),
     )
     .live()
     .flag(&[], "user")
     .example(),
-    Key::<AuthorizationBlock>::text(&["password", "pass"], "\"secret\"", "Password of the user", |block, text| {
-        block.pass = Some(Secret::new(text));
-        Ok(())
+    Key::<AuthorizationBlock>::any_text(&["password", "pass"], "\"secret\"", "Password of the user", |block, text| {
+        block.pass = Some(Secret::new(text))
     })
     .live()
     .flag_named(&["--pass"], "password")
     .example(),
-    Key::<AuthorizationBlock>::text(
+    Key::<AuthorizationBlock>::any_text(
         &["token"],
         "\"secret\"",
         "Token required of clients, instead of user and password",
-        |block, text| {
-            block.token = Some(Secret::new(text));
-            Ok(())
-        },
+        |block, text| block.token = Some(Secret::new(text)),
     )
     .live()
     .flag_named(&["--auth"], "token")
@@ -210,9 +203,8 @@ const CALLOUT: &[Key<AuthCallout>] = &[
         callout.issuer = read::public_nkey(text, &KeyPairType::Account, "an account")?;
         Ok(())
     }),
-    Key::text(&["account", "acc"], "AUTH", "Account of the service", |callout, text| {
-        callout.account = Some(text.to_owned());
-        Ok(())
+    Key::any_text(&["account", "acc"], "AUTH", "Account of the service", |callout, text| {
+        callout.account = Some(text.to_owned())
     }),
     Key::other(
         &["auth_users", "users"],
@@ -289,13 +281,9 @@ pub(crate) struct RawUser {
 }
 
 pub(crate) const USER: &[Key<RawUser>] = &[
-    Key::text(&["user", "username"], "app", "User name", |user, text| {
-        user.user = Some(text.to_owned());
-        Ok(())
-    }),
-    Key::text(&["password", "pass"], "secret", "Password, plain or bcrypt", |user, text| {
-        user.password = Some(Secret::new(text));
-        Ok(())
+    Key::any_text(&["user", "username"], "app", "User name", |user, text| user.user = Some(text.to_owned())),
+    Key::any_text(&["password", "pass"], "secret", "Password, plain or bcrypt", |user, text| {
+        user.password = Some(Secret::new(text))
     }),
     Key::text(&["nkey"], "\"U…\"", "Public nkey, instead of user and password", |user, text| {
         user.nkey = Some(read::public_nkey(text, &KeyPairType::User, "a user")?);

@@ -15,6 +15,7 @@ use crate::config::access::mappings::{self, Transform, TransformPurpose, Transfo
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
+use crate::config::values::non_empty;
 
 /// Something an account offers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -282,14 +283,8 @@ pub(crate) const IMPORT: &[Key<RawImport>] = &[
         raw.service = Some(remote(item, reader)?);
         Ok(())
     }),
-    Key::text(&["prefix"], "b", "Put before the subject, for streams", |raw, text| {
-        raw.prefix = Some(text.to_owned()).filter(|prefix| !prefix.is_empty());
-        Ok(())
-    }),
-    Key::text(&["to"], "local.a", "The subject in this account", |raw, text| {
-        raw.to = Some(text.to_owned()).filter(|to| !to.is_empty());
-        Ok(())
-    }),
+    Key::any_text(&["prefix"], "b", "Put before the subject, for streams", |raw, text| raw.prefix = non_empty(text)),
+    Key::any_text(&["to"], "local.a", "The subject in this account", |raw, text| raw.to = non_empty(text)),
     Key::boolean(&["share"], "false", "Let the service see who asks", |raw, on| raw.share = on),
     Key::boolean(&["allow_trace"], "false", "Traces of messages go on in this account", |raw, on| {
         raw.allow_trace = Some(on);
@@ -303,10 +298,7 @@ struct RawRemote {
 }
 
 const REMOTE: &[Key<RawRemote>] = &[
-    Key::text(&["account"], "B", "The other account", |raw, text| {
-        raw.account = text.to_owned();
-        Ok(())
-    }),
+    Key::any_text(&["account"], "B", "The other account", |raw, text| raw.account = text.to_owned()),
     Key::text(&["subject"], "a", "The subject there", |raw, text| {
         raw.subject = read::subject(text)?;
         Ok(())

@@ -10,6 +10,7 @@ use crate::base::subject;
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
 use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
+use crate::config::values::non_empty;
 
 /// The mapping of one source subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,18 +149,14 @@ struct RawDestination {
 }
 
 const DESTINATION: &[Key<RawDestination>] = &[
-    Key::text(&["destination", "dest"], "\"to.$1\"", "The subject that messages get", |raw, text| {
-        raw.subject = text.to_owned();
-        Ok(())
+    Key::any_text(&["destination", "dest"], "\"to.$1\"", "The subject that messages get", |raw, text| {
+        raw.subject = text.to_owned()
     }),
     Key::other(&["weight"], "integer or \"n%\"", "100%", "Share of the messages in percent", |raw, item, _| {
         raw.weight = Some(weight(item.node)?);
         Ok(())
     }),
-    Key::text(&["cluster"], "C", "Only in this cluster", |raw, text| {
-        raw.cluster = Some(text.to_owned()).filter(|name| !name.is_empty());
-        Ok(())
-    }),
+    Key::any_text(&["cluster"], "C", "Only in this cluster", |raw, text| raw.cluster = non_empty(text)),
 ];
 
 fn weight(node: &ValueNode) -> Result<u8, String> {

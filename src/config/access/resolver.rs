@@ -86,10 +86,7 @@ pub(crate) struct Block {
 }
 
 pub(crate) const KEYS: &[Key<Block>] = &[
-    Key::text(&["type"], "full", "full or cache", |block, text| {
-        block.kind = text.to_ascii_lowercase();
-        Ok(())
-    }),
+    Key::any_text(&["type"], "full", "full or cache", |block, text| block.kind = text.to_ascii_lowercase()),
     Key::path(&["dir"], "\"/var/lib/leat/jwt\"", "Directory of the JWTs", |block, path| block.dir = path),
     Key::boolean(&["allow_delete"], "false", "full: accounts may be deleted by request", |block, on| {
         block.allow_delete = on;
@@ -111,14 +108,11 @@ pub(crate) const KEYS: &[Key<Block>] = &[
             block.ttl = time;
         },
     ),
-    Key::integer(
+    Key::any_integer(
         &["limit"],
         "1000",
         "JWTs in the directory; if absent 1000 in a cache, else any number",
-        |block, n| {
-            block.limit = n;
-            Ok(())
-        },
+        |block, n| block.limit = n,
     ),
 ];
 

@@ -2,7 +2,6 @@
 
 mod options;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
@@ -12,6 +11,7 @@ use super::grammar::{Value, ValueNode};
 use super::keys::read;
 use super::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, rows, switch};
 use super::reload::LogValue;
+use super::values::non_empty;
 
 /// Why a key changes nothing.
 const ALWAYS_FLUSHED: &str = "whatever is acknowledged has been flushed before";
@@ -22,14 +22,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::boolean(&["enabled", "enable"], "true", "Streams are stored", |options, on| {
         options.is_disabled = !on;
     }),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["store_dir", "storedir", "store"],
         "leat-jetstream",
         "Directory of the store",
-        |options, text| {
-            options.store_dir = (!text.is_empty()).then(|| PathBuf::from(text));
-            Ok(())
-        },
+        |options, text| options.store_dir = non_empty(text),
     )
     .compared(compare!(store_dir)),
     Key::<Options>::other(
@@ -72,7 +69,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             if text.contains(['.', '*', '>', ' ', '\t']) {
                 return Err("invalid domain name: may not contain ., * or >".to_owned());
             }
-            options.domain = (!text.is_empty()).then(|| text.to_owned());
+            options.domain = non_empty(text);
             Ok(())
         },
     )
@@ -98,24 +95,18 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         options.is_lenient = !on;
     })
     .compared(compare!(is_lenient, |options| (!options.is_lenient).log_value())),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["key", "ek", "encryption_key"],
         "\"\"",
         "Key that encrypts what is stored",
-        |options, text| {
-            options.key = secret(text);
-            Ok(())
-        },
+        |options, text| options.key = non_empty::<&str>(text).map(Secret::new),
     )
     .compared(compare!(key)),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["prev_key", "prev_ek", "prev_encryption_key"],
         "\"\"",
         "The key before that one, where the store still has it",
-        |options, text| {
-            options.previous_key = secret(text);
-            Ok(())
-        },
+        |options, text| options.previous_key = non_empty::<&str>(text).map(Secret::new),
     )
     .compared(compare!(previous_key)),
     Key::<Options>::text(&["cipher"], "chacha", "chacha or aes", |_, text| match text.to_ascii_lowercase().as_str() {
@@ -149,10 +140,12 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         },
     )
     .compared(compare!(extends)),
-    Key::<Options>::text(&["unique_tag"], "\"\"", "Replicas go to servers that differ in this tag", |options, text| {
-        options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty());
-        Ok(())
-    })
+    Key::<Options>::any_text(
+        &["unique_tag"],
+        "\"\"",
+        "Replicas go to servers that differ in this tag",
+        |options, text| options.unique_tag = Some(text.trim().to_lowercase()).filter(|tag| !tag.is_empty()),
+    )
     .compared(compare!(unique_tag)),
     number(
         &["max_outstanding_catchup"],
@@ -189,11 +182,6 @@ const fn number(names: &'static [&'static str], help: &'static str, reason: &'st
         .without_effect_because(reason)
 }
 
-/// A secret, if there is one.
-fn secret(text: &str) -> Option<Secret> {
-    (!text.is_empty()).then(|| Secret::new(text))
-}
-
 /// A number, or text that is a number with one of four suffixes. Below zero it is no limit.
 fn size(node: &ValueNode) -> Result<Option<i64>, String> {
     let bytes = match &node.value {
@@ -226,24 +214,19 @@ fn at_least_one(limit: &mut usize, number: i64) {
 }
 
 const BATCH: &[Key<Options>] = &[
-    Key::<Options>::integer(
+    Key::<Options>::any_integer(
         &["max_inflight_per_stream"],
         "50",
         "Batches of a stream that are not complete",
-        |options, number| {
-            at_least_one(&mut options.batch.max_per_stream, number);
-            Ok(())
-        },
+        |options, number| at_least_one(&mut options.batch.max_per_stream, number),
     )
     .compared(compare!(batch.max_per_stream)),
-    Key::<Options>::integer(&["max_inflight_total"], "1000", "Those of all streams", |options, number| {
-        at_least_one(&mut options.batch.max_of_server, number);
-        Ok(())
+    Key::<Options>::any_integer(&["max_inflight_total"], "1000", "Those of all streams", |options, number| {
+        at_least_one(&mut options.batch.max_of_server, number)
     })
     .compared(compare!(batch.max_of_server)),
-    Key::<Options>::integer(&["max_msgs"], "1000", "Messages of a batch", |options, number| {
-        at_least_one(&mut options.batch.max_messages, number);
-        Ok(())
+    Key::<Options>::any_integer(&["max_msgs"], "1000", "Messages of a batch", |options, number| {
+        at_least_one(&mut options.batch.max_messages, number)
     })
     .compared(compare!(batch.max_messages)),
     Key::<Options>::duration(
@@ -259,29 +242,26 @@ const BATCH: &[Key<Options>] = &[
 ];
 
 const LIMITS: &[Key<Options>] = &[
-    Key::<Options>::integer(&["max_ack_pending"], "-1", "Unacknowledged messages of a consumer", |options, number| {
-        options.max_ack_pending = limit(number);
-        Ok(())
-    })
+    Key::<Options>::any_integer(
+        &["max_ack_pending"],
+        "-1",
+        "Unacknowledged messages of a consumer",
+        |options, number| options.max_ack_pending = limit(number),
+    )
     .compared(compare!(max_ack_pending)),
-    Key::<Options>::integer(&["max_ha_assets"], "-1", "Replicated streams on this server", |options, number| {
-        options.max_ha_assets = limit(number);
-        Ok(())
+    Key::<Options>::any_integer(&["max_ha_assets"], "-1", "Replicated streams on this server", |options, number| {
+        options.max_ha_assets = limit(number)
     })
     .compared(compare!(max_ha_assets)),
-    Key::<Options>::integer(&["max_request_batch"], "-1", "Messages asked for at once", |options, number| {
-        options.max_request_batch = limit(number);
-        Ok(())
+    Key::<Options>::any_integer(&["max_request_batch"], "-1", "Messages asked for at once", |options, number| {
+        options.max_request_batch = limit(number)
     })
     .compared(compare!(max_request_batch)),
-    Key::<Options>::integer(
+    Key::<Options>::any_integer(
         &["default_max_consumers"],
         "1000",
         "Consumers of a stream where neither it nor its account has a limit; -1 for no limit",
-        |options, number| {
-            options.default_max_consumers = Some(number.max(-1)).filter(|number| *number != 0);
-            Ok(())
-        },
+        |options, number| options.default_max_consumers = Some(number.max(-1)).filter(|number| *number != 0),
     )
     .compared(compare!(default_max_consumers, |options| options.default_max_consumers().to_string())),
     Key::<Options>::duration(
@@ -384,10 +364,7 @@ pub(crate) struct AccountBlock {
 /// Sets a limit of an account.
 macro_rules! account_limit {
     ($names:expr, $help:expr, $field:ident) => {
-        Key::<AccountBlock>::integer($names, "-1", $help, |block, number| {
-            block.limits.$field = number.max(-1);
-            Ok(())
-        })
+        Key::<AccountBlock>::any_integer($names, "-1", $help, |block, number| block.limits.$field = number.max(-1))
     };
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::config::PortSpec;
 use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::flag::FlagNames;
-use crate::config::values::{self, duration};
+use crate::config::values::{self, duration, non_empty};
 
 /// Compares a field of the `Options` at hand. Messages show its `log_value`, or what a second argument makes of the options.
 macro_rules! compare {
@@ -62,9 +62,11 @@ pub(crate) struct Comparison<T: 'static> {
 enum Kind<T: 'static> {
     Boolean(fn(&mut T, bool)),
     Integer(fn(&mut T, i64) -> Result<(), String>),
+    AnyInteger(fn(&mut T, i64)),
     Limit(fn(&mut T, i64) -> Result<(), String>),
     Port(fn(&mut T, PortSpec)),
     Text(fn(&mut T, &str) -> Result<(), String>),
+    AnyText(fn(&mut T, &str)),
     Path(fn(&mut T, Option<PathBuf>)),
     Duration(fn(&mut T, Duration)),
     Seconds(fn(&mut T, Duration)),
@@ -96,8 +98,8 @@ impl<T> Key<T> {
     const fn new(names: &'static [&'static str], default: &'static str, help: &'static str, kind: Kind<T>) -> Self {
         let what = match kind {
             Kind::Boolean(_) => "boolean",
-            Kind::Integer(_) | Kind::Limit(_) | Kind::Port(_) => "integer",
-            Kind::Text(_) | Kind::Path(_) => "string",
+            Kind::Integer(_) | Kind::AnyInteger(_) | Kind::Limit(_) | Kind::Port(_) => "integer",
+            Kind::Text(_) | Kind::AnyText(_) | Kind::Path(_) => "string",
             Kind::Duration(_) => "duration",
             Kind::Seconds(_) => "seconds or duration",
             Kind::Other(what, _) => what,
@@ -137,6 +139,16 @@ impl<T> Key<T> {
         Self::new(names, default, help, Kind::Integer(set))
     }
 
+    /// As [`Key::integer`], for a setter that refuses none.
+    pub(crate) const fn any_integer(
+        names: &'static [&'static str],
+        default: &'static str,
+        help: &'static str,
+        set: fn(&mut T, i64),
+    ) -> Self {
+        Self::new(names, default, help, Kind::AnyInteger(set))
+    }
+
     /// A limit: an integer that may be negative, also on the command line.
     pub(crate) const fn limit(
         names: &'static [&'static str],
@@ -167,7 +179,17 @@ impl<T> Key<T> {
         Self::new(names, default, help, Kind::Path(set))
     }
 
-    /// Text.
+    /// Text of which none is refused.
+    pub(crate) const fn any_text(
+        names: &'static [&'static str],
+        default: &'static str,
+        help: &'static str,
+        set: fn(&mut T, &str),
+    ) -> Self {
+        Self::new(names, default, help, Kind::AnyText(set))
+    }
+
+    /// Text that the setter checks.
     pub(crate) const fn text(
         names: &'static [&'static str],
         default: &'static str,
@@ -316,12 +338,11 @@ impl<T> Key<T> {
             Kind::Integer(set) | Kind::Limit(set) => {
                 read::integer(item.node).and_then(|number| set(target, number)).map_err(named)?
             }
+            Kind::AnyInteger(set) => set(target, read::integer(item.node).map_err(named)?),
             Kind::Port(set) => set(target, read::integer(item.node).and_then(read::port).map_err(named)?),
             Kind::Text(set) => set(target, read::text(item.node).map_err(named)?)?,
-            Kind::Path(set) => {
-                let text = read::text(item.node).map_err(named)?;
-                set(target, (!text.is_empty()).then(|| PathBuf::from(text)));
-            }
+            Kind::AnyText(set) => set(target, read::text(item.node).map_err(named)?),
+            Kind::Path(set) => set(target, non_empty(read::text(item.node).map_err(named)?)),
             Kind::Seconds(set) => set(target, read::seconds(item.node).map_err(named)?),
             Kind::Other(_, set) => set(target, item, reader)?,
             Kind::Duration(set) => {
@@ -349,10 +370,12 @@ impl<T> Key<T> {
         }
         match &self.kind {
             Kind::Boolean(set) => set(target, values::boolean(text)?),
-            Kind::Integer(_) if text.starts_with('-') => return Err("negative".to_owned()),
+            Kind::Integer(_) | Kind::AnyInteger(_) if text.starts_with('-') => return Err("negative".to_owned()),
             Kind::Integer(set) | Kind::Limit(set) => set(target, values::integer(text)?)?,
+            Kind::AnyInteger(set) => set(target, values::integer(text)?),
             Kind::Port(set) => set(target, values::port(text)?),
             Kind::Text(set) => set(target, text)?,
+            Kind::AnyText(set) => set(target, text),
             Kind::Path(_) if text.is_empty() => return Err("an empty path".to_owned()),
             Kind::Path(set) => set(target, Some(PathBuf::from(text))),
             Kind::Duration(set) | Kind::Seconds(set) => set(target, duration::parse(text)?),

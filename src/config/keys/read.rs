@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::base::subject;
 use crate::config::grammar::{Value, ValueNode};
-use crate::config::values::duration;
+use crate::config::values::{duration, non_empty};
 use crate::config::{ListenAddress, PortSpec};
 
 fn expected(what: &str, node: &ValueNode) -> String {
@@ -118,7 +118,7 @@ pub(crate) fn address(node: &ValueNode) -> Result<(Option<String>, PortSpec), St
     }
     let number: i64 = number.parse().map_err(|_| format!("could not parse port \"{}\"", number.escape_debug()))?;
     let host = bracketed.unwrap_or(host);
-    Ok(((!host.is_empty()).then(|| host.to_owned()), port(number)?))
+    Ok((non_empty(host), port(number)?))
 }
 
 /// An array of addresses, see [`address`].

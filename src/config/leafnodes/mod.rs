@@ -17,6 +17,7 @@ use super::grammar::{Map, Value};
 use super::keys::{Item, Key, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
 use super::listeners::tls::{self, TlsPeers};
+use super::values::non_empty;
 use super::{DEFAULT_ACCOUNT, Secret};
 use crate::wire::tls::TlsOptions;
 
@@ -265,17 +266,16 @@ struct Login {
 }
 
 const USER: &[Key<Login>] = &[
-    Key::<Login>::text(&["user", "username"], "leaf", "User name", |login, text| set_text(&mut login.user, text))
+    Key::<Login>::any_text(&["user", "username"], "leaf", "User name", |login, text| login.user = non_empty(text))
         .live()
         .example(),
-    Key::<Login>::text(&["pass", "password"], "secret", "Password, or its bcrypt hash", |login, text| {
-        login.password = Some(Secret::new(text));
-        Ok(())
+    Key::<Login>::any_text(&["pass", "password"], "secret", "Password, or its bcrypt hash", |login, text| {
+        login.password = Some(Secret::new(text))
     })
     .live()
     .example(),
-    Key::<Login>::text(&["account"], "A", "Account that the leafnode joins", |login, text| {
-        set_text(&mut login.account, text)
+    Key::<Login>::any_text(&["account"], "A", "Account that the leafnode joins", |login, text| {
+        login.account = non_empty(text)
     })
     .live()
     .example(),
@@ -368,12 +368,6 @@ fn maps<T: Default>(item: &Item<'_>, keys: &[Key<T>], what: &str, reader: &mut K
         entries.push(entry);
     }
     Ok(entries)
-}
-
-/// The empty text means none.
-fn set_text(field: &mut Option<String>, text: &str) -> Result<(), String> {
-    *field = (!text.is_empty()).then(|| text.to_owned());
-    Ok(())
 }
 
 /// Zero asks for the default.

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use nkeys::{KeyPair, KeyPairType};
 
-use super::{DEFAULT_TIME, given, set_text};
+use super::{DEFAULT_TIME, given};
 use crate::config::compression::{self, Compression, Mode};
 use crate::config::grammar::Value;
 use crate::config::keys::{Item, Key, read, rows};
 use crate::config::links::{self, ServerUrl};
 use crate::config::listeners::tls::{self, TlsPeers};
+use crate::config::values::non_empty;
 use crate::config::{DEFAULT_ACCOUNT, Secret};
 use crate::wire::tls::TlsOptions;
 use crate::wire::websocket::client::Extensions;
@@ -169,9 +170,8 @@ pub(super) const KEYS: &[Key<Remote>] = &[
     )
     .live()
     .example(),
-    Key::<Remote>::text(&["account", "local"], "\"$G\"", "Account here", |remote, text| {
-        remote.account = if text.is_empty() { DEFAULT_ACCOUNT } else { text }.to_owned();
-        Ok(())
+    Key::<Remote>::any_text(&["account", "local"], "\"$G\"", "Account here", |remote, text| {
+        remote.account = if text.is_empty() { DEFAULT_ACCOUNT } else { text }.to_owned()
     })
     .live(),
     Key::<Remote>::path(
@@ -300,12 +300,11 @@ const PROXY: &[Key<Proxy>] = &[
     })
     .live()
     .example(),
-    Key::<Proxy>::text(&["username"], "proxy", "User name", |proxy, text| set_text(&mut proxy.user, text))
+    Key::<Proxy>::any_text(&["username"], "proxy", "User name", |proxy, text| proxy.user = non_empty(text))
         .live()
         .example(),
-    Key::<Proxy>::text(&["password"], "secret", "Password", |proxy, text| {
-        proxy.password = (!text.is_empty()).then(|| Secret::new(text));
-        Ok(())
+    Key::<Proxy>::any_text(&["password"], "secret", "Password", |proxy, text| {
+        proxy.password = (!text.is_empty()).then(|| Secret::new(text))
     })
     .live()
     .example(),

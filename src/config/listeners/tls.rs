@@ -62,28 +62,23 @@ pub(crate) struct TlsBlock {
 }
 
 pub(crate) const KEYS: &[Key<TlsBlock>] = &[
-    Key::<TlsBlock>::text(&["cert_file"], "\"server-cert.pem\"", "Certificate, PEM", |raw, text| {
-        raw.cert_file = Some(PathBuf::from(text));
-        Ok(())
+    Key::<TlsBlock>::any_text(&["cert_file"], "\"server-cert.pem\"", "Certificate, PEM", |raw, text| {
+        raw.cert_file = Some(PathBuf::from(text))
     })
     .live()
     .flag_named(&["--tlscert"], "file")
     .example(),
-    Key::<TlsBlock>::text(&["key_file"], "\"server-key.pem\"", "Private key, PEM", |raw, text| {
-        raw.key_file = Some(PathBuf::from(text));
-        Ok(())
+    Key::<TlsBlock>::any_text(&["key_file"], "\"server-key.pem\"", "Private key, PEM", |raw, text| {
+        raw.key_file = Some(PathBuf::from(text))
     })
     .live()
     .flag_named(&["--tlskey"], "file")
     .example(),
-    Key::<TlsBlock>::text(
+    Key::<TlsBlock>::any_text(
         &["ca_file"],
         "\"ca.pem\"",
         "Authorities that certificates are checked against",
-        |raw, text| {
-            raw.options.ca_file = Some(PathBuf::from(text));
-            Ok(())
-        },
+        |raw, text| raw.options.ca_file = Some(PathBuf::from(text)),
     )
     .live()
     .flag_named(&["--tlscacert"], "file")
@@ -245,10 +240,12 @@ pub(crate) const KEYS: &[Key<TlsBlock>] = &[
     Key::<TlsBlock>::text(&["cert_store"], "\"\"", "Certificate store of Windows", |_, _| {
         Err("cert store type not implemented: cert_store is for Windows".to_owned())
     }),
-    Key::<TlsBlock>::text(&["cert_match"], "\"\"", "Certificate store of Windows; refuses the start", |raw, text| {
-        raw.options.store_key = raw.options.store_key.or((!text.is_empty()).then_some("cert_match"));
-        Ok(())
-    }),
+    Key::<TlsBlock>::any_text(
+        &["cert_match"],
+        "\"\"",
+        "Certificate store of Windows; refuses the start",
+        |raw, text| raw.options.store_key = raw.options.store_key.or((!text.is_empty()).then_some("cert_match")),
+    ),
     Key::<TlsBlock>::text(&["cert_match_by"], "\"\"", "Certificate store of Windows", |_, _| Ok(())).without_effect(),
     Key::<TlsBlock>::other(
         &["ca_certs_match"],
@@ -348,14 +345,8 @@ struct RawCertificate {
 }
 
 const CERTIFICATE: &[Key<RawCertificate>] = &[
-    Key::text(&["cert_file"], "\"a.pem\"", "Certificate", |raw, text| {
-        raw.cert_file = Some(PathBuf::from(text));
-        Ok(())
-    }),
-    Key::text(&["key_file"], "\"a-key.pem\"", "Private key", |raw, text| {
-        raw.key_file = Some(PathBuf::from(text));
-        Ok(())
-    }),
+    Key::any_text(&["cert_file"], "\"a.pem\"", "Certificate", |raw, text| raw.cert_file = Some(PathBuf::from(text))),
+    Key::any_text(&["key_file"], "\"a-key.pem\"", "Private key", |raw, text| raw.key_file = Some(PathBuf::from(text))),
 ];
 
 fn certificates(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Certificate>, String> {

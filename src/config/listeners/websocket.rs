@@ -7,6 +7,7 @@ use crate::config::grammar::{Map, Value};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader, rows};
 use crate::config::listeners::tls::{self, TlsPeers};
+use crate::config::values::non_empty;
 use crate::config::{PortSpec, Secret};
 use crate::wire::tls::TlsOptions;
 
@@ -121,26 +122,6 @@ pub(crate) struct ListenerAuthorization {
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Sets an optional text.
-macro_rules! text {
-    ($names:expr, $default:expr, $help:expr, $($field:ident).+) => {
-        Key::text($names, $default, $help, |target, text| {
-            target.$($field).+ = Some(text.to_owned());
-            Ok(())
-        })
-    };
-}
-
-/// As `text`; an empty one says nothing.
-macro_rules! name {
-    ($names:expr, $default:expr, $help:expr, $field:ident) => {
-        Key::text($names, $default, $help, |target, text| {
-            target.$field = (!text.is_empty()).then(|| text.to_owned());
-            Ok(())
-        })
-    };
-}
-
 pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
     Key::<WebsocketOptions>::other(
         &["listen"],
@@ -153,12 +134,11 @@ pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
             Ok(())
         },
     ),
-    text!(&["host", "net"], "\"0.0.0.0\"", "Host to listen on", host),
-    Key::<WebsocketOptions>::integer(&["port"], "8080", "Port to listen on, -1 for a random one", |ws, number| {
-        ws.port = Some(read::port(number)?);
-        Ok(())
+    Key::any_text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on", |ws, text| ws.host = Some(text.to_owned())),
+    Key::port(&["port"], "8080", "Port to listen on, -1 for a random one", |ws, port| ws.port = Some(port)),
+    Key::any_text(&["advertise"], "\"example.org:443\"", "Address to state to clients", |ws, text| {
+        ws.advertise = Some(text.to_owned())
     }),
-    text!(&["advertise"], "\"example.org:443\"", "Address to state to clients", advertise),
     Key::<WebsocketOptions>::block(
         &["tls"],
         "TLS of this listener, as the top level tls",
@@ -191,10 +171,10 @@ pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
     Key::<WebsocketOptions>::boolean(&["compression", "compress"], "false", "Compress messages", |ws, on| {
         ws.compression = on
     }),
-    name!(&["jwt_cookie"], "jwt", "Cookie with a user JWT", jwt_cookie),
-    name!(&["user_cookie"], "user", "Cookie with a user name", user_cookie),
-    name!(&["pass_cookie"], "pass", "Cookie with a password", pass_cookie),
-    name!(&["token_cookie"], "token", "Cookie with a token", token_cookie),
+    Key::any_text(&["jwt_cookie"], "jwt", "Cookie with a user JWT", |ws, text| ws.jwt_cookie = non_empty(text)),
+    Key::any_text(&["user_cookie"], "user", "Cookie with a user name", |ws, text| ws.user_cookie = non_empty(text)),
+    Key::any_text(&["pass_cookie"], "pass", "Cookie with a password", |ws, text| ws.pass_cookie = non_empty(text)),
+    Key::any_text(&["token_cookie"], "token", "Cookie with a token", |ws, text| ws.token_cookie = non_empty(text)),
     Key::<WebsocketOptions>::other(
         &["headers"],
         "map of strings",
@@ -213,7 +193,9 @@ pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
             ws.ping_interval = Some(time).filter(|time| !time.is_zero());
         },
     ),
-    name!(&["no_auth_user"], "guest", "User of connections without credentials", no_auth_user),
+    Key::any_text(&["no_auth_user"], "guest", "User of connections without credentials", |ws, text| {
+        ws.no_auth_user = non_empty(text)
+    }),
     Key::<WebsocketOptions>::block(
         &["authorization", "authentication"],
         "Credentials required by this listener",
@@ -223,15 +205,9 @@ pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
 ];
 
 const AUTHORIZATION: &[Key<ListenerAuthorization>] = &[
-    text!(&["user", "username"], "app", "User name", user),
-    Key::text(&["pass", "password"], "secret", "Password", |target, text| {
-        target.pass = Some(Secret::new(text));
-        Ok(())
-    }),
-    Key::text(&["token"], "secret", "Token", |target, text| {
-        target.token = Some(Secret::new(text));
-        Ok(())
-    }),
+    Key::any_text(&["user", "username"], "app", "User name", |target, text| target.user = Some(text.to_owned())),
+    Key::any_text(&["pass", "password"], "secret", "Password", |target, text| target.pass = Some(Secret::new(text))),
+    Key::any_text(&["token"], "secret", "Token", |target, text| target.token = Some(Secret::new(text))),
     Key::seconds(&["timeout"], "2", "How long a client may take to log in", |target, time| {
         target.timeout = Some(time).filter(|time| !time.is_zero());
     }),

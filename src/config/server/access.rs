@@ -195,14 +195,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     )
     .compared(compare!(access.operators.pinned_accounts))
     .live(),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["default_sentinel"],
         "\"eyJ…\"",
         "User JWT, a bearer token, of clients that have none",
-        |options, text| {
-            options.access.operators.default_sentinel = (!text.is_empty()).then(|| Secret::new(text));
-            Ok(())
-        },
+        |options, text| options.access.operators.default_sentinel = (!text.is_empty()).then(|| Secret::new(text)),
     )
     .compared(compare!(access.operators.default_sentinel, |_| String::new()))
     .live(),

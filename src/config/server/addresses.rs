@@ -18,9 +18,8 @@ pub(crate) const KEYS: &[Key<Options>] = &[
             Ok(())
         },
     ),
-    Key::<Options>::text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on for clients", |options, text| {
-        options.host = text.to_owned();
-        Ok(())
+    Key::<Options>::any_text(&["host", "net"], "\"0.0.0.0\"", "Host to listen on for clients", |options, text| {
+        options.host = text.to_owned()
     })
     .compared(compare!(host))
     .field("Host")

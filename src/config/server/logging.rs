@@ -6,6 +6,7 @@ use super::{or_zero, u32_value};
 use crate::config::Options;
 use crate::config::grammar::{self, Map, Sources, Value, ValueNode};
 use crate::config::keys::{Key, compare, read, switch};
+use crate::config::values::non_empty;
 
 /// How log lines are written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,14 +78,11 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     number!(&["logfile_max_num", "log_max_num"], "0", "Log files to keep; 0 means all", logfile_max_num, or_zero)
         .field("LogMaxFiles"),
     switch!(&["syslog"], "false", "Log to the local syslog daemon", syslog).live().switch(&["-s"]),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["remote_syslog"],
         "\"\"",
         "Log to syslog at udp://host:port, tcp://host:port or unix:///path",
-        |options, url| {
-            options.remote_syslog = (!url.is_empty()).then(|| url.to_owned());
-            Ok(())
-        },
+        |options, url| options.remote_syslog = non_empty(url),
     )
     .compared(compare!(remote_syslog))
     .live()

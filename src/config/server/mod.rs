@@ -21,10 +21,7 @@ macro_rules! number {
 /// Sets an optional text field.
 macro_rules! text {
     ($names:expr, $default:expr, $help:expr, $($field:ident).+) => {
-        Key::<Options>::text($names, $default, $help, |options, text| {
-            options.$($field).+ = Some(text.to_owned());
-            Ok(())
-        })
+        Key::<Options>::any_text($names, $default, $help, |options, text| options.$($field).+ = Some(text.to_owned()))
         .compared(compare!($($field).+))
     };
 }

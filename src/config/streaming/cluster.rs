@@ -2,6 +2,7 @@
 
 use super::{Clustering, Key, idle, time};
 use crate::config::keys::read;
+use crate::config::values::non_empty;
 
 const ONE_LOG: &str = "the store is the replicated log, and an acknowledgement always means flushed on a majority";
 const OWN_RAFT: &str = "replication in this server has no such setting";
@@ -17,10 +18,12 @@ const fn idle_switch(names: &'static [&'static str], help: &'static str) -> Key<
 }
 
 pub(crate) const KEYS: &[Key<Clustering>] = &[
-    Key::<Clustering>::text(&["node_id"], "a", "Name of this server; a random one if it is absent", |cluster, text| {
-        cluster.node_id = (!text.is_empty()).then(|| text.to_owned());
-        Ok(())
-    })
+    Key::<Clustering>::any_text(
+        &["node_id"],
+        "a",
+        "Name of this server; a random one if it is absent",
+        |cluster, text| cluster.node_id = non_empty(text),
+    )
     .flag(&[], "name")
     .example(),
     Key::<Clustering>::boolean(&["bootstrap"], "false", "Begin a cluster if there is none", |cluster, on| {

@@ -71,9 +71,8 @@ pub(crate) const KEYS: &[Key<Options>] = &[
 /// Sets a number of some channels.
 macro_rules! number_of_channel {
     ($names:expr, $default:expr, $help:expr, $field:ident) => {
-        Key::<ChannelOverride>::integer($names, $default, $help, |channel, number| {
-            channel.$field = Some(u64::try_from(number).unwrap_or(0));
-            Ok(())
+        Key::<ChannelOverride>::any_integer($names, $default, $help, |channel, number| {
+            channel.$field = Some(u64::try_from(number).unwrap_or(0))
         })
     };
 }

@@ -19,7 +19,7 @@ use crate::config::grammar::{Map, Value};
 use crate::config::keys::{Item, Key, KeyChange, KeyReader, compare, items, rows, switch};
 use crate::config::keys::{flag, read};
 use crate::config::reload::LogValue;
-use crate::config::values::duration;
+use crate::config::values::{duration, non_empty};
 use crate::config::{Options as AllOptions, Secret};
 
 /// The names of the block.
@@ -158,14 +158,11 @@ pub(super) const GENERAL: &[Key<Options>] = &[
     text!(&["encryption_cipher"], "AES", "The cipher, AES or CHACHA", encryption_cipher, Cipher::parse)
         .example()
         .flag(&[], "cipher"),
-    Key::<Options>::text(
+    Key::<Options>::any_text(
         &["encryption_key"],
         "secret",
         "What the key is made of; asks for encryption",
-        |options, text| {
-            options.encryption_key = Some(Secret::new(text));
-            Ok(())
-        },
+        |options, text| options.encryption_key = Some(Secret::new(text)),
     )
     .compared(compare!(encryption_key, |_| String::new()))
     .flag(&[], "key")
@@ -290,7 +287,7 @@ fn own(text: &str) -> Result<String, String> {
 
 /// The empty text means none.
 fn some(text: &str) -> Result<Option<String>, String> {
-    Ok((!text.is_empty()).then(|| text.to_owned()))
+    Ok(non_empty(text))
 }
 
 fn secret(text: &str) -> Result<Option<Secret>, String> {
@@ -299,7 +296,7 @@ fn secret(text: &str) -> Result<Option<Secret>, String> {
 
 /// The empty path means none.
 fn path(text: &str) -> Result<Option<PathBuf>, String> {
-    Ok((!text.is_empty()).then(|| PathBuf::from(text)))
+    Ok(non_empty(text))
 }
 
 /// A duration with its unit, not below zero.

@@ -38,6 +38,11 @@ pub(crate) fn io_method(text: &str) -> Result<Option<IoMethod>, String> {
     }
 }
 
+/// The empty text means none.
+pub(crate) fn non_empty<'a, T: From<&'a str>>(text: &'a str) -> Option<T> {
+    (!text.is_empty()).then(|| text.into())
+}
+
 /// Tags: in lower case, without blanks around them, each of them once.
 pub(crate) fn tags(texts: &[String]) -> Vec<String> {
     let mut tags = Vec::new();
