@@ -159,12 +159,10 @@ fn remotes(gateway: &mut GatewayOptions, item: &Item<'_>, reader: &mut KeyReader
 
 /// Reads the block. One that has neither a name nor a port switches nothing on.
 pub(super) fn options(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> Option<GatewayOptions> {
-    let mut gateway = GatewayOptions::default();
-    reader.keys(map, KEYS, &mut gateway);
+    let gateway = reader.block(map, KEYS);
     let is_on = !gateway.name.is_empty() || gateway.link.port.is_some();
     if !is_on && gateway != GatewayOptions::default() {
-        let what = "\"gateway\" has no effect without a name and a port".to_owned();
-        reader.notices.push(super::Diagnostic { at: item.at.clone(), what });
+        reader.notice(item.at, "\"gateway\" has no effect without a name and a port");
     }
     is_on.then_some(gateway)
 }

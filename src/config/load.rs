@@ -98,13 +98,13 @@ fn check_together(root: &Map, options: &Options, reader: &mut KeyReader) {
     let access = &options.access;
     let mut distinct = UniqueUsers::default();
     if let Some(at) = place(root, "authorization") {
-        reader.errors.extend(distinct.check(&access.users, at));
+        distinct.check(&access.users, at, reader);
     }
     let Some(at) = place(root, "accounts") else {
         return;
     };
     for account in &access.accounts {
-        reader.errors.extend(distinct.check(&account.users, at));
+        distinct.check(&account.users, at, reader);
     }
     let has_users = access.accounts.iter().any(|account| !account.users.is_empty());
     if has_users && options.user.is_some() {

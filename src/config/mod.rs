@@ -28,7 +28,6 @@ mod server;
 pub(crate) mod streaming;
 #[cfg(test)]
 mod tests;
-mod unsupported;
 pub(crate) mod values;
 
 pub(crate) use access::accounts::DEFAULT_ACCOUNT;

@@ -48,8 +48,7 @@ impl Rates {
         let mut rates = Self::default();
         for node in nodes.iter() {
             let Value::Map(map) = &node.value else { return Err(wrong(&node.value)) };
-            let mut entry = Entry::default();
-            reader.keys(map, KEYS, &mut entry);
+            let entry = reader.block(map, KEYS);
             let whose = (entry.account.unwrap_or_else(|| EACH.to_owned()), entry.user);
             if rates.0.insert(whose.clone(), entry.rate).is_some() {
                 return Err(format!("rates has two entries for {}", describe(&whose)));

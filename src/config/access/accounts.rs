@@ -10,7 +10,7 @@ use crate::config::access::exports::{self, Export, Import};
 use crate::config::access::mappings::{self, Mapping};
 use crate::config::access::operators::Operators;
 use crate::config::access::permissions::{self, Permissions};
-use crate::config::grammar::{Map, Value};
+use crate::config::grammar::Value;
 use crate::config::jetstream::{self, StorageLimits, Tiers};
 use crate::config::keys::read;
 use crate::config::keys::{Item, Key, KeyReader, rows};
@@ -171,7 +171,7 @@ pub(crate) const ACCOUNT: &[Key<Account>] = &[
         "boolean, enabled, or map",
         "enabled",
         "Streams of the account and their limits",
-        |account, item, reader| jetstream::account(&mut account.storage, item, reader),
+        jetstream::account,
     )
     .entries(|| rows(jetstream::ACCOUNT))
     .live(),
@@ -263,7 +263,9 @@ pub(crate) fn accounts(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Ac
             for (name, entry) in map.entries() {
                 match (&entry.node.value, check_name(name)) {
                     (_, Err(what)) => reader.error(&entry.key_at, what),
-                    (Value::Map(keys), Ok(())) => accounts.push(account(name, keys, reader)),
+                    (Value::Map(keys), Ok(())) => {
+                        accounts.push(Account { name: name.to_owned(), ..reader.block(keys, ACCOUNT) })
+                    }
                     _ if entry.is_variable => {}
                     (other, Ok(())) => {
                         let what = format!("Expected map entries for accounts, got {}", other.kind());
@@ -283,12 +285,6 @@ fn check_name(name: &str) -> Result<(), String> {
         DEFAULT_ACCOUNT => Err(format!("\"{name}\" is a Reserved Account")),
         _ => Ok(()),
     }
-}
-
-fn account(name: &str, map: &Map, reader: &mut KeyReader) -> Account {
-    let mut account = Account { name: name.to_owned(), ..Account::default() };
-    reader.keys(map, ACCOUNT, &mut account);
-    account
 }
 
 impl Access {

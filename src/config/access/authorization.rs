@@ -11,7 +11,7 @@ use crate::config::access::accounts::Access;
 use crate::config::access::permissions::{self, Permissions};
 use crate::config::grammar::{Map, Position, Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Diagnostic, Item, Key, KeyReader, rows};
+use crate::config::keys::{Item, Key, KeyReader, rows};
 use crate::config::values::duration;
 use crate::config::{Options, Secret};
 
@@ -174,8 +174,7 @@ pub(crate) const KEYS: &[Key<AuthorizationBlock>] = &[
         &["auth_callout", "auth_hook"],
         "Let a service decide about logins",
         |block, item, map, reader| {
-            let mut callout = AuthCallout::default();
-            reader.keys(map, CALLOUT, &mut callout);
+            let callout = reader.block(map, CALLOUT);
             if callout.issuer.is_empty() {
                 reader.error(item.at, "Authorization callouts require an issuer to be specified");
             }
@@ -317,14 +316,7 @@ pub(crate) fn users(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<User>
     let Value::Array(entries) = &item.node.value else {
         return Err(format!("Expected users field to be an array, got {}", item.node.value.kind()));
     };
-    let mut users = Vec::new();
-    for entry in entries {
-        match user(entry, reader) {
-            Ok(user) => users.extend(user),
-            Err(what) => reader.error(&entry.at, what),
-        }
-    }
-    Ok(users)
+    Ok(reader.entries(entries, user))
 }
 
 /// Nothing if the entry had errors of its own, which have been noted.
@@ -332,18 +324,10 @@ fn user(entry: &ValueNode, reader: &mut KeyReader) -> Result<Option<User>, Strin
     let Value::Map(map) = &entry.value else {
         return Err(format!("Expected user entry to be a map, got {}", entry.value.kind()));
     };
-    let errors = reader.errors.len();
-    let mut raw = RawUser::default();
-    reader.keys(map, USER, &mut raw);
-    if reader.errors.len() > errors {
-        return Ok(None);
-    }
+    let Some(raw) = reader.valid_block(map, USER) else { return Ok(None) };
     let identity = match (raw.nkey, raw.user) {
-        (Some(_), Some(_)) => return Err("Nkey users do not take usernames or passwords".to_owned()),
-        (Some(_), None) if raw.password.is_some() => {
-            return Err("Nkey users do not take usernames or passwords".to_owned());
-        }
-        (Some(nkey), None) => Identity::Nkey(nkey),
+        (Some(nkey), None) if raw.password.is_none() => Identity::Nkey(nkey),
+        (Some(_), _) => return Err("Nkey users do not take usernames or passwords".to_owned()),
         (None, Some(user)) if !user.is_empty() => Identity::Password { user, password: raw.password },
         (None, _) => return Err("User entry requires a user".to_owned()),
     };
@@ -379,8 +363,7 @@ const CONNECTION_TYPES: &[(&str, ConnectionType)] = &[
 
 /// Reads an `authorization` block and checks what may stand in it together.
 pub(crate) fn block(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> AuthorizationBlock {
-    let mut block = AuthorizationBlock::default();
-    reader.keys(map, KEYS, &mut block);
+    let block = reader.block(map, KEYS);
     let single = block.user.is_some() || block.pass.is_some();
     if single && block.token.is_some() {
         reader.error(item.at, "Cannot have a user/pass and token");
@@ -392,8 +375,7 @@ pub(crate) fn block(item: &Item<'_>, map: &Map, reader: &mut KeyReader) -> Autho
         reader.error(item.at, "Can not have a token and a users array");
     }
     if block.has_users && block.users.is_empty() {
-        let what = "there are no users, so that everybody may connect".to_owned();
-        reader.notices.push(Diagnostic { at: item.at.clone(), what });
+        reader.notice(item.at, "there are no users, so that everybody may connect");
     }
     block
 }
@@ -423,18 +405,15 @@ pub(crate) fn single_user(item: &Item<'_>, map: &Map, owner: &str, reader: &mut 
 pub(crate) struct UniqueUsers(HashSet<(bool, String)>);
 
 impl UniqueUsers {
-    pub(crate) fn check(&mut self, users: &[User], at: &Position) -> Vec<Diagnostic> {
-        let mut findings = Vec::new();
+    pub(crate) fn check(&mut self, users: &[User], at: &Position, reader: &mut KeyReader) {
         for user in users {
             let (is_nkey, kind, name) = match &user.identity {
                 Identity::Password { user, .. } => (false, "user", user),
                 Identity::Nkey(nkey) => (true, "nkey", nkey),
             };
             if !self.0.insert((is_nkey, name.clone())) {
-                let what = format!("Duplicate {kind} \"{}\" detected", name.escape_debug());
-                findings.push(Diagnostic { at: at.clone(), what });
+                reader.error(at, format!("Duplicate {kind} \"{}\" detected", name.escape_debug()));
             }
         }
-        findings
     }
 }

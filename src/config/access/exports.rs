@@ -14,7 +14,7 @@ use crate::config::access::exporters::{self, Exporter, Exporters};
 use crate::config::access::mappings::{self, Transform, TransformPurpose, TransformToken};
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
+use crate::config::keys::{Item, Key, KeyReader};
 use crate::config::values::non_empty;
 
 /// Something an account offers.
@@ -149,10 +149,7 @@ pub(crate) const EXPORT: &[Key<RawExport>] = &[
         Ok(())
     }),
     Key::integer(&["account_token_position"], "2", "The token that is the importing account", |raw, number| {
-        raw.account_token_position = match read::count(number)? {
-            0 => None,
-            position => Some(position),
-        };
+        raw.account_token_position = Some(read::count(number)?).filter(|position| *position > 0);
         Ok(())
     }),
     Key::boolean(&["allow_trace"], "false", "Traces of messages go on in this account", |raw, on| {
@@ -162,57 +159,61 @@ pub(crate) const EXPORT: &[Key<RawExport>] = &[
 
 /// Reads the exports of an account.
 pub(crate) fn exports(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Export>, String> {
-    entries(item, "Exports", "Export", reader, |entry, reader| {
-        let mut raw = RawExport::default();
-        let Value::Map(map) = &entry.value else {
-            return Err(format!("Export Items should be a map with type entry, got {}", entry.value.kind()));
-        };
-        reader.keys(map, EXPORT, &mut raw);
-        let (subject, kind) = match (raw.stream, raw.service) {
-            (Some(_), Some(_)) => return Err("Detected both a service and a stream in one export".to_owned()),
-            (Some(subject), None) => {
-                let response = raw.response.is_some() || raw.threshold.is_some();
-                let wrong = [("response", response), ("latency", raw.latency.is_some())]
-                    .into_iter()
-                    .chain([("allow_trace", raw.allow_trace.is_some())])
-                    .find_map(|(name, present)| present.then_some(name));
-                if let Some(name) = wrong {
-                    return Err(format!("Detected {name} directive on non-service"));
-                }
-                (subject, ExportKind::Stream)
+    let Value::Array(nodes) = &item.node.value else {
+        return Err(format!("Exports should be an array, got {} (Export entries are maps)", item.node.value.kind()));
+    };
+    Ok(reader.entries(nodes, export))
+}
+
+fn export(entry: &ValueNode, reader: &mut KeyReader) -> Result<Option<Export>, String> {
+    let Value::Map(map) = &entry.value else {
+        return Err(format!("Export Items should be a map with type entry, got {}", entry.value.kind()));
+    };
+    let raw = reader.block(map, EXPORT);
+    let (subject, kind) = match (raw.stream, raw.service) {
+        (Some(_), Some(_)) => return Err("Detected both a service and a stream in one export".to_owned()),
+        (Some(subject), None) => {
+            let response = raw.response.is_some() || raw.threshold.is_some();
+            let wrong = [("response", response), ("latency", raw.latency.is_some())]
+                .into_iter()
+                .chain([("allow_trace", raw.allow_trace.is_some())])
+                .find_map(|(name, present)| present.then_some(name));
+            if let Some(name) = wrong {
+                return Err(format!("Detected {name} directive on non-service"));
             }
-            (None, Some(subject)) => {
-                let response = raw.response.unwrap_or_default();
-                if let Some(latency) = &raw.latency {
-                    let refusal = match response {
-                        ResponseType::Single if subject::is_valid_literal(latency.subject.as_bytes()) => None,
-                        ResponseType::Single => Some("invalid publish subject"),
-                        ResponseType::Stream | ResponseType::Chunked => Some("bad service response type"),
-                    };
-                    if let Some(refusal) = refusal {
-                        let to = &latency.subject;
-                        return Err(format!("Error adding service latency for \"{subject}\" on \"{to}\": {refusal}"));
-                    }
-                }
-                let service = Service {
-                    response,
-                    threshold: raw.threshold,
-                    latency: raw.latency,
-                    allow_trace: raw.allow_trace.unwrap_or_default(),
-                };
-                (subject, ExportKind::Service(service))
-            }
-            // Noted already, or an entry that offers nothing.
-            (None, None) => return Ok(None),
-        };
-        if let Some(position) = raw.account_token_position
-            && subject.split('.').nth(position - 1) != Some("*")
-        {
-            return Err(format!("Error adding export \"{subject}\": token {position} is not \"*\""));
+            (subject, ExportKind::Stream)
         }
-        let account_token_position = raw.account_token_position;
-        Ok(Some(Export { subject, kind, accounts: raw.accounts, account_token_position }))
-    })
+        (None, Some(subject)) => {
+            let response = raw.response.unwrap_or_default();
+            if let Some(latency) = &raw.latency {
+                let refusal = match response {
+                    ResponseType::Single if subject::is_valid_literal(latency.subject.as_bytes()) => None,
+                    ResponseType::Single => Some("invalid publish subject"),
+                    ResponseType::Stream | ResponseType::Chunked => Some("bad service response type"),
+                };
+                if let Some(refusal) = refusal {
+                    let to = &latency.subject;
+                    return Err(format!("Error adding service latency for \"{subject}\" on \"{to}\": {refusal}"));
+                }
+            }
+            let service = Service {
+                response,
+                threshold: raw.threshold,
+                latency: raw.latency,
+                allow_trace: raw.allow_trace.unwrap_or_default(),
+            };
+            (subject, ExportKind::Service(service))
+        }
+        // Noted already, or an entry that offers nothing.
+        (None, None) => return Ok(None),
+    };
+    if let Some(position) = raw.account_token_position
+        && subject.split('.').nth(position - 1) != Some("*")
+    {
+        return Err(format!("Error adding export \"{subject}\": token {position} is not \"*\""));
+    }
+    let account_token_position = raw.account_token_position;
+    Ok(Some(Export { subject, kind, accounts: raw.accounts, account_token_position }))
 }
 
 #[derive(Default)]
@@ -240,12 +241,7 @@ fn latency(item: &Item<'_>, reader: &mut KeyReader) -> Result<Option<Latency>, S
         Value::Map(map) => map,
         other => return Err(format!("Expected latency entry to be a map or a subject, got {}", other.kind())),
     };
-    let errors = reader.errors.len();
-    let mut raw = RawLatency::default();
-    reader.keys(map, LATENCY, &mut raw);
-    if reader.errors.len() > errors {
-        return Ok(None);
-    }
+    let Some(raw) = reader.valid_block(map, LATENCY) else { return Ok(None) };
     let subject = raw.subject.ok_or("Latency subject required, but missing")?;
     let sampling = if raw.by_header { None } else { Some(raw.sampling.unwrap_or(100)) };
     Ok(Some(Latency { sampling, subject }))
@@ -309,8 +305,7 @@ fn remote(item: &Item<'_>, reader: &mut KeyReader) -> Result<(String, String), S
     let Value::Map(map) = &item.node.value else {
         return Err(format!("{} entry should be an account map, got {}", item.key, item.node.value.kind()));
     };
-    let mut raw = RawRemote::default();
-    reader.keys(map, REMOTE, &mut raw);
+    let raw = reader.block(map, REMOTE);
     if raw.account.is_empty() || raw.subject.is_empty() {
         return Err("Expect an account name and a subject".to_owned());
     }
@@ -319,52 +314,56 @@ fn remote(item: &Item<'_>, reader: &mut KeyReader) -> Result<(String, String), S
 
 /// Reads the imports of an account.
 pub(crate) fn imports(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Import>, String> {
-    entries(item, "Imports", "Import", reader, |entry, reader| {
-        let mut raw = RawImport::default();
-        let Value::Map(map) = &entry.value else {
-            return Err(format!("Import Items should be a map with type entry, got {}", entry.value.kind()));
-        };
-        reader.keys(map, IMPORT, &mut raw);
-        match (raw.stream, raw.service) {
-            (Some(_), Some(_)) => Err("Detected both a service and a stream in one import".to_owned()),
-            (Some((account, subject)), None) => {
-                let is_pattern = |text: &String| subject::has_wildcard(text.as_bytes());
-                let widens = raw.to.as_ref().is_some_and(is_pattern) && !is_pattern(&subject);
-                if widens {
-                    let what = format!(
-                        "\"{subject}\" is imported under a wildcard: only subscriptions with a wildcard in that place get it"
-                    );
-                    reader.notices.push(Diagnostic { at: entry.at.clone(), what });
+    let Value::Array(nodes) = &item.node.value else {
+        return Err(format!("Imports should be an array, got {} (Import entries are maps)", item.node.value.kind()));
+    };
+    Ok(reader.entries(nodes, import))
+}
+
+fn import(entry: &ValueNode, reader: &mut KeyReader) -> Result<Option<Import>, String> {
+    let Value::Map(map) = &entry.value else {
+        return Err(format!("Import Items should be a map with type entry, got {}", entry.value.kind()));
+    };
+    let raw = reader.block(map, IMPORT);
+    match (raw.stream, raw.service) {
+        (Some(_), Some(_)) => Err("Detected both a service and a stream in one import".to_owned()),
+        (Some((account, subject)), None) => {
+            let is_pattern = |text: &String| subject::has_wildcard(text.as_bytes());
+            let widens = raw.to.as_ref().is_some_and(is_pattern) && !is_pattern(&subject);
+            if widens {
+                let what = format!(
+                    "\"{subject}\" is imported under a wildcard: only subscriptions with a wildcard in that place get it"
+                );
+                reader.notice(&entry.at, what);
+            }
+            let local = match (raw.to, raw.prefix) {
+                (Some(_), Some(_)) => {
+                    return Err("Stream import can not have a 'prefix' and a 'to' property".to_owned());
                 }
-                let local = match (raw.to, raw.prefix) {
-                    (Some(_), Some(_)) => {
-                        return Err("Stream import can not have a 'prefix' and a 'to' property".to_owned());
-                    }
-                    (Some(to), None) => Some(to),
-                    (None, Some(prefix)) => Some(format!("{}.{subject}", prefix.trim_end_matches('.'))),
-                    (None, None) => None,
-                };
-                let local = local.map(|to| {
-                    let name = if widens { mappings::plain_name(&to) } else { local_name(&subject, &to, true) };
-                    name.map_err(|what| format!("Error adding stream import \"{subject}\": {what}"))
-                });
-                let kind = ImportKind::Stream { allow_trace: raw.allow_trace.unwrap_or_default() };
-                Ok(Some(Import { account, local: local.transpose()?, subject, kind }))
-            }
-            (None, Some(_)) if raw.allow_trace.is_some() => {
-                Err("Detected allow_trace directive on a non-stream".to_owned())
-            }
-            (None, Some((account, subject))) => {
-                let local = raw.to.map(|to| {
-                    local_name(&subject, &to, false)
-                        .map_err(|what| format!("Error adding service import \"{subject}\": {what}"))
-                });
-                let kind = ImportKind::Service { share: raw.share };
-                Ok(Some(Import { account, local: local.transpose()?, subject, kind }))
-            }
-            (None, None) => Ok(None),
+                (Some(to), None) => Some(to),
+                (None, Some(prefix)) => Some(format!("{}.{subject}", prefix.trim_end_matches('.'))),
+                (None, None) => None,
+            };
+            let local = local.map(|to| {
+                let name = if widens { mappings::plain_name(&to) } else { local_name(&subject, &to, true) };
+                name.map_err(|what| format!("Error adding stream import \"{subject}\": {what}"))
+            });
+            let kind = ImportKind::Stream { allow_trace: raw.allow_trace.unwrap_or_default() };
+            Ok(Some(Import { account, local: local.transpose()?, subject, kind }))
         }
-    })
+        (None, Some(_)) if raw.allow_trace.is_some() => {
+            Err("Detected allow_trace directive on a non-stream".to_owned())
+        }
+        (None, Some((account, subject))) => {
+            let local = raw.to.map(|to| {
+                local_name(&subject, &to, false)
+                    .map_err(|what| format!("Error adding service import \"{subject}\": {what}"))
+            });
+            let kind = ImportKind::Service { share: raw.share };
+            Ok(Some(Import { account, local: local.transpose()?, subject, kind }))
+        }
+        (None, None) => Ok(None),
+    }
 }
 
 /// Name here of `subject` of another account. Many names may lead to one service, but a stream has one.
@@ -376,27 +375,6 @@ pub(crate) fn local_name(subject: &str, to: &str, is_stream: bool) -> Result<Tra
     } else {
         mappings::plain_name(to)
     }
-}
-
-/// Reads an array entry by entry; an error of one does not hide those of the others.
-fn entries<T>(
-    item: &Item<'_>,
-    many: &str,
-    one: &str,
-    reader: &mut KeyReader,
-    read: impl Fn(&ValueNode, &mut KeyReader) -> Result<Option<T>, String>,
-) -> Result<Vec<T>, String> {
-    let Value::Array(nodes) = &item.node.value else {
-        return Err(format!("{many} should be an array, got {} ({one} entries are maps)", item.node.value.kind()));
-    };
-    let mut list = Vec::new();
-    for node in nodes {
-        match read(node, reader) {
-            Ok(entry) => list.extend(entry),
-            Err(what) => reader.error(&node.at, what),
-        }
-    }
-    Ok(list)
 }
 
 impl Import {

@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use crate::base::subject;
 use crate::config::grammar::{Value, ValueNode};
 use crate::config::keys::read;
-use crate::config::keys::{Diagnostic, Item, Key, KeyReader};
+use crate::config::keys::{Item, Key, KeyReader};
 use crate::config::values::non_empty;
 
 /// The mapping of one source subject.
@@ -101,7 +101,7 @@ pub(crate) fn mappings(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Ma
     for (source, entry) in map.entries() {
         match mapping(source, &entry.node, reader) {
             Ok(mapping) => mappings.push(mapping),
-            Err(what) => reader.errors.push(Diagnostic { at: entry.key_at.clone(), what }),
+            Err(what) => reader.error(&entry.key_at, what),
         }
     }
     Ok(mappings)
@@ -115,8 +115,8 @@ fn mapping(source: &str, node: &ValueNode, reader: &mut KeyReader) -> Result<Map
                 .map_err(|what| format!("Error adding mapping for \"{source}\" to \"{text}\": {what}"))?;
             vec![Destination { transform, weight: 100, cluster: None }]
         }
-        Value::Array(nodes) => nodes.iter().filter_map(|node| destination(source, node, reader)).collect(),
-        Value::Map(_) => destination(source, node, reader).into_iter().collect(),
+        Value::Array(nodes) => reader.entries(nodes, |node, reader| destination(source, node, reader)),
+        Value::Map(_) => reader.entries(std::slice::from_ref(node), |node, reader| destination(source, node, reader)),
         other => return Err(format!("Expected an entry for the mapping destination, got {}", other.kind())),
     };
     check_weights(source, &destinations)?;
@@ -169,30 +169,18 @@ fn weight(node: &ValueNode) -> Result<u8, String> {
     weight.ok_or_else(|| "Invalid weight for mapping destination, should be 0 to 100".to_owned())
 }
 
-/// Nothing if there were errors, which have been noted.
-fn destination(source: &str, node: &ValueNode, reader: &mut KeyReader) -> Option<Destination> {
+/// Nothing if its keys had errors, which have been noted.
+fn destination(source: &str, node: &ValueNode, reader: &mut KeyReader) -> Result<Option<Destination>, String> {
     let Value::Map(map) = &node.value else {
-        reader.error(&node.at, format!("Expected an entry for the mapping destination, got {}", node.value.kind()));
-        return None;
+        return Err(format!("Expected an entry for the mapping destination, got {}", node.value.kind()));
     };
-    let errors = reader.errors.len();
-    let mut raw = RawDestination::default();
-    reader.keys(map, DESTINATION, &mut raw);
-    if reader.errors.len() > errors {
-        return None;
-    }
-    let Some(weight) = raw.weight else {
-        reader.error(&node.at, format!("Missing weight for mapping destination \"{}\"", raw.subject));
-        return None;
+    let Some(RawDestination { subject, weight, cluster }) = reader.valid_block(map, DESTINATION) else {
+        return Ok(None);
     };
-    match transform(source, &raw.subject, TransformPurpose::Mapping) {
-        Ok(transform) => Some(Destination { transform, weight, cluster: raw.cluster }),
-        Err(what) => {
-            let what = format!("Error adding mapping for \"{source}\" to \"{}\": {what}", raw.subject);
-            reader.error(&node.at, what);
-            None
-        }
-    }
+    let weight = weight.ok_or_else(|| format!("Missing weight for mapping destination \"{subject}\""))?;
+    let transform = transform(source, &subject, TransformPurpose::Mapping)
+        .map_err(|what| format!("Error adding mapping for \"{source}\" to \"{subject}\": {what}"))?;
+    Ok(Some(Destination { transform, weight, cluster }))
 }
 
 /// Purpose of a transform.
@@ -314,20 +302,13 @@ fn function(call: &str, token: &str) -> Result<TransformToken, String> {
         {
             Ok(TransformToken::Split(index(wildcard)?, (*separator).to_owned()))
         }
+        (name, _) if ["Wildcard", "Partition", "Random", "Split"].iter().any(|known| is_called(name, known)) => {
+            Err(arguments())
+        }
         (name, given) => {
-            let cut = CUTS.iter().find(|(known, _)| is_called(name, known)).map(|(_, cut)| *cut);
-            match (cut, given) {
-                (Some(cut), [wildcard, position]) => {
-                    Ok(TransformToken::SliceFunction(cut, index(wildcard)?, number(position)?))
-                }
-                (Some(_), _) => Err(arguments()),
-                (None, _)
-                    if ["Wildcard", "Partition", "Random", "Split"].iter().any(|known| is_called(name, known)) =>
-                {
-                    Err(arguments())
-                }
-                (None, _) => Err(unknown()),
-            }
+            let (_, cut) = CUTS.iter().find(|(known, _)| is_called(name, known)).ok_or_else(unknown)?;
+            let [wildcard, position] = given else { return Err(arguments()) };
+            Ok(TransformToken::SliceFunction(*cut, index(wildcard)?, number(position)?))
         }
     }
 }

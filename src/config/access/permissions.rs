@@ -95,9 +95,7 @@ pub(crate) fn permissions(item: &Item<'_>, reader: &mut KeyReader) -> Result<Per
     let Value::Map(map) = &item.node.value else {
         return Err(format!("Expected permissions to be a map, got {}", item.node.value.kind()));
     };
-    let mut permissions = Permissions::default();
-    reader.keys(map, KEYS, &mut permissions);
-    Ok(permissions)
+    Ok(reader.block(map, KEYS))
 }
 
 /// Direction of messages that a rule is for.
@@ -195,11 +193,7 @@ const RESPONSES: &[Key<ResponsePermission>] = &[
 fn responses(item: &Item<'_>, reader: &mut KeyReader) -> Result<Option<ResponsePermission>, String> {
     match &item.node.value {
         Value::Boolean(on) => Ok(on.then(ResponsePermission::default)),
-        Value::Map(map) => {
-            let mut responses = ResponsePermission::default();
-            reader.keys(map, RESPONSES, &mut responses);
-            Ok(Some(responses))
-        }
+        Value::Map(map) => Ok(Some(reader.block(map, RESPONSES))),
         other => Err(format!("expected a boolean or a map for response permissions, got {}", other.kind())),
     }
 }

@@ -126,11 +126,7 @@ pub(crate) fn resolver(item: &Item<'_>, reader: &mut KeyReader) -> Result<Resolv
             _ if ["MEM", "MEMORY"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) => Ok(Resolver::Memory),
             _ => Err(WRONG.to_owned()),
         },
-        Value::Map(map) => {
-            let mut block = Block::default();
-            reader.keys(map, KEYS, &mut block);
-            block.finish().map_err(str::to_owned)
-        }
+        Value::Map(map) => reader.block(map, KEYS).finish().map_err(str::to_owned),
         other => Err(format!("expected {} to be a string or a map, got {}", item.key, other.kind())),
     }
 }
@@ -167,8 +163,7 @@ impl Block {
             "cache" => (Kind::Cache { ttl: given(self.ttl) }, CACHE_LIMIT),
             _ => return Err(WRONG),
         };
-        let path = self.dir.filter(|dir| !dir.as_os_str().is_empty());
-        let path = path.ok_or("dir has no value and needs to point to a directory")?;
+        let path = self.dir.ok_or("dir has no value and needs to point to a directory")?;
         if self.timeout.is_some_and(|timeout| timeout.is_zero()) {
             return Err("the timeout of the resolver must be more than zero");
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 pub(crate) use options::{Options, REPLICAS_MAX, StorageLimits, TIER, Tiers};
 
 use super::Secret;
+use super::access::accounts::Account;
 use super::grammar::{Value, ValueNode};
 use super::keys::read;
 use super::keys::{Comparison, Item, Key, KeyChange, KeyReader, compare, rows, switch};
@@ -289,40 +290,34 @@ pub(crate) fn server(server: &mut super::Options, item: &Item<'_>, reader: &mut 
             let may_extend = block.is_disabled && block.extends.unwrap_or(block.domain.is_some());
             server.disabled_js_domain = may_extend.then(|| block.domain.clone().unwrap_or_default());
             *options = Some(block).filter(|block| !block.is_disabled);
-            Ok(())
         }
-        _ => {
-            *options = enabled(item)?.then(|| options.take().unwrap_or_default());
-            Ok(())
-        }
+        _ => *options = enabled(item)?.then(|| options.take().unwrap_or_default()),
     }
+    Ok(())
 }
 
 /// Reads that of an account.
-pub(crate) fn account(
-    limits: &mut Option<StorageLimits>,
-    item: &Item<'_>,
-    reader: &mut KeyReader,
-) -> Result<(), String> {
+pub(crate) fn account(account: &mut Account, item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
+    let mut block = AccountBlock { is_enabled: true, limits: StorageLimits::default() };
     match &item.node.value {
-        Value::Map(map) => {
-            let mut block = AccountBlock { is_enabled: true, limits: StorageLimits::default() };
-            reader.keys(map, ACCOUNT, &mut block);
-            *limits = block.is_enabled.then_some(block.limits);
-            Ok(())
-        }
-        _ => {
-            *limits = enabled(item)?.then(StorageLimits::default);
-            Ok(())
-        }
+        Value::Map(map) => reader.keys(map, ACCOUNT, &mut block),
+        _ => block.is_enabled = enabled(item)?,
     }
+    account.storage = block.is_enabled.then_some(block.limits);
+    Ok(())
 }
 
+/// A boolean, `enabled` or `disabled`.
 fn enabled(item: &Item<'_>) -> Result<bool, String> {
-    read::enabled(item.node).unwrap_or_else(|| {
-        let kind = item.node.value.kind();
-        Err(format!("Expected map, bool or string to define JetStream, got {kind}"))
-    })
+    match &item.node.value {
+        Value::Boolean(on) => Ok(*on),
+        Value::Text(text) => match text.to_ascii_lowercase().as_str() {
+            "enabled" | "enable" => Ok(true),
+            "disabled" | "disable" => Ok(false),
+            _ => Err(format!("Expected 'enabled' or 'disabled' for string value, got '{}'", text.escape_debug())),
+        },
+        other => Err(format!("Expected map, bool or string to define JetStream, got {}", other.kind())),
+    }
 }
 
 /// The keys of the block whose values differ.

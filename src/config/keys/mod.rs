@@ -482,6 +482,35 @@ impl KeyReader {
         self.keys_of("", map, &[keys], target);
     }
 
+    /// The defaults, changed by the keys of a map.
+    pub(crate) fn block<T: Default>(&mut self, map: &Map, keys: &[Key<T>]) -> T {
+        let mut block = T::default();
+        self.keys(map, keys, &mut block);
+        block
+    }
+
+    /// The same; nothing if there were errors, which have been noted.
+    pub(crate) fn valid_block<T: Default>(&mut self, map: &Map, keys: &[Key<T>]) -> Option<T> {
+        let errors = self.errors.len();
+        Some(self.block(map, keys)).filter(|_| self.errors.len() == errors)
+    }
+
+    /// Reads an array entry by entry; an error of one does not hide those of the others.
+    pub(crate) fn entries<T>(
+        &mut self,
+        nodes: &[ValueNode],
+        read: impl Fn(&ValueNode, &mut Self) -> Result<Option<T>, String>,
+    ) -> Vec<T> {
+        let mut list = Vec::new();
+        for node in nodes {
+            match read(node, self) {
+                Ok(entry) => list.extend(entry),
+                Err(what) => self.error(&node.at, what),
+            }
+        }
+        list
+    }
+
     /// Reads a map by tables that belong together; `context` begins the message about an unknown key.
     pub(crate) fn keys_of<T>(&mut self, context: &str, map: &Map, tables: &[&[Key<T>]], target: &mut T) {
         for item in items(map) {

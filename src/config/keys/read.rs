@@ -150,17 +150,3 @@ pub(crate) fn public_nkey(text: &str, kind: &nkeys::KeyPairType, owner: &str) ->
         _ => Err(format!("Not a valid public nkey for {owner}: \"{}\"", text.escape_debug())),
     }
 }
-
-/// Boolean of a key that can also be `enabled` or `disabled`.
-pub(crate) fn enabled(node: &ValueNode) -> Option<Result<bool, String>> {
-    let is = |text: &str, words: [&str; 2]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
-    match &node.value {
-        Value::Boolean(on) => Some(Ok(*on)),
-        Value::Text(text) if is(text, ["enabled", "enable"]) => Some(Ok(true)),
-        Value::Text(text) if is(text, ["disabled", "disable"]) => Some(Ok(false)),
-        Value::Text(text) => {
-            Some(Err(format!("Expected 'enabled' or 'disabled' for string value, got '{}'", text.escape_debug())))
-        }
-        _ => None,
-    }
-}

@@ -338,13 +338,7 @@ fn finish(raw: &mut TlsBlock, place: TlsPeers) -> Result<(), String> {
     Ok(())
 }
 
-#[derive(Default)]
-struct RawCertificate {
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
-}
-
-const CERTIFICATE: &[Key<RawCertificate>] = &[
+const CERTIFICATE: &[Key<TlsBlock>] = &[
     Key::any_text(&["cert_file"], "\"a.pem\"", "Certificate", |raw, text| raw.cert_file = Some(PathBuf::from(text))),
     Key::any_text(&["key_file"], "\"a-key.pem\"", "Private key", |raw, text| raw.key_file = Some(PathBuf::from(text))),
 ];
@@ -361,7 +355,7 @@ fn certificates(item: &Item<'_>, reader: &mut KeyReader) -> Result<Vec<Certifica
         let Value::Map(map) = &node.value else {
             return Err(format!("expected a certificate to be a map, got {}", node.value.kind()));
         };
-        let mut raw = RawCertificate::default();
+        let mut raw = TlsBlock::default();
         reader.keys_of("error parsing tls certs config, ", map, &[CERTIFICATE], &mut raw);
         match (raw.cert_file, raw.key_file) {
             (Some(cert_file), Some(key_file)) => list.push(Certificate { cert_file, key_file }),

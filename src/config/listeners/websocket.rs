@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use crate::config::access::accounts::Access;
-use crate::config::grammar::{Map, Value};
 use crate::config::keys::read;
-use crate::config::keys::{Item, Key, KeyReader, rows};
+use crate::config::keys::{Key, rows};
 use crate::config::listeners::tls::{self, TlsPeers};
 use crate::config::values::non_empty;
 use crate::config::{PortSpec, Secret};
@@ -204,7 +203,7 @@ pub(crate) const KEYS: &[Key<WebsocketOptions>] = &[
     ),
 ];
 
-const AUTHORIZATION: &[Key<ListenerAuthorization>] = &[
+pub(crate) const AUTHORIZATION: &[Key<ListenerAuthorization>] = &[
     Key::any_text(&["user", "username"], "app", "User name", |target, text| target.user = Some(text.to_owned())),
     Key::any_text(&["pass", "password"], "secret", "Password", |target, text| target.pass = Some(Secret::new(text))),
     Key::any_text(&["token"], "secret", "Token", |target, text| target.token = Some(Secret::new(text))),
@@ -212,21 +211,3 @@ const AUTHORIZATION: &[Key<ListenerAuthorization>] = &[
         target.timeout = Some(time).filter(|time| !time.is_zero());
     }),
 ];
-
-/// Reads a `websocket` block.
-pub(crate) fn options(map: &Map, reader: &mut KeyReader) -> WebsocketOptions {
-    let mut options = WebsocketOptions::default();
-    reader.keys(map, KEYS, &mut options);
-    options
-}
-
-/// Reads the `authorization` block of a listener that takes one user or a token.
-pub(crate) fn authorization(item: &Item<'_>, reader: &mut KeyReader) -> Result<(), String> {
-    match &item.node.value {
-        Value::Map(map) => {
-            reader.keys(map, AUTHORIZATION, &mut ListenerAuthorization::default());
-            Ok(())
-        }
-        other => Err(format!("expected {} to be a map, got {}", item.key, other.kind())),
-    }
-}

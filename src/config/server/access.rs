@@ -15,9 +15,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, map, reader| {
             let block = authorization::block(item, map, reader);
             (options.user, options.pass, options.auth_token) = (block.user, block.pass, block.token);
-            if let Some(timeout) = block.timeout {
-                options.auth_timeout = Some(timeout);
-            }
+            options.auth_timeout = block.timeout.or(options.auth_timeout);
             options.access.has_authorization = true;
             options.access.users = block.users;
             options.access.default_permissions = block.default_permissions;
@@ -102,7 +100,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["websocket", "ws"],
         "A listener for NATS over WebSocket",
-        |options, _, map, reader| options.websocket = Some(websocket::options(map, reader)),
+        |options, _, map, reader| options.websocket = Some(reader.block(map, websocket::KEYS)),
         || rows(websocket::KEYS),
     )
     .compared(Comparison {

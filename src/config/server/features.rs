@@ -1,7 +1,7 @@
 //! Streams, and connections to other servers.
 
 use crate::config::keys::{Key, compare, flag, read, rows};
-use crate::config::unsupported::mqtt;
+use crate::config::listeners::mqtt;
 use crate::config::{Options, cluster, gateway, jetstream, leafnodes, streaming};
 
 pub(crate) const KEYS: &[Key<Options>] = &[
@@ -70,8 +70,10 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::block(
         &["mqtt"],
         "A listener for MQTT",
-        |options, _, map, reader| options.access.mqtt_maps_certificates = mqtt::check(map, reader),
+        |options, _, map, reader| {
+            options.access.mqtt_maps_certificates = reader.block(map, mqtt::KEYS).maps_certificates
+        },
         || rows(mqtt::KEYS),
     )
-    .of(mqtt::FEATURE),
+    .of("MQTT"),
 ];

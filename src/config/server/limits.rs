@@ -60,10 +60,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
     Key::<Options>::text(&["write_timeout"], "default", "After write_deadline: close, or retry", |options, text| {
         links::retries_writes(text).map(|retries| options.retries_writes = retries)
     })
-    .compared(compare!(retries_writes, |options| options
-        .retries_writes
-        .map_or("default", links::write_policy)
-        .to_owned()))
+    .compared(compare!(retries_writes, |it| it.retries_writes.map_or("default", links::write_policy).to_owned()))
     .live(),
     switch!(
         &["no_fast_producer_stall"],

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ChannelOverride, Item, Key, KeyReader, Map, Options, Value, compare, rows, signed, time_or_negative};
+use super::{ChannelOverride, Item, Key, KeyReader, Options, Value, compare, rows, signed, time_or_negative};
 use crate::config::keys::read;
 use crate::config::values::duration;
 
@@ -107,8 +107,7 @@ fn channels(options: &mut Options, item: &Item<'_>, reader: &mut KeyReader) -> R
             reader.error(&entry.key_at, format!("expected channel limits to be a map, got {kind}"));
             continue;
         };
-        let mut own = ChannelOverride::default();
-        reader.keys(limits, CHANNEL, &mut own);
+        let own = reader.block(limits, CHANNEL);
         match crate::base::subject::channel::channel_pattern_is_valid(name) {
             true => read.push((name.to_owned(), own)),
             false => reader.error(&entry.key_at, format!("invalid channel name \"{}\"", name.escape_debug())),
