@@ -4,7 +4,6 @@
 //! imports of one kind must not run in circles.
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::time::Duration;
 
 use crate::base::subject;
@@ -442,27 +441,20 @@ pub(crate) struct AcceptedImports<'a> {
 }
 
 /// Error of an import.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
     /// There is no such account.
+    #[error("import of an unknown account")]
     NoAccount,
     /// No export covers it, or none that is for this account.
+    #[error("import not authorized")]
     NotAuthorized,
     /// The same is imported already.
+    #[error("import already exists")]
     Exists,
     /// The import would close a cycle.
+    #[error("import forms a cycle")]
     Cycle,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoAccount => "import of an unknown account",
-            Self::NotAuthorized => "import not authorized",
-            Self::Exists => "import already exists",
-            Self::Cycle => "import forms a cycle",
-        })
-    }
 }
 
 /// Error that keeps `account` from having an import beside those that are `accepted`; without one it has it from then on.

@@ -49,10 +49,7 @@ pub(crate) fn preload(item: &Item<'_>) -> Result<Vec<(String, AccountToken)>, St
 
 /// Reads `operator`: JWTs, or files that hold one.
 pub(crate) fn operators(item: &Item<'_>) -> Result<Vec<Token<Operator>>, String> {
-    let read = |text: &String| match read_operator(text) {
-        Ok(operator) => Ok(operator),
-        Err(what) => Err(format!("error parsing operator JWT: {what}")),
-    };
+    let read = |text: &String| read_operator(text).map_err(|what| format!("error parsing operator JWT: {what}"));
     read::texts(item.node)?.iter().map(read).collect()
 }
 

@@ -158,11 +158,7 @@ impl<'a, 's> Parser<'a, 's> {
     }
 
     fn scope(&mut self) -> &mut Map {
-        if self.scopes.is_empty() {
-            self.scopes.push(Map::default());
-        }
-        let last = self.scopes.len() - 1;
-        &mut self.scopes[last]
+        self.scopes.last_mut().expect("items are read inside a file or a map")
     }
 
     fn key(&mut self) -> Result<(String, bool), GrammarError> {
@@ -243,8 +239,7 @@ impl<'a, 's> Parser<'a, 's> {
             Some('{') => self.nested(Self::map)?,
             Some('[') => self.nested(Self::array)?,
             Some('(') => Value::Text(self.block()?),
-            Some('"') => Value::Text(self.double_quoted()?),
-            Some('\'') => Value::Text(self.single_quoted()?),
+            Some(quote @ ('"' | '\'')) => Value::Text(self.quoted(quote)?),
             _ => return self.word(at),
         };
         Ok(ValueNode { value, at })
@@ -252,13 +247,9 @@ impl<'a, 's> Parser<'a, 's> {
 
     /// Takes from the number of values that may still be read.
     fn spend(&mut self, values: usize, at: &Position) -> Result<(), GrammarError> {
-        match self.progress.budget.checked_sub(values) {
-            Some(left) => {
-                self.progress.budget = left;
-                Ok(())
-            }
-            None => Err(error_at(at.clone(), format!("the configuration has more than {VALUES_MAX} values"))),
-        }
+        let too_many = || error_at(at.clone(), format!("the configuration has more than {VALUES_MAX} values"));
+        self.progress.budget = self.progress.budget.checked_sub(values).ok_or_else(too_many)?;
+        Ok(())
     }
 
     fn nested(&mut self, read: fn(&mut Self) -> Result<Value, GrammarError>) -> Result<Value, GrammarError> {
@@ -337,18 +328,16 @@ impl<'a, 's> Parser<'a, 's> {
         }
     }
 
-    fn single_quoted(&mut self) -> Result<String, GrammarError> {
+    /// Only double quotes have escapes.
+    fn quoted(&mut self, quote: char) -> Result<String, GrammarError> {
         let at = self.scanner.position();
         self.scanner.next();
-        let text = self.scanner.take_while(|c| c != '\'').to_owned();
-        if self.scanner.eat('\'') { Ok(text) } else { Err(error_at(at, "this quote is never closed")) }
-    }
-
-    fn double_quoted(&mut self) -> Result<String, GrammarError> {
-        let at = self.scanner.position();
-        self.scanner.next();
-        let text = self.escaped(|c| c == '"')?;
-        if self.scanner.eat('"') { Ok(text) } else { Err(error_at(at, "this quote is never closed")) }
+        let text = if quote == '"' {
+            self.escaped(|c| c == quote)?
+        } else {
+            self.scanner.take_while(|c| c != quote).to_owned()
+        };
+        if self.scanner.eat(quote) { Ok(text) } else { Err(error_at(at, "this quote is never closed")) }
     }
 
     /// Text up to a character for which `ends` holds, escapes undone. Escaped bytes are joined to characters.
@@ -464,8 +453,7 @@ impl<'a, 's> Parser<'a, 's> {
         self.scanner.skip_blanks();
         let at = self.scanner.position();
         let name = match self.scanner.peek() {
-            Some('"') => self.double_quoted()?,
-            Some('\'') => self.single_quoted()?,
+            Some(quote @ ('"' | '\'')) => self.quoted(quote)?,
             Some(c) if !is_line_end(c) => {
                 self.scanner.take_while(|c| !is_blank(c) && !is_line_end(c) && !WORD_ENDS.contains(&c)).to_owned()
             }

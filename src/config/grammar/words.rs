@@ -3,6 +3,7 @@
 use jiff::civil::DateTime;
 
 use super::Value;
+use crate::config::values::multiplier;
 
 /// Classified scalar.
 #[derive(Debug, PartialEq)]
@@ -14,10 +15,6 @@ pub(super) enum Scalar<'a> {
     /// Text whose escapes are still to be undone.
     Text,
 }
-
-/// The suffixes of integers: letter, power of 1000, power of two of its binary form.
-const SUFFIXES: &[(char, u32, u32)] =
-    &[('k', 1, 10), ('m', 2, 20), ('g', 3, 30), ('t', 4, 40), ('p', 5, 50), ('e', 6, 60)];
 
 /// Begins a bcrypt hash, which is therefore no variable.
 const BCRYPT: &str = "$2a$";
@@ -67,24 +64,11 @@ pub(super) fn classify(word: &str) -> Result<Scalar<'_>, Refusal> {
 }
 
 fn boolean(word: &str) -> Option<bool> {
-    let is_any = |words: [&str; 3]| words.iter().any(|known| known.eq_ignore_ascii_case(word));
-    if is_any(["true", "yes", "on"]) {
-        Some(true)
-    } else if is_any(["false", "no", "off"]) {
-        Some(false)
-    } else {
-        None
-    }
-}
-
-/// `k` is 1000; `kb`, `ki` and `kib` are 1024; and so on, in any letter case.
-fn multiplier(suffix: &str) -> Option<i64> {
-    let suffix = suffix.to_ascii_lowercase();
-    SUFFIXES.iter().find_map(|(letter, thousands, bits)| match suffix.strip_prefix(*letter)? {
-        "" => Some(1000_i64.pow(*thousands)),
-        "b" | "i" | "ib" => Some(1_i64 << bits),
+    match word.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" => Some(true),
+        "false" | "no" | "off" => Some(false),
         _ => None,
-    })
+    }
 }
 
 fn integer(number: &str, factor: i64) -> Result<Scalar<'_>, Refusal> {

@@ -6,7 +6,6 @@
 pub(crate) mod flag;
 pub(crate) mod read;
 
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -436,18 +435,13 @@ pub(crate) fn items(map: &Map) -> impl Iterator<Item = Item<'_>> {
 }
 
 /// Something to tell about a place in a file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{at}: {what}")]
 pub struct Diagnostic {
     /// The place.
     pub(crate) at: Position,
     /// Message.
     pub(crate) what: String,
-}
-
-impl fmt::Display for Diagnostic {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.at, self.what)
-    }
 }
 
 /// Reader of maps by tables of keys. It collects errors, warnings and notices.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nkeys::KeyPairType;
 
 use self::remote::Remote;
+use super::Secret;
 use super::access::accounts::Access;
 use super::access::authorization::{self, Identity, User};
 use super::compression::{self, Compression, Mode};
@@ -18,7 +19,6 @@ use super::keys::{Item, Key, KeyReader, read, rows};
 use super::links::{self, LinkOptions};
 use super::listeners::tls::{self, TlsPeers};
 use super::values::non_empty;
-use super::{DEFAULT_ACCOUNT, Secret};
 use crate::wire::tls::TlsOptions;
 
 /// The default of each pause and timeout of dialling.
@@ -167,7 +167,7 @@ fn check_account(name: &str, place: &str, access: &Access) -> Option<String> {
             .then(|| format!("operator mode requires the public nkey of an account in {place}, got {name:?}"));
     }
     let is_system = !access.no_system_account && name == access.system_account_name();
-    let is_there = name == DEFAULT_ACCOUNT || is_system || access.accounts.iter().any(|account| account.name == name);
+    let is_there = is_system || access.may_have_account(name);
     (!is_there).then(|| format!("cannot find local account {name:?} specified in {place}"))
 }
 

@@ -60,9 +60,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, _| {
             let (host, port) = read::address(item.node)?;
             options.http_port = Some(port);
-            if host.is_some() {
-                options.http_host = host;
-            }
+            options.http_host = host.or(options.http_host.take());
             Ok(())
         },
     )
@@ -84,9 +82,7 @@ pub(crate) const KEYS: &[Key<Options>] = &[
         |options, item, _| {
             let (host, port) = read::address(item.node)?;
             options.https_port = Some(port);
-            if host.is_some() {
-                options.http_host = host;
-            }
+            options.http_host = host.or(options.http_host.take());
             Ok(())
         },
     )

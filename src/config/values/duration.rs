@@ -31,11 +31,9 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
 /// Writes a duration as Go's `Duration.String` does.
 pub(crate) fn format(duration: Duration) -> String {
     let nanos = duration.as_nanos();
-    if nanos == 0 {
-        return "0s".to_owned();
-    }
     let (unit, suffix) = match nanos {
-        0..1_000 => (1, "ns"),
+        0 => (1, "s"),
+        1..1_000 => (1, "ns"),
         1_000..1_000_000 => (1_000, "µs"),
         1_000_000..1_000_000_000 => (1_000_000, "ms"),
         _ => return format_seconds(nanos),

@@ -9,16 +9,6 @@ use crate::config::{IoMethod, PortSpec};
 /// Most shards in one server: masks have a bit for each, and each pair has a ring.
 pub(crate) const SHARDS_MAX: usize = 64;
 
-const SUFFIXES: &[(&str, u32, u32)] = &[
-    // (first letter, power of 1000 and of 1024, both the same exponent)
-    ("k", 1, 10),
-    ("m", 2, 20),
-    ("g", 3, 30),
-    ("t", 4, 40),
-    ("p", 5, 50),
-    ("e", 6, 60),
-];
-
 /// Reads the booleans that Go's flag package takes.
 pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match text {
@@ -62,20 +52,19 @@ pub(crate) fn integer(text: &str) -> Result<i64, String> {
     let digits = magnitude.bytes().take_while(u8::is_ascii_digit).count();
     let (number, suffix) = magnitude.split_at(digits);
     let number: i64 = number.parse().map_err(|_| malformed())?;
-    let suffix = suffix.to_ascii_lowercase();
-    let multiplier = match suffix.as_str() {
-        "" => 1,
-        suffix => SUFFIXES
-            .iter()
-            .find_map(|(letter, thousands, bits)| match suffix.strip_prefix(letter)? {
-                "" => Some(1000_i64.pow(*thousands)),
-                "b" | "i" | "ib" => Some(1_i64 << bits),
-                _ => None,
-            })
-            .ok_or_else(malformed)?,
-    };
-    let number = number.checked_mul(multiplier).ok_or_else(|| "too large".to_owned())?;
+    let factor = if suffix.is_empty() { 1 } else { multiplier(suffix).ok_or_else(malformed)? };
+    let number = number.checked_mul(factor).ok_or_else(|| "too large".to_owned())?;
     Ok(if magnitude.len() == text.len() { number } else { -number })
+}
+
+/// `k` is 1000; `kb`, `ki` and `kib` are 1024; and so on, in any letter case.
+pub(crate) fn multiplier(suffix: &str) -> Option<i64> {
+    let suffix = suffix.to_ascii_lowercase();
+    "kmgtpe".chars().zip(1..).find_map(|(letter, power)| match suffix.strip_prefix(letter)? {
+        "" => Some(1000_i64.pow(power)),
+        "b" | "i" | "ib" => Some(1024_i64.pow(power)),
+        _ => None,
+    })
 }
 
 /// Reads a port; -1 asks for a random one.
@@ -108,21 +97,11 @@ pub(crate) fn processors(text: &str) -> Result<Vec<usize>, String> {
 
 /// Writes a sorted list of processors as short as [`processors`] can read it: `0-3,8`.
 pub(crate) fn format_processors(list: &[usize]) -> String {
-    let mut text = String::new();
-    let mut rest = list;
-    while let Some(&first) = rest.first() {
-        let run = rest.iter().enumerate().take_while(|(i, cpu)| **cpu == first + i).count();
-        if !text.is_empty() {
-            text.push(',');
-        }
-        text.push_str(&first.to_string());
-        if run > 1 {
-            text.push('-');
-            text.push_str(&(first + run - 1).to_string());
-        }
-        rest = &rest[run..];
-    }
-    text
+    let runs = list.chunk_by(|cpu, next| cpu + 1 == *next).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    });
+    Vec::from_iter(runs).join(",")
 }
 
 #[cfg(test)]
