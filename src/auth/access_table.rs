@@ -57,7 +57,7 @@ pub(crate) struct AccountHold {
 }
 
 /// Users, accounts, and how clients identify themselves.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct AccessTable {
     /// How many came before this one.
     version: u64,
@@ -143,7 +143,6 @@ pub(crate) struct Attendance {
 pub(super) struct User {
     pub(super) identity: Identity,
     pub(super) account: AccountNo,
-    pub(super) password: Option<Secret>,
     pub(super) permissions: Option<Arc<Permissions>>,
     pub(super) proxy_required: bool,
     /// All if empty.
@@ -187,26 +186,7 @@ impl AccessTable {
 
     /// A table without accounts and users.
     pub(super) fn empty(version: u64) -> Self {
-        Self {
-            version,
-            reloaded_at: version,
-            accounts: AccountMap::default(),
-            next_number: 0,
-            environment: Environment::default(),
-            numbers: Default::default(),
-            system: None,
-            users: HashMap::new(),
-            nkeys: HashMap::new(),
-            clients: LoginPolicy::default(),
-            websocket: LoginPolicy::default(),
-            leafnodes: LeafnodeAccess::default(),
-            pins: Pins::default(),
-            proxies: Proxies::default(),
-            mapping_kinds: Vec::new(),
-            trust: None,
-            resolved: Resolved::default(),
-            callouts: Callouts::default(),
-        }
+        Self { version, reloaded_at: version, ..Self::default() }
     }
 
     /// A table in which the accounts of `before` keep their numbers and counts. With other `tokens`, the options are the same.
@@ -418,15 +398,12 @@ impl AccessTable {
         for user in users {
             let permissions = user.permissions.as_ref().map(compile).or_else(|| default.clone());
             let identity = user.identity.clone();
-            let (password, known, name) = match &user.identity {
-                Identity::Password { user, password } => (password.clone(), &mut self.users, user),
-                Identity::Nkey(key) => (None, &mut self.nkeys, key),
+            let (known, name) = match &user.identity {
+                Identity::Password { user, .. } => (&mut self.users, user),
+                Identity::Nkey(key) => (&mut self.nkeys, key),
             };
             let (kinds, proxy_required) = (user.connection_types.clone(), user.proxy_required);
-            known.insert(
-                name.clone(),
-                Arc::new(User { identity, account, password, permissions, proxy_required, kinds }),
-            );
+            known.insert(name.clone(), Arc::new(User { identity, account, permissions, proxy_required, kinds }));
         }
     }
 
@@ -558,14 +535,7 @@ impl User {
     /// name.
     fn anybody() -> Self {
         let identity = Identity::Password { user: String::new(), password: None };
-        Self {
-            identity,
-            account: AccountNo::DEFAULT,
-            password: None,
-            permissions: None,
-            proxy_required: false,
-            kinds: Vec::new(),
-        }
+        Self { identity, account: AccountNo::DEFAULT, permissions: None, proxy_required: false, kinds: Vec::new() }
     }
 
     fn is_anybody(&self) -> bool {
@@ -580,7 +550,10 @@ impl User {
 
     /// The password, plain or a hash; empty if there is none.
     pub(super) fn secret(&self) -> Secret {
-        self.password.clone().unwrap_or_else(|| Secret::new(""))
+        match &self.identity {
+            Identity::Password { password: Some(password), .. } => password.clone(),
+            _ => Secret::new(""),
+        }
     }
 
     /// Whether the user may use this kind of connection.

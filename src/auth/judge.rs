@@ -73,10 +73,7 @@ impl AccessTable {
             kind: client.kind,
             ip: client.ip,
         })));
-        LoginVerdict::Undecided(match self.callout(connect, client) {
-            Some(callout) => check.or_ask(callout),
-            None => check,
-        })
+        LoginVerdict::Undecided(check.or_ask(self.callout(connect, client)))
     }
 
     /// Judges by the users, or the one secret, of the configuration.
@@ -100,13 +97,10 @@ impl AccessTable {
         let grant = Grant::open(Reason::Shared(shared.clone()));
         match &**shared {
             SharedSecret::Token(token) => judge(grant, token, given(&connect.auth_token)),
-            SharedSecret::User(user, password) => {
-                if equal(user, &given(&connect.user)) {
-                    judge(grant, password, given(&connect.pass))
-                } else {
-                    LoginVerdict::Denied
-                }
+            SharedSecret::User(user, password) if equal(user, &given(&connect.user)) => {
+                judge(grant, password, given(&connect.pass))
             }
+            SharedSecret::User(..) => LoginVerdict::Denied,
         }
     }
 

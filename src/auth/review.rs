@@ -89,10 +89,10 @@ impl AccessTable {
                 SharedSecret::Token(_) => stays(Grant::open(Reason::Open(None))),
             },
             Reason::User(known) => {
-                self.review_user(self.successor_of(known), account, kind, |user| user.password == known.password)
+                self.review_user(self.successor_of(known), account, kind, |user| user.identity == known.identity)
             }
             Reason::Certificate(known) => match self.successor_of(known).filter(|user| user.account == account) {
-                Some(user) if user.password == known.password && user.may_use(kind) => {
+                Some(user) if user.identity == known.identity && user.may_use(kind) => {
                     Review::Stays(Grant::by_certificate(user))
                 }
                 Some(_) => Review::Denied,

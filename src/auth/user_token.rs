@@ -11,7 +11,6 @@ use super::grant::Grant;
 use super::rights::permissions::Permissions;
 use super::rights::schedule;
 use super::verify::holds_signature;
-use crate::config;
 use crate::config::access::authorization::ConnectionType;
 use crate::config::access::claims;
 use crate::wire::jwt::claims::{Permissions as PermissionClaims, User, UserRules};
@@ -125,7 +124,7 @@ impl TokenUser {
             is_bearer: rules.bearer_token,
             proxy_required: rules.proxy_required,
             scope: None,
-            permissions: permissions(rules)?,
+            permissions: claims::permissions(&rules.permissions)?.as_ref().map(Permissions::new).map(Arc::new),
             limits: UserLimits { max_subscriptions: limit(rules.subs), max_payload: limit(rules.payload) },
             expires: token.expires.and_then(moment).into_iter().chain(until).min(),
             subject: token.subject,
@@ -234,9 +233,4 @@ fn scoped(
         }
     }
     Ok(rules)
-}
-
-fn permissions(rules: &UserRules) -> Result<Option<Arc<Permissions>>, String> {
-    let permissions: Option<config::access::permissions::Permissions> = claims::permissions(&rules.permissions)?;
-    Ok(permissions.map(|permissions| Arc::new(Permissions::new(&permissions))))
 }

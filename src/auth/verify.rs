@@ -140,13 +140,9 @@ impl Check {
         Self { task, callout: None, proxy: None, presence: Presence::default() }
     }
 
-    pub(super) fn of_callout(callout: Box<Callout>) -> Self {
-        Self::new(Task::Callout).or_ask(callout)
-    }
-
     /// A service is asked if the proof does not hold, or if the account of the token has one.
-    pub(super) fn or_ask(self, callout: Box<Callout>) -> Self {
-        Self { callout: Some(callout), ..self }
+    pub(super) fn or_ask(self, callout: Option<Box<Callout>>) -> Self {
+        Self { callout, ..self }
     }
 
     /// Nothing else is looked at unless that proof holds, if there is one.

@@ -147,12 +147,7 @@ impl AccessTable {
         }
         let mapped = |number: AccountNo| Some((number, domains::with_mappings(options, described[number].settings?)));
         let involved = Vec::from_iter(involved.into_iter().filter_map(mapped));
-        let numbers = involved.iter().map(|(number, account)| (account.name.as_str(), *number)).collect();
-        Crossings::of_all(
-            &Vec::from_iter(involved.iter().map(|(_, account)| &**account)),
-            &numbers,
-            options.cluster_name(),
-        )
+        Crossings::of_all(&involved, options.cluster_name())
     }
 }
 

@@ -1,5 +1,6 @@
 //! What leaves an account: its mappings, the streams that others import from it, the services that it imports.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,17 +80,16 @@ pub(crate) struct ServiceCrossing {
 }
 
 impl Crossings {
-    /// Of all accounts, by number. `numbers` has the numbers by name; `cluster` is the one that the server is in.
+    /// Of all accounts, by number. `cluster` is the one that the server is in.
     #[must_use]
     pub(crate) fn of_all(
-        accounts: &[&Account],
-        numbers: &HashMap<&str, AccountNo>,
+        accounts: &[(AccountNo, Cow<'_, Account>)],
         cluster: Option<&str>,
     ) -> HashMap<AccountNo, Self> {
-        let by_name = exporters::by_name(accounts.iter().copied());
+        let by_name = exporters::by_name(accounts.iter().map(|(_, account)| &**account));
+        let numbers: HashMap<_, _> = accounts.iter().map(|(number, account)| (&*account.name, *number)).collect();
         let mut all: HashMap<AccountNo, Self> = HashMap::new();
-        for account in accounts {
-            let here = numbers[&*account.name];
+        for &(here, ref account) in accounts {
             if !account.mappings.is_empty() {
                 all.entry(here).or_default().mappings = Mappings::new(&account.mappings, cluster);
             }

@@ -363,11 +363,7 @@ impl TrustedAccount {
             decoded: decoded.clone(),
             settings: None,
             warnings: BTreeSet::new(),
-            default_permissions: decoded
-                .account
-                .default_permissions
-                .as_ref()
-                .map(|rules| Arc::new(Permissions::new(rules))),
+            default_permissions: decoded.account.default_permissions.as_ref().map(Permissions::new).map(Arc::new),
             refuses_bearers: token.claims.limits.disallow_bearer,
         }
     }
@@ -379,8 +375,8 @@ impl TrustedAccount {
 
     /// Whether an activation lets its subject import the export of this index.
     fn activates(&self, export: usize, activation: &Token<Activation>, now: i64) -> bool {
-        let revoked =
-            self.token.claims.exports.get(export).is_none_or(|export| is_revoked(&export.revocations, activation));
+        let export = self.token.claims.exports.get(export);
+        let revoked = export.is_none_or(|it| revokes(&it.revocations, &activation.subject, activation.issued_at));
         self.has_signed(activation) && !revoked && activation.is_in_force(now)
     }
 
@@ -416,10 +412,6 @@ fn decode(access: &Access, token: &AccountToken) -> Result<Arc<DecodedAccount>, 
         decoded.add_system_exports();
     }
     Ok(Arc::new(decoded))
-}
-
-fn is_revoked<C>(revocations: &HashMap<String, i64>, token: &Token<C>) -> bool {
-    revokes(revocations, &token.subject, token.issued_at)
 }
 
 fn revokes(revocations: &HashMap<String, i64>, subject: &str, issued_at: i64) -> bool {

@@ -20,7 +20,7 @@ use super::judge::{Client, LoginVerdict};
 use super::rights::permissions::Permissions;
 use super::user_info::UserInfo;
 use super::user_token::TokenUser;
-use super::verify::{Check, Conclude, Presence, Refusal};
+use super::verify::{Check, Conclude, Presence, Refusal, Task};
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::accounts::Access;
 use crate::config::access::authorization::{AuthCallout, ConnectionType};
@@ -186,9 +186,9 @@ impl AccessTable {
         }
         let is_exempt = grant.is_some_and(|grant| !self.needs_callout(grant, client.kind));
         match own {
-            LoginVerdict::Undecided(check) if is_exempt => LoginVerdict::Undecided(check.or_ask(callout)),
+            LoginVerdict::Undecided(check) if is_exempt => LoginVerdict::Undecided(check.or_ask(Some(callout))),
             own if is_exempt => own,
-            _ => LoginVerdict::Undecided(Check::of_callout(callout)),
+            _ => LoginVerdict::Undecided(Check::new(Task::Callout).or_ask(Some(callout))),
         }
     }
 
