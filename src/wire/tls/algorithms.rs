@@ -8,9 +8,9 @@
 //! Another provider (aws-lc-rs) would have P-521, though not the second, and takes longer to compile than all crates
 //! for TLS together.
 
-use std::fmt;
 use std::sync::{Arc, LazyLock};
 
+use ::ring::digest::{self, SHA256, SHA384, SHA512};
 use p521::ecdsa::signature::hazmat::{PrehashSigner, PrehashVerifier};
 use p521::ecdsa::{Signature, SigningKey as SecretKey, VerifyingKey};
 use p521::pkcs8::DecodePrivateKey;
@@ -61,46 +61,28 @@ pub(crate) fn provider() -> CryptoProvider {
     }
 }
 
-/// What hashes the message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Hash {
-    Sha256,
-    Sha384,
-    Sha512,
-}
-
-impl Hash {
-    fn of(self, message: &[u8]) -> Vec<u8> {
-        match self {
-            Self::Sha256 => Sha256::digest(message).to_vec(),
-            Self::Sha384 => Sha384::digest(message).to_vec(),
-            Self::Sha512 => Sha512::digest(message).to_vec(),
-        }
-    }
-}
-
 /// Signatures by keys on the curve P-521.
 #[derive(Debug)]
 struct P521 {
-    hash: Hash,
+    hash: &'static digest::Algorithm,
     signature: AlgorithmIdentifier,
     /// The scheme of TLS 1.2 for this hash.
     scheme_1_2: SignatureScheme,
 }
 
 const P521_SHA256: P521 =
-    P521 { hash: Hash::Sha256, signature: alg_id::ECDSA_SHA256, scheme_1_2: SignatureScheme::ECDSA_NISTP256_SHA256 };
+    P521 { hash: &SHA256, signature: alg_id::ECDSA_SHA256, scheme_1_2: SignatureScheme::ECDSA_NISTP256_SHA256 };
 const P521_SHA384: P521 =
-    P521 { hash: Hash::Sha384, signature: alg_id::ECDSA_SHA384, scheme_1_2: SignatureScheme::ECDSA_NISTP384_SHA384 };
+    P521 { hash: &SHA384, signature: alg_id::ECDSA_SHA384, scheme_1_2: SignatureScheme::ECDSA_NISTP384_SHA384 };
 const P521_SHA512: P521 =
-    P521 { hash: Hash::Sha512, signature: alg_id::ECDSA_SHA512, scheme_1_2: SignatureScheme::ECDSA_NISTP521_SHA512 };
+    P521 { hash: &SHA512, signature: alg_id::ECDSA_SHA512, scheme_1_2: SignatureScheme::ECDSA_NISTP521_SHA512 };
 const P521: [&P521; 3] = [&P521_SHA256, &P521_SHA384, &P521_SHA512];
 
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let key = VerifyingKey::from_sec1_bytes(key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        key.verify_prehash(&self.hash.of(message), &signature).map_err(|_| InvalidSignature)
+        key.verify_prehash(digest::digest(self.hash, message).as_ref(), &signature).map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
@@ -183,15 +165,9 @@ impl KeyProvider for Keys {
     }
 }
 
-/// A private key on the curve P-521.
-#[derive(Clone)]
+/// A private key on the curve P-521. Its `Debug` shows nothing of the key.
+#[derive(Clone, Debug)]
 struct P521Key(Arc<SecretKey>);
-
-impl fmt::Debug for P521Key {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("P521Key")
-    }
-}
 
 impl SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
@@ -210,7 +186,7 @@ impl SigningKey for P521Key {
 
 impl Signer for P521Key {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature: Result<Signature, _> = self.0.sign_prehash(&Hash::Sha512.of(message));
+        let signature: Result<Signature, _> = self.0.sign_prehash(&Sha512::digest(message));
         let signature = signature.map_err(|_| Error::General("signing failed".to_owned()))?;
         Ok(signature.to_der().as_bytes().to_vec())
     }

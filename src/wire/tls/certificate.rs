@@ -71,7 +71,8 @@ impl Chain {
             let key = load_certificate(certificate).map_err(LoadError)?;
             let (dns_names, not_after) = {
                 let leaf = key.end_entity_cert().ok().and_then(|leaf| X509Certificate::from_der(leaf).ok());
-                let unreadable = || LoadError::of(&certificate.cert_file, "certificate", &"it cannot be read");
+                let unreadable =
+                    || LoadError(pem::damaged("certificate", &certificate.cert_file, &"it cannot be read"));
                 let (_, leaf) = leaf.ok_or_else(unreadable)?;
                 let seconds = u64::try_from(leaf.validity().not_after.timestamp()).unwrap_or(0);
                 (dns_names(&leaf), SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
@@ -184,7 +185,7 @@ pub(super) fn authorities(file: Option<&Path>, warnings: &mut Vec<String>) -> Re
         }
     }
     if unusable.len() == trusted.len() {
-        return Err(LoadError::of(file, "root CA certificate", &unusable.join(", ")));
+        return Err(LoadError(pem::damaged("root CA certificate", file, &unusable.join(", "))));
     }
     warnings.extend(unusable.iter().map(|what| format!("A certificate in {} is of no use: {what}", file.display())));
     Ok(Verifier::new(trusted, algorithms))

@@ -1,7 +1,5 @@
 //! What handshakes of one listener need, made of its options and their files.
 
-use std::fmt;
-use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
@@ -63,12 +61,6 @@ impl Current {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct LoadError(pub(crate) String);
-
-impl LoadError {
-    pub(super) fn of(file: &Path, what: &str, error: &dyn fmt::Display) -> Self {
-        Self(format!("error parsing {what} {}: {error}", file.display()))
-    }
-}
 
 impl From<rustls::Error> for LoadError {
     fn from(error: rustls::Error) -> Self {

@@ -29,8 +29,7 @@ pub(crate) use chain::refusal_reason;
 pub(crate) use client::ClientContext;
 pub(crate) use context::{Context, Current, LoadError};
 pub(crate) use facts::{PeerCertificate, PeerNames, TlsFacts};
-pub(crate) use names::Subject;
-pub(crate) use names::SubjectKey;
+pub(crate) use names::{Subject, SubjectKey};
 pub(crate) use options::{Certificate, HandshakeFirst, TlsOptions, TlsVersion};
 
 /// The first byte of every TLS handshake, and of no command or request.

@@ -226,15 +226,7 @@ fn escaped(value: &str) -> String {
 fn encoded(value: &str) -> String {
     let is_printable = |byte: u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte);
     let tag = if value.bytes().all(is_printable) { 0x13 } else { 0x0c };
-    let length = value.len().to_be_bytes();
-    let length = &length[length.iter().take_while(|byte| **byte == 0).count().min(length.len() - 1)..];
-    let mut bytes = vec![tag];
-    if value.len() >= 0x80 {
-        bytes.push(0x80 | length.len() as u8);
-    }
-    bytes.extend_from_slice(length);
-    bytes.extend_from_slice(value.as_bytes());
-    data_encoding::HEXLOWER.encode(&bytes)
+    data_encoding::HEXLOWER.encode(&super::der::encode(tag, &[value.as_bytes()]))
 }
 
 #[cfg(test)]

@@ -98,7 +98,7 @@ fn without_content(error: &Error) -> String {
     }
 }
 
-fn damaged(what: &str, file: &Path, error: &dyn Display) -> String {
+pub(super) fn damaged(what: &str, file: &Path, error: &dyn Display) -> String {
     format!("error parsing {what} {}: {error}", file.display())
 }
 
