@@ -33,13 +33,10 @@ pub(crate) struct Inflater {
 impl Inflater {
     /// For a message of at most `bytes_max` inflated bytes; made of one that has served before, if there is one.
     pub(super) fn for_message(used: Option<Box<Self>>, bytes_max: u64) -> Box<Self> {
-        let mut inflater = used.map_or_else(
-            || Box::new(Self { state: Decompress::new(false), left: 0, end_read: 0, done: false }),
-            |mut used| {
-                used.state.reset(false);
-                used
-            },
-        );
+        let Some(mut inflater) = used else {
+            return Box::new(Self { state: Decompress::new(false), left: bytes_max, end_read: 0, done: false });
+        };
+        inflater.state.reset(false);
         (inflater.left, inflater.end_read, inflater.done) = (bytes_max, 0, false);
         inflater
     }
