@@ -1,7 +1,7 @@
 //! The ports file: tells other programs which ports were chosen.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -31,9 +31,7 @@ pub(crate) fn write(dir: &Path, pid: u32, ports: &Ports) -> io::Result<PortsFile
     let path = dir.join(format!("nats-server_{pid}.ports"));
     let temporary = dir.join(format!(".nats-server_{pid}.ports.new"));
     let text = serde_json::to_vec(ports)?;
-    let written = File::create(&temporary)
-        .and_then(|mut file| file.write_all(&text))
-        .and_then(|()| fs::rename(&temporary, &path));
+    let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &path));
     if let Err(error) = written {
         // The first error is the one to report; a leftover temporary file is harmless.
         let _ = fs::remove_file(&temporary);

@@ -15,8 +15,8 @@ use super::queue::Queue;
 use crate::config::LogFormat;
 
 pub(super) struct LineLayer {
-    settings: Arc<Settings>,
-    queue: Arc<Queue>,
+    pub(super) settings: Arc<Settings>,
+    pub(super) queue: Arc<Queue>,
 }
 
 /// What lines there are and how they look. Can be changed while other threads log.
@@ -82,10 +82,6 @@ impl Settings {
 }
 
 impl LineLayer {
-    pub(super) fn new(settings: Arc<Settings>, queue: Arc<Queue>) -> Self {
-        Self { settings, queue }
-    }
-
     /// DBG and TRC are about this server; libraries are heard only when something is wrong with them.
     fn wants(&self, metadata: &Metadata<'_>) -> bool {
         let own = metadata.target().starts_with("leat") || metadata.target() == super::FATAL;
@@ -137,7 +133,7 @@ mod tests {
         let (queue, receiver) = Queue::new(64);
         let settings = Settings::new(1, TimeZone::UTC);
         settings.set(config, false);
-        let layer = LineLayer::new(Arc::new(settings), Arc::new(queue));
+        let layer = LineLayer { settings: Arc::new(settings), queue: Arc::new(queue) };
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), log);
         receiver
             .try_iter()

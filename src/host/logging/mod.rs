@@ -139,7 +139,7 @@ impl Logging {
         let output = Output::open(config, settings.zone(config.utc))?;
         settings.set(config, output.is_terminal());
         let thread = LogThread::start(output, settings.style())?;
-        let layer = LineLayer::new(settings.clone(), thread.queue());
+        let layer = LineLayer { settings: settings.clone(), queue: thread.queue() };
         tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer))
             .map_err(|_| LogError::AlreadyInstalled)?;
         switch(config);

@@ -36,15 +36,6 @@ pub(super) struct LogFile {
     zone: TimeZone,
 }
 
-/// What a rotation came to.
-#[derive(Debug, PartialEq)]
-pub(super) enum Rotation {
-    /// The old file has this name now.
-    Done(PathBuf),
-    /// The old file is still in use.
-    Failed(String),
-}
-
 impl Output {
     pub(super) fn open(config: &LogConfig, zone: TimeZone) -> Result<Self, LogError> {
         let Some(path) = &config.file else {
@@ -95,12 +86,14 @@ impl Output {
         }
     }
 
-    /// Starts a new file if the present one is full.
-    pub(super) fn rotate_if_full(&mut self, now: SystemTime) -> Option<Rotation> {
-        match self {
-            Self::File(log) if log.size_limit > 0 && log.bytes > log.rotate_above => Some(log.rotate(now)),
-            _ => None,
-        }
+    /// Starts a new file if the present one is full. Gives the new name of the old file, or why that is still in use.
+    pub(super) fn rotate_if_full(&mut self, now: SystemTime) -> Option<Result<PathBuf, String>> {
+        let (true, Self::File(log)) = (self.is_full_with(0), self) else { return None };
+        Some(log.rotate(now).map_err(|error| {
+            log.rotate_above = log.bytes + log.size_limit;
+            let path = log.path.display();
+            format!("Unable to rotate the log file {path}: {error}; next attempt at {} bytes", log.rotate_above)
+        }))
     }
 }
 
@@ -124,21 +117,7 @@ impl LogFile {
         Ok(())
     }
 
-    fn rotate(&mut self, now: SystemTime) -> Rotation {
-        match self.try_rotate(now) {
-            Ok(backup) => Rotation::Done(backup),
-            Err(error) => {
-                self.rotate_above = self.bytes + self.size_limit;
-                Rotation::Failed(format!(
-                    "Unable to rotate the log file {}: {error}; next attempt at {} bytes",
-                    self.path.display(),
-                    self.rotate_above
-                ))
-            }
-        }
-    }
-
-    fn try_rotate(&mut self, now: SystemTime) -> io::Result<PathBuf> {
+    fn rotate(&mut self, now: SystemTime) -> io::Result<PathBuf> {
         let mut name = self.path.as_os_str().to_owned();
         name.push(written(now, &self.zone, BACKUP_STAMP).to_string());
         let backup = PathBuf::from(name);

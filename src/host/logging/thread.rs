@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use crossbeam_channel::{Receiver, bounded};
 
 use super::format::{Level, Style};
-use super::output::{Output, Rotation};
+use super::output::Output;
 use super::queue::{Item, QUEUE_LINES, Queue};
 use super::{CONTROL_TIMEOUT, LogError};
 
@@ -129,7 +129,7 @@ impl Writer {
         self.batch.shrink_to(2 * BATCH_BYTES);
         self.batch_lines = 0;
         let said = match self.output.rotate_if_full(SystemTime::now()) {
-            Some(Rotation::Done(backup)) => {
+            Some(Ok(backup)) => {
                 let said = self.say(Level::Info, &format!("Rotated log, backup saved as \"{}\"", backup.display()));
                 self.output.purge().into_iter().fold(said, |said, purged| {
                     let is_said = match purged {
@@ -139,7 +139,7 @@ impl Writer {
                     said && is_said
                 })
             }
-            Some(Rotation::Failed(text)) => self.say(Level::Error, &text),
+            Some(Err(text)) => self.say(Level::Error, &text),
             None => true,
         };
         self.queue.count_dropped(u64::from(!said));
