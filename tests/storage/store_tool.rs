@@ -529,8 +529,7 @@ fn verify_finds_each_flipped_bit() {
         let at = rng.u64(..fs::metadata(&path).unwrap().len());
         flip(&path, at);
         let found = verify(&StoreDirectory::open(directory.path()).unwrap(), &|_| {}).unwrap();
-        let problems = found.logs.iter().flat_map(|log| log.problems.iter().map(|problem| log.describe(problem)));
-        let problems = problems.collect::<Vec<_>>();
+        let problems = Vec::from_iter(found.problems().map(|problem| &problem.text));
         if checked.iter().any(|(of, range)| *of == slot && range.contains(&at)) {
             hits += 1;
             assert!(found.damages() > 0, "{slot} at {at}: {problems:?}");

@@ -76,41 +76,22 @@ impl From<IdentityError> for Unusable {
     }
 }
 
-/// Something that is not as it should be with what is around the segments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Oddity {
-    /// It belongs to nobody.
-    Foreign(PathBuf),
-    /// This copy of the store's identity makes no sense. A server that opens the store writes it anew.
-    DamagedIdentity(PathBuf),
-    /// This copy of the store's identity is not there. A server that opens the store writes it anew.
-    MissingIdentity(PathBuf),
-    /// This copy of the store's identity is another store's.
-    OtherStore(PathBuf),
-    /// No file says which store this is; the heads of its segments do.
-    Nameless,
-    /// A log that the store should have is not there.
-    MissingLog(PathBuf),
+/// Something in a store that is not as it should be.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    /// What it is and where, for people.
+    pub text: String,
+    /// Something that was flushed is lost or has changed. Else it is foreign, or what a crash may leave behind.
+    pub(super) is_damage: bool,
 }
 
-impl Oddity {
-    /// Whether something is lost, or bytes are not as they were written.
-    #[must_use]
-    pub(crate) fn is_damage(&self) -> bool {
-        !matches!(self, Self::Foreign(_) | Self::MissingIdentity(_))
+impl Problem {
+    pub(super) fn damage(text: String) -> Self {
+        Self { text, is_damage: true }
     }
-}
 
-impl fmt::Display for Oddity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Foreign(path) => write!(f, "{}: not part of the store", path.display()),
-            Self::DamagedIdentity(path) => write!(f, "{}: damaged", path.display()),
-            Self::MissingIdentity(path) => write!(f, "{}: missing", path.display()),
-            Self::OtherStore(path) => write!(f, "{}: belongs to another store", path.display()),
-            Self::Nameless => f.write_str("which store this is can only be told from the heads of its segments"),
-            Self::MissingLog(path) => write!(f, "{}: a log is missing", path.display()),
-        }
+    pub(super) fn note(text: String) -> Self {
+        Self { text, is_damage: false }
     }
 }
 
@@ -120,7 +101,8 @@ pub struct StoreDirectory {
     path: PathBuf,
     store: StoreId,
     logs: Vec<LogId>,
-    oddities: Vec<Oddity>,
+    /// What is not as it should be around the segments.
+    pub(super) oddities: Vec<Problem>,
     key: Option<StoreKey>,
     /// Keeps servers away.
     _lock: Option<Lock>,
@@ -148,6 +130,7 @@ impl StoreDirectory {
         keys: &[Secret],
     ) -> Result<Self, Unusable> {
         let (mut logs, mut oddities) = (Vec::new(), Vec::new());
+        let foreign = |entry: PathBuf| Problem::note(format!("{}: not part of the store", entry.display()));
         for (name, entry) in entries {
             match log_named(&name).filter(|_| entry.is_dir()) {
                 _ if log_named(&name).is_some() && linked::is_unreachable(&entry) => {}
@@ -156,7 +139,7 @@ impl StoreDirectory {
                     logs.push(log);
                 }
                 None if layout::is_in_store(&name) || layout::is_beside_store(&name) => {}
-                None => oddities.push(Oddity::Foreign(entry)),
+                None => oddities.push(foreign(entry)),
             }
         }
         let mut told = Vec::new();
@@ -171,7 +154,8 @@ impl StoreDirectory {
             Some(named) => (named.store, identity::most_logs(named, told.iter().map(|(_, told)| *told))),
             None => {
                 let store = by_segments(path, &logs)?.ok_or_else(|| Unusable::NoStore(path.to_owned()))?;
-                oddities.push(Oddity::Nameless);
+                let text = "which store this is can only be told from the heads of its segments";
+                oddities.push(Problem::damage(text.to_owned()));
                 (store, 0)
             }
         };
@@ -179,21 +163,23 @@ impl StoreDirectory {
         let (logs, vacant): (Vec<_>, Vec<_>) = logs.into_iter().partition(is_log);
         told.retain(|(file, _)| vacant.iter().all(|log| !file.starts_with(path.join(directory_of(*log)))));
         for (file, told) in told {
-            match told {
-                IdentityFile::Sound(other) if other.store != store => oddities.push(Oddity::OtherStore(file)),
-                IdentityFile::Sound(..) => {}
-                IdentityFile::Damaged => oddities.push(Oddity::DamagedIdentity(file)),
-                IdentityFile::Missing => oddities.push(Oddity::MissingIdentity(file)),
-            }
+            let file = file.display();
+            oddities.push(match told {
+                IdentityFile::Sound(other) if other.store == store => continue,
+                IdentityFile::Sound(_) => Problem::damage(format!("{file}: belongs to another store")),
+                // A server that opens the store writes these anew.
+                IdentityFile::Damaged => Problem::damage(format!("{file}: damaged")),
+                IdentityFile::Missing => Problem::note(format!("{file}: missing")),
+            });
         }
         for log in (0..count).map(LogId).filter(|log| !logs.contains(log)) {
-            oddities.push(Oddity::MissingLog(path.join(directory_of(log))));
+            oddities.push(Problem::damage(format!("{}: a log is missing", path.join(directory_of(log)).display())));
         }
         for log in &logs {
             let strangers = list(&path.join(directory_of(*log)))?;
             let strangers =
                 strangers.into_iter().filter(|(name, _)| slot_named(name).is_none() && !layout::is_in_log(name));
-            oddities.extend(strangers.map(|(_, entry)| Oddity::Foreign(entry)));
+            oddities.extend(strangers.map(|(_, entry)| foreign(entry)));
         }
         let key = if named.is_some_and(|named| named.is_encrypted) { Some(unlock(path, &logs, keys)?) } else { None };
         Ok(Self { path: path.to_owned(), store, logs, oddities, key, _lock: lock })
@@ -215,12 +201,6 @@ impl StoreDirectory {
     #[must_use]
     pub(crate) fn logs(&self) -> &[LogId] {
         &self.logs
-    }
-
-    /// What is not as it should be.
-    #[must_use]
-    pub(crate) fn oddities(&self) -> &[Oddity] {
-        &self.oddities
     }
 
     /// The directory of a log.

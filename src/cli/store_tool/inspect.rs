@@ -204,7 +204,7 @@ pub(crate) fn inspect(directory: &StoreDirectory) -> Result<Inspection, Unusable
     Ok(Inspection {
         directory: directory.path().display().to_string(),
         store: data_encoding::HEXLOWER.encode(&directory.store().0),
-        oddities: directory.oddities().iter().map(ToString::to_string).collect(),
+        oddities: directory.oddities.iter().map(|oddity| oddity.text.clone()).collect(),
         logs: directory.logs().iter().map(|log| inspect_log(directory, *log)).collect::<Result<_, _>>()?,
     })
 }

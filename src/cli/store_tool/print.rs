@@ -129,24 +129,15 @@ fn place(place: Place) -> String {
 
 /// Writes whether a store is sound, and what is not.
 pub(super) fn verification(found: &Verification, out: &mut impl Write) -> io::Result<()> {
-    let mark = |damage: bool| if damage { "damage" } else { "note" };
-    for (oddity, damage) in &found.oddities {
-        writeln!(out, "{}: {oddity}", mark(*damage))?;
+    for problem in found.problems() {
+        writeln!(out, "{}: {}", if problem.is_damage { "damage" } else { "note" }, problem.text)?;
     }
-    for log in &found.logs {
-        for problem in &log.problems {
-            writeln!(out, "{}: {}", mark(problem.is_damage()), log.describe(problem))?;
-        }
-    }
+    let damages = found.damages() as u64;
     let sum = |of: fn(&super::verify::LogVerdict) -> u64| found.logs.iter().map(of).sum::<u64>();
     writeln!(
         out,
         "{}: {}, {}, {} with {}, {} read",
-        match found.damages() {
-            0 => "sound".to_owned(),
-            1 => "1 damage".to_owned(),
-            count => format!("{count} damages"),
-        },
+        if damages == 0 { "sound".to_owned() } else { count(damages, "damage") },
         count(found.logs.len() as u64, "log"),
         count(sum(|log| log.segments), "segment"),
         count(sum(|log| log.batches), "batch"),

@@ -6,13 +6,11 @@
 //! living must have been found sound where the index of its stream has it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fmt;
-use std::ops::RangeInclusive;
 
 use roaring::RoaringTreemap;
 
 use super::describe;
-use super::directory::{StoreDirectory, Unusable};
+use super::directory::{Problem, StoreDirectory, Unusable};
 use super::reading::{self, Reading};
 use crate::io::disk::layout::{directory_of, file_of};
 use crate::storage::log::checkpoint::parse_chunk;
@@ -27,26 +25,28 @@ use crate::storage::stream::Lookup;
 /// What was found.
 #[derive(Debug, Default)]
 pub struct Verification {
-    /// What is not as it should be around the segments, and whether that is damage.
-    pub(crate) oddities: Vec<(String, bool)>,
+    /// What is not as it should be around the segments.
+    pub(crate) oddities: Vec<Problem>,
     /// Log by log.
     pub logs: Vec<LogVerdict>,
 }
 
 impl Verification {
+    /// Those around the segments, then those of each log.
+    pub fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.oddities.iter().chain(self.logs.iter().flat_map(|log| &log.problems))
+    }
+
     /// Problems that are damage.
     #[must_use]
     pub fn damages(&self) -> usize {
-        let problems = self.logs.iter().flat_map(|log| &log.problems).filter(|problem| problem.is_damage());
-        problems.count() + self.oddities.iter().filter(|(_, damage)| *damage).count()
+        self.problems().filter(|problem| problem.is_damage).count()
     }
 }
 
 /// What was found in a log.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogVerdict {
-    /// The log.
-    pub(crate) log: LogId,
     /// Segments read.
     pub(crate) segments: u64,
     /// Batches read.
@@ -57,202 +57,6 @@ pub struct LogVerdict {
     pub(crate) messages: u64,
     /// What is wrong, in the order of the log.
     pub problems: Vec<Problem>,
-    /// What lines call the streams that exist.
-    names: BTreeMap<StreamId, String>,
-}
-
-impl LogVerdict {
-    /// A problem in words.
-    #[must_use]
-    pub fn describe(&self, problem: &Problem) -> String {
-        Described { problem, verdict: self }.to_string()
-    }
-
-    fn stream(&self, of: StreamId) -> String {
-        self.names.get(&of).cloned().unwrap_or_else(|| describe::stream(of.get(), None, false))
-    }
-}
-
-/// Something that is wrong.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Problem {
-    /// What opening the log tells too.
-    Repair(Repair),
-    /// A record that makes no sense, though its checksum holds.
-    Senseless {
-        /// Its file.
-        slot: Slot,
-        /// The batch.
-        position: Position,
-        /// What it is.
-        kind: Kind,
-    },
-    /// So many records make no sense, says opening the log.
-    SenselessRecords(u64),
-    /// A segment does not go on where the one before it ends.
-    Chain {
-        /// Its file.
-        slot: Slot,
-        /// What the segment before it demands.
-        expected: Next,
-        /// What its head announces.
-        found: Next,
-    },
-    /// Sequence numbers of a stream do not ascend.
-    Order {
-        /// The file.
-        slot: Slot,
-        /// The batch.
-        position: Position,
-        /// The stream.
-        stream: StreamId,
-        /// The first number of the run.
-        first_seq: u64,
-        /// The last number before it.
-        before: u64,
-    },
-    /// Between messages of a stream batches have been lost; these numbers were perhaps in them.
-    Gap {
-        /// The stream.
-        stream: StreamId,
-        /// First and last number.
-        seqs: (u64, u64),
-    },
-    /// Messages that live are not where the log has them, or cannot be read there.
-    Unreadable {
-        /// The stream.
-        stream: StreamId,
-        /// Their numbers.
-        seqs: Vec<RangeInclusive<u64>>,
-    },
-    /// A file with a damaged beginning goes on where the log seems to end.
-    Hidden(HiddenEnd),
-    /// The checkpoint before the latest cannot be used.
-    OlderCheckpoint {
-        /// Where it ends.
-        end: Position,
-        /// The file of that; `None` if it is not there.
-        slot: Option<Slot>,
-        /// Why not.
-        reason: &'static str,
-    },
-    /// Behind the batches of a segment there are bytes of which nothing tells whether they count.
-    UnknownEnd {
-        /// The file.
-        slot: Slot,
-        /// Where they begin.
-        offset: u32,
-    },
-}
-
-impl Problem {
-    /// Whether something that was flushed is lost or has changed. Else it is what a crash may leave behind.
-    #[must_use]
-    pub(crate) fn is_damage(&self) -> bool {
-        match self {
-            Self::Repair(repair) => repair.is_damage(),
-            Self::UnknownEnd { .. } => false,
-            _ => true,
-        }
-    }
-}
-
-struct Described<'a> {
-    problem: &'a Problem,
-    verdict: &'a LogVerdict,
-}
-
-impl fmt::Display for Described<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { problem, verdict } = self;
-        let directory = directory_of(verdict.log);
-        let file = |slot: &Slot| format!("{directory}/{}", file_of(*slot));
-        match problem {
-            Problem::Repair(Repair::DamagedRun { slot, run, flaw }) => {
-                write!(f, "{}: offset {}: ", file(slot), flaw.offset)?;
-                match run.kind {
-                    Kind::Messages => write!(f, "messages {} to {}", run.first_seq, run.last_seq)?,
-                    kind => write!(f, "{kind:?}")?,
-                }
-                write!(f, " of {} are damaged: {}", verdict.stream(run.stream), flaw.defect)
-            }
-            // These begin with the name of a file in the log's directory.
-            Problem::Repair(
-                repair @ (Repair::TornTail { .. }
-                | Repair::LostBatches { .. }
-                | Repair::DamagedHead { .. }
-                | Repair::ShortFile { .. }
-                | Repair::EmptyFile { .. }
-                | Repair::NewestMissing { .. }
-                | Repair::NewestShort { .. }
-                | Repair::LateSegment { .. }
-                | Repair::DamagedNote { .. }
-                | Repair::UnreadableNote { .. }
-                | Repair::ForeignFile { .. }
-                | Repair::UnreadableFile { .. }),
-            ) => write!(f, "{directory}/{repair}"),
-            Problem::Repair(Repair::EndUnknown { stream, last_seq }) => write!(
-                f,
-                "{directory}: {} ends with message {last_seq}; whatever came after it is lost",
-                verdict.stream(*stream)
-            ),
-            Problem::Repair(repair) => write!(f, "{directory}: {repair}"),
-            Problem::Senseless { slot, position, kind } => {
-                write!(f, "{}: batch at {}: a record ({kind:?}) makes no sense", file(slot), position.offset())
-            }
-            Problem::SenselessRecords(count) => {
-                write!(f, "{directory}: {count} records make no sense and are passed over")
-            }
-            Problem::Chain { slot, expected, found } => write!(
-                f,
-                "{}: begins with batch {} behind checksum {:08x}, batch {} behind {:08x} belongs there",
-                file(slot),
-                found.batch.0,
-                found.chain,
-                expected.batch.0,
-                expected.chain
-            ),
-            Problem::Order { slot, position, stream, first_seq, before } => write!(
-                f,
-                "{}: batch at {}: messages of {} from {first_seq} on lie behind message {before}",
-                file(slot),
-                position.offset(),
-                verdict.stream(*stream)
-            ),
-            Problem::Gap { stream, seqs: (first, last) } => write!(
-                f,
-                "{directory}: messages {first} to {last} of {} are missing; they were perhaps in lost batches",
-                verdict.stream(*stream)
-            ),
-            Problem::Unreadable { stream, seqs } => write!(
-                f,
-                "{directory}: {} messages of {} cannot be read: {}",
-                seqs.iter().map(|range| range.end() - range.start() + 1).sum::<u64>(),
-                verdict.stream(*stream),
-                describe::ranges(seqs)
-            ),
-            Problem::Hidden(HiddenEnd { slot, segment, batch, offset }) => write!(
-                f,
-                "{}: the beginning is damaged; from {offset} on there is batch {} of segment {}, behind the end of what \
-                 can be read of the log",
-                file(slot),
-                batch.0,
-                segment.0
-            ),
-            Problem::OlderCheckpoint { end, slot, reason } => {
-                match slot {
-                    Some(slot) => write!(f, "{} at {}", file(slot), end.offset())?,
-                    None => write!(f, "{directory}: {}", Fileless(end.segment()))?,
-                }
-                write!(f, ": the checkpoint before the latest cannot be used: {reason}")
-            }
-            Problem::UnknownEnd { slot, offset } => write!(
-                f,
-                "{}: what follows offset {offset} may be damaged batches or a torn write: the next segment is gone",
-                file(slot)
-            ),
-        }
-    }
 }
 
 /// Reads all of a store. `on_read` is told of bytes as they are read.
@@ -260,34 +64,33 @@ impl fmt::Display for Described<'_> {
 /// # Errors
 /// When a log cannot be opened at all.
 pub fn verify(directory: &StoreDirectory, on_read: &dyn Fn(u64)) -> Result<Verification, Unusable> {
-    let oddities = directory.oddities().iter().map(|oddity| (oddity.to_string(), oddity.is_damage())).collect();
     let logs = directory.logs().iter().map(|log| verify_log(directory, *log, on_read)).collect::<Result<_, _>>()?;
-    Ok(Verification { oddities, logs })
+    Ok(Verification { oddities: directory.oddities.clone(), logs })
 }
 
 fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> Result<LogVerdict, Unusable> {
     let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
     let reading = reading::open(directory, log, on_read)?;
-    let mut audit = Audit { replicas: reading.report().replicas.keys().copied().collect(), ..Audit::default() };
     let store = reading.store();
-    survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
-    audit.opened(&reading);
     let name = |of| store.meta_before_aside(of).and_then(describe::full_name);
     let named = |of: StreamId| (of, describe::stream(of.get(), name(of).as_deref(), reading.is_set_aside(of)));
-    let names = store.streams().map(named).collect();
-    let Audit { segments, batches, bytes, messages, problems, .. } = audit;
-    Ok(LogVerdict { log, segments, batches, bytes, messages, problems, names })
+    let (names, replicas) = (store.streams().map(named).collect(), reading.report().replicas.keys().copied().collect());
+    let mut audit = Audit { directory: directory_of(log), names, replicas, ..Audit::default() };
+    survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
+    audit.opened(&reading);
+    Ok(audit.verdict)
 }
 
 /// Everything that reading a log has found.
 #[derive(Default)]
 struct Audit {
-    segments: u64,
-    batches: u64,
-    bytes: u64,
-    messages: u64,
-    problems: Vec<Problem>,
+    verdict: LogVerdict,
+    /// What lines call the log, and the streams that exist.
+    directory: String,
+    names: BTreeMap<StreamId, String>,
+    /// The problems that opening the log may tell again.
+    repairs: Vec<Repair>,
     /// Messages whose valid records are sound.
     seen: HashMap<StreamId, RoaringTreemap>,
     /// The last number of each stream where it was first written.
@@ -316,15 +119,22 @@ impl Audit {
             before = self.segment(survey, found, store).map(|next| (*found, next));
         }
         for slot in survey.aside().to_vec() {
-            if let Some(hidden) = survey.hidden_end(slot) {
-                self.problems.push(Problem::Hidden(hidden));
+            if let Some(HiddenEnd { slot, segment, batch, offset }) = survey.hidden_end(slot) {
+                let (file, batch, segment) = (self.file(slot), batch.0, segment.0);
+                self.damage(format!(
+                    "{file}: the beginning is damaged; from {offset} on there is batch {batch} of segment {segment}, \
+                     behind the end of what can be read of the log"
+                ));
             }
         }
         for checkpoint in survey.checkpoints().into_iter().skip(1) {
             if let Err(reason) = checkpoint.content {
                 let end = checkpoint.position;
-                let file = segments.iter().find(|found| found.head.segment == end.segment());
-                self.problems.push(Problem::OlderCheckpoint { end, slot: file.map(|found| found.slot), reason });
+                let place = match segments.iter().find(|found| found.head.segment == end.segment()) {
+                    Some(found) => format!("{} at {}", self.file(found.slot), end.offset()),
+                    None => format!("{}: {}", self.directory, Fileless(end.segment())),
+                };
+                self.damage(format!("{place}: the checkpoint before the latest cannot be used: {reason}"));
             }
         }
     }
@@ -335,7 +145,11 @@ impl Audit {
         let follows = found.head.previous.is_some_and(|(previous, _)| previous == before.head.segment);
         let (expected, first) = (*expected, found.head.first);
         if follows && (expected.batch, expected.chain) != (first.batch, first.chain) {
-            self.problems.push(Problem::Chain { slot: found.slot, expected, found: first });
+            let file = self.file(found.slot);
+            self.damage(format!(
+                "{file}: begins with batch {} behind checksum {:08x}, batch {} behind {:08x} belongs there",
+                first.batch.0, first.chain, expected.batch.0, expected.chain
+            ));
         }
     }
 
@@ -346,7 +160,7 @@ impl Audit {
         found: &FoundSegment,
         store: &Store,
     ) -> Option<Next> {
-        self.segments += 1;
+        self.verdict.segments += 1;
         let (mut sealed, mut lost_end) = (false, false);
         let end = survey.scan(found.head.segment, Depth::Contents, |step| match step {
             Step::Batch(batch) => {
@@ -358,19 +172,23 @@ impl Audit {
                 if lost_end && !found.end_is_known {
                     // Batches that were in another segment since are missed here.
                     if !sealed {
-                        self.problems.push(Problem::UnknownEnd { slot: found.slot, offset: damage.offset });
+                        let (file, offset) = (self.file(found.slot), damage.offset);
+                        self.verdict.problems.push(Problem::note(format!(
+                            "{file}: what follows offset {offset} may be damaged batches or a torn write: \
+                             the next segment is gone"
+                        )));
                     }
                     return;
                 }
                 for (stream, last) in &self.last {
                     self.before_loss.entry(*stream).or_insert(*last);
                 }
-                self.problems.push(Problem::Repair(Repair::LostBatches {
+                self.repair(Repair::LostBatches {
                     slot: found.slot,
                     offset: damage.offset,
                     end: damage.end,
                     batches: (*damage.batches.start(), *damage.batches.end()),
-                }));
+                });
             }
             Step::Read { .. } | Step::End(_) => {}
         })?;
@@ -379,8 +197,8 @@ impl Audit {
 
     /// Looks at a batch. Returns whether it ends its segment.
     fn batch(&mut self, batch: &Batch<'_>, slot: Slot, store: &Store) -> bool {
-        self.batches += 1;
-        self.bytes += u64::from(batch.bytes());
+        self.verdict.batches += 1;
+        self.verdict.bytes += u64::from(batch.bytes());
         let mut sealed = false;
         for run in batch.runs() {
             sealed |= run.entry.kind == Kind::Seal;
@@ -398,8 +216,8 @@ impl Audit {
 
     fn damaged(&mut self, run: &Run<'_>, position: Position, slot: Slot, flaw: Flaw) {
         match run.entry.placed(position) {
-            Some(run) => self.problems.push(Problem::Repair(Repair::DamagedRun { slot, run, flaw })),
-            None => self.problems.push(Problem::Senseless { slot, position, kind: run.entry.kind }),
+            Some(run) => self.repair(Repair::DamagedRun { slot, run, flaw }),
+            None => self.senseless(slot, position, run.entry.kind),
         }
     }
 
@@ -413,7 +231,7 @@ impl Audit {
                 _ => true,
             };
             if !makes_sense {
-                self.problems.push(Problem::Senseless { slot, position, kind: run.entry.kind });
+                self.senseless(slot, position, run.entry.kind);
             }
         }
         Ok(())
@@ -440,7 +258,7 @@ impl Audit {
         if let Some(part) = part.filter(|part| !part.commits) {
             self.open.insert(part.transaction, open);
         } else {
-            self.messages += open.messages;
+            self.verdict.messages += open.messages;
             self.order(&PlacedRun { first_seq: open.first_seq, ..placed }, slot);
         }
         Ok(())
@@ -453,27 +271,30 @@ impl Audit {
         }
         let &PlacedRun { stream, position, first_seq, last_seq, .. } = run;
         let last = self.last.entry(stream).or_insert(0);
-        if first_seq <= *last {
-            self.problems.push(Problem::Order { slot, position, stream, first_seq, before: *last });
+        let before = std::mem::replace(last, last_seq.max(*last));
+        if first_seq <= before {
+            let (file, offset, name) = (self.file(slot), position.offset(), self.stream(stream));
+            self.damage(format!(
+                "{file}: batch at {offset}: messages of {name} from {first_seq} on lie behind message {before}"
+            ));
         } else if let Some(before) = self.before_loss.remove(&stream)
             && first_seq > before + 1
         {
-            self.problems.push(Problem::Gap { stream, seqs: (before + 1, first_seq - 1) });
+            let messages = format!("messages {} to {} of {}", before + 1, first_seq - 1, self.stream(stream));
+            self.damage(format!("{}: {messages} are missing; they were perhaps in lost batches", self.directory));
         }
-        *last = last_seq.max(*last);
     }
 
     /// Takes over what opening the log has found, and looks whether every message that lives can be read.
     fn opened(&mut self, reading: &Reading<'_>) {
         let report = reading.report();
         for repair in &report.repairs {
-            let problem = Problem::Repair(repair.clone());
-            if !self.problems.contains(&problem) {
-                self.problems.push(problem);
+            if !self.repairs.contains(repair) {
+                self.repair(repair.clone());
             }
         }
         if report.senseless > 0 {
-            self.problems.push(Problem::SenselessRecords(report.senseless));
+            self.damage(format!("{}: {} records make no sense and are passed over", self.directory, report.senseless));
         }
         for of in reading.store().streams() {
             let Some(stream) = reading.store().stream(of).filter(|stream| !stream.config().is_memory()) else {
@@ -488,8 +309,61 @@ impl Audit {
                 from = seq + 1;
             }
             if !seqs.is_empty() {
-                self.problems.push(Problem::Unreadable { stream: of, seqs });
+                let count: u64 = seqs.iter().map(|range| range.end() - range.start() + 1).sum();
+                let (name, ranges) = (self.stream(of), describe::ranges(&seqs));
+                self.damage(format!("{}: {count} messages of {name} cannot be read: {ranges}", self.directory));
             }
         }
+    }
+
+    fn damage(&mut self, text: String) {
+        self.verdict.problems.push(Problem::damage(text));
+    }
+
+    /// A record makes no sense, though its checksum holds.
+    fn senseless(&mut self, slot: Slot, batch: Position, kind: Kind) {
+        self.damage(format!("{}: batch at {}: a record ({kind:?}) makes no sense", self.file(slot), batch.offset()));
+    }
+
+    fn repair(&mut self, repair: Repair) {
+        let directory = &self.directory;
+        let text = match &repair {
+            Repair::DamagedRun { slot, run, flaw } => {
+                let what = match run.kind {
+                    Kind::Messages => format!("messages {} to {}", run.first_seq, run.last_seq),
+                    kind => format!("{kind:?}"),
+                };
+                let (file, name) = (self.file(*slot), self.stream(run.stream));
+                format!("{file}: offset {}: {what} of {name} are damaged: {}", flaw.offset, flaw.defect)
+            }
+            // These begin with the name of a file in the log's directory.
+            Repair::TornTail { .. }
+            | Repair::LostBatches { .. }
+            | Repair::DamagedHead { .. }
+            | Repair::ShortFile { .. }
+            | Repair::EmptyFile { .. }
+            | Repair::NewestMissing { .. }
+            | Repair::NewestShort { .. }
+            | Repair::LateSegment { .. }
+            | Repair::DamagedNote { .. }
+            | Repair::UnreadableNote { .. }
+            | Repair::ForeignFile { .. }
+            | Repair::UnreadableFile { .. } => format!("{directory}/{repair}"),
+            Repair::EndUnknown { stream, last_seq } => {
+                let name = self.stream(*stream);
+                format!("{directory}: {name} ends with message {last_seq}; whatever came after it is lost")
+            }
+            _ => format!("{directory}: {repair}"),
+        };
+        self.verdict.problems.push(Problem { text, is_damage: repair.is_damage() });
+        self.repairs.push(repair);
+    }
+
+    fn file(&self, slot: Slot) -> String {
+        format!("{}/{}", self.directory, file_of(slot))
+    }
+
+    fn stream(&self, of: StreamId) -> String {
+        self.names.get(&of).cloned().unwrap_or_else(|| describe::stream(of.get(), None, false))
     }
 }
