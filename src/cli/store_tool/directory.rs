@@ -23,44 +23,37 @@ use crate::storage::log::{BLOCK_BYTES, DiskFault, LogId, NOTE_BYTES_MAX, Segment
 /// Why a directory cannot be looked at.
 #[derive(Debug)]
 pub enum Unusable {
-    /// It cannot be read.
-    Unreadable(PathBuf, io::Error),
     /// Another process uses it; its number, if it could be read.
     InUse(PathBuf, Option<u32>),
-    /// It was written by a later version.
-    Later(String),
-    /// It has a link to a log that is not known to be its own.
-    Linked(String),
-    /// There is no store in it.
-    NoStore(PathBuf),
     /// It is encrypted, and there is no key.
     Locked(PathBuf),
     /// It is encrypted with another key, or the files with its own key are gone.
     WrongKey(PathBuf),
-    /// A log cannot be opened.
-    Refused(PathBuf, crate::storage::log::recovery::Refusal),
-    /// No stream, or more than one, is called so.
-    Stream(String),
+    /// Any other reason, in words.
+    Other(String),
+}
+
+impl Unusable {
+    /// Something is wrong with this file or folder.
+    pub(super) fn at(path: &Path, why: impl fmt::Display) -> Self {
+        Self::Other(format!("{}: {why}", path.display()))
+    }
 }
 
 impl fmt::Display for Unusable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable(path, error) => write!(f, "{}: {error}", path.display()),
             Self::InUse(path, Some(pid)) => {
                 write!(f, "{} is in use by process {pid}; stop it first", path.display())
             }
             Self::InUse(path, None) => write!(f, "{} is in use by another process; stop it first", path.display()),
-            Self::Later(what) | Self::Linked(what) => f.write_str(what),
-            Self::NoStore(path) => write!(f, "{}: there is no store in this directory", path.display()),
             Self::Locked(path) => {
                 write!(f, "{} is encrypted; set {KEY_OF_STORE} in the environment to its key", path.display())
             }
             Self::WrongKey(path) => {
                 write!(f, "{} is encrypted with another key than that of the environment", path.display())
             }
-            Self::Refused(path, refusal) => write!(f, "{}: {refusal}", path.display()),
-            Self::Stream(why) => f.write_str(why),
+            Self::Other(why) => f.write_str(why),
         }
     }
 }
@@ -70,8 +63,8 @@ impl std::error::Error for Unusable {}
 impl From<IdentityError> for Unusable {
     fn from(untold: IdentityError) -> Self {
         match untold {
-            IdentityError::Io(path, error) => Self::Unreadable(path, error),
-            IdentityError::Later(..) => Self::Later(untold.to_string()),
+            IdentityError::Io(path, error) => Self::at(&path, error),
+            IdentityError::Later(..) => Self::Other(untold.to_string()),
         }
     }
 }
@@ -135,7 +128,7 @@ impl StoreDirectory {
             match log_named(&name).filter(|_| entry.is_dir()) {
                 _ if log_named(&name).is_some() && linked::is_unreachable(&entry) => {}
                 Some(log) => {
-                    linked::check_owner(path, &entry).map_err(|why| Unusable::Linked(why.to_string()))?;
+                    linked::check_owner(path, &entry).map_err(|why| Unusable::Other(why.to_string()))?;
                     logs.push(log);
                 }
                 None if layout::is_in_store(&name) || layout::is_beside_store(&name) => {}
@@ -153,7 +146,8 @@ impl StoreDirectory {
         let (store, count) = match named {
             Some(named) => (named.store, identity::most_logs(named, told.iter().map(|(_, told)| *told))),
             None => {
-                let store = by_segments(path, &logs)?.ok_or_else(|| Unusable::NoStore(path.to_owned()))?;
+                let no_store = || Unusable::at(path, "there is no store in this directory");
+                let store = by_segments(path, &logs)?.ok_or_else(no_store)?;
                 let text = "which store this is can only be told from the heads of its segments";
                 oddities.push(Problem::damage(text.to_owned()));
                 (store, 0)
@@ -237,7 +231,7 @@ fn unlock(path: &Path, logs: &[LogId], keys: &[Secret]) -> Result<StoreKey, Unus
     if keys.is_empty() {
         return Err(Unusable::Locked(path.to_owned()));
     }
-    let read = |directory: PathBuf| KeyFile::read(&directory).map_err(|error| Unusable::Unreadable(directory, error));
+    let read = |directory: PathBuf| KeyFile::read(&directory).map_err(|error| Unusable::at(&directory, error));
     let directories = logs.iter().map(|log| path.join(directory_of(*log))).chain([path.to_owned()]);
     let files = directories.map(read).collect::<Result<Vec<_>, _>>()?;
     let opened = keys.iter().find_map(|key| open_any(files.iter().flatten(), key));
@@ -247,7 +241,7 @@ fn unlock(path: &Path, logs: &[LogId], keys: &[Secret]) -> Result<StoreKey, Unus
 /// Keeps servers away; other readers are welcome. `None` if no server has been here.
 fn lock(path: &Path) -> Result<Option<Lock>, Unusable> {
     let place = path.join(LOCK);
-    let unreadable = |error| Unusable::Unreadable(place.clone(), error);
+    let unreadable = |error| Unusable::at(&place, error);
     let file = match regular_file::open_to_read(&place) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -261,7 +255,7 @@ fn lock(path: &Path) -> Result<Option<Lock>, Unusable> {
 fn list(path: &Path) -> Result<Vec<(String, PathBuf)>, Unusable> {
     let named = |entry: fs::DirEntry| (entry.file_name().to_string_lossy().into_owned(), entry.path());
     let list = || fs::read_dir(path)?.map(|entry| entry.map(named)).collect::<io::Result<Vec<_>>>();
-    let mut entries = list().map_err(|error| Unusable::Unreadable(path.to_owned(), error))?;
+    let mut entries = list().map_err(|error| Unusable::at(path, error))?;
     entries.sort_unstable();
     Ok(entries)
 }
@@ -272,9 +266,7 @@ fn by_segments(path: &Path, logs: &[LogId]) -> Result<Option<StoreId>, Unusable>
     for log in logs {
         let directory = path.join(directory_of(*log));
         let mut files = SegmentFiles { path: directory.clone(), open: None, cipher: None, on_read: &|_| {} };
-        let unreadable =
-            |fault: DiskFault| Unusable::Unreadable(directory.clone(), io::Error::other(fault.to_string()));
-        for (slot, _) in files.slots().map_err(unreadable)? {
+        for (slot, _) in files.slots().map_err(|fault| Unusable::at(&directory, fault))? {
             let head = files.read(slot, 0, BLOCK_BYTES).ok().and_then(|block| SegmentHead::parse(&block).ok());
             match head.filter(|head| head.log == *log) {
                 Some(head) if store.is_some_and(|store| store != head.store) => return Ok(None),

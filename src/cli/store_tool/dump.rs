@@ -65,14 +65,14 @@ pub(crate) fn find<'a>(
     let all = if numbered.is_empty() { named } else { numbered };
     match &all[..] {
         [(log, stream, _)] => Ok(Found { reading: open(directory, *log, on_read)?, stream: *stream }),
-        [] => Err(Unusable::Stream(format!("there is no stream {:?} (see leat store inspect)", wanted.stream))),
+        [] => Err(Unusable::Other(format!("there is no stream {:?} (see leat store inspect)", wanted.stream))),
         _ => {
             let place = |(log, of, name): &(LogId, StreamId, String)| match *name == wanted.stream {
                 true => format!("{} in log {}", of.get(), log.0),
                 false => format!("{} in log {} ({name})", of.get(), log.0),
             };
             let places = all.iter().map(place).collect::<Vec<_>>();
-            Err(Unusable::Stream(format!(
+            Err(Unusable::Other(format!(
                 "several streams are called {:?}: {}; choose with --log or by number",
                 wanted.stream,
                 places.join(", ")

@@ -210,7 +210,7 @@ pub(crate) fn inspect(directory: &StoreDirectory) -> Result<Inspection, Unusable
 }
 
 fn inspect_log(directory: &StoreDirectory, log: LogId) -> Result<LogFacts, Unusable> {
-    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
+    let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, &|_| {});
     let (mut facts, last) =
         survey(&mut files, log, directory.store(), |survey| facts_of_log(log, survey)).map_err(refused)?;

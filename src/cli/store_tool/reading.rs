@@ -37,7 +37,7 @@ pub(in crate::cli) fn open<'a>(
     log: LogId,
     on_read: &'a dyn Fn(u64),
 ) -> Result<Reading<'a>, Unusable> {
-    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
+    let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
     let time = survey(&mut files, log, directory.store(), |survey| {
         let mut time = 0;

@@ -69,7 +69,7 @@ pub fn verify(directory: &StoreDirectory, on_read: &dyn Fn(u64)) -> Result<Verif
 }
 
 fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> Result<LogVerdict, Unusable> {
-    let refused = |refusal| Unusable::Refused(directory.path_of(log), refusal);
+    let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
     let reading = reading::open(directory, log, on_read)?;
     let store = reading.store();

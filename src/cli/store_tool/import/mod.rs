@@ -81,7 +81,7 @@ const CHUNKS_WAITING: usize = 16;
 /// There are no streams, or no store; or `out` cannot be written.
 pub(super) fn import(from: &Path, to: &Path, is_for_cluster: bool, out: &mut impl Write) -> Result<bool, Failure> {
     staging::finish(to)?;
-    let mut old = OldStore::find(from).map_err(|error| Unusable::Unreadable(from.to_owned(), error))?;
+    let mut old = OldStore::find(from).map_err(|error| Unusable::at(from, error))?;
     if old.is_empty() && !is_for_cluster {
         return Err(Failure::Other(format!(
             "{}: there are no streams of nats-server and no channels of nats-streaming-server in this directory",
@@ -261,7 +261,6 @@ fn path_error(path: &Path) -> impl Fn(io::Error) -> String {
 
 /// Why nothing, or no more, is taken.
 pub(super) enum Failure {
-    Unusable(Unusable),
     Other(String),
     Output(io::Error),
 }
@@ -269,7 +268,6 @@ pub(super) enum Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unusable(why) => why.fmt(f),
             Self::Other(why) => f.write_str(why),
             Self::Output(error) => write!(f, "the output cannot be written: {error}"),
         }
@@ -284,7 +282,7 @@ impl From<String> for Failure {
 
 impl From<Unusable> for Failure {
     fn from(why: Unusable) -> Self {
-        Self::Unusable(why)
+        Self::Other(why.to_string())
     }
 }
 
