@@ -39,7 +39,7 @@ fn judge(store: &Path, options: &Options) -> Verdict {
         Err(error) => return unknown(&error.to_string(), "configure one encryption key"),
     };
     let owner = StoreDirectory::open_without_lock(store, &keys).and_then(|directory| {
-        reading::open(&directory, META_LOG, &|_| {}).map(|log| store_owner(log.store(), log.report()))
+        reading::open(&directory, META_LOG, &|_| {}).map(|log| store_owner(&log.store, &log.report))
     });
     match owner {
         Ok(None) => Verdict::Fine("any server_name: the store has no metadata of a JetStream cluster".to_owned()),

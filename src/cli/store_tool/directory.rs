@@ -91,9 +91,10 @@ impl Problem {
 /// The directory of a store that no server has open.
 #[derive(Debug)]
 pub struct StoreDirectory {
-    path: PathBuf,
-    store: StoreId,
-    logs: Vec<LogId>,
+    pub(super) path: PathBuf,
+    pub(super) store: StoreId,
+    /// In ascending order.
+    pub(super) logs: Vec<LogId>,
     /// What is not as it should be around the segments.
     pub(super) oddities: Vec<Problem>,
     key: Option<StoreKey>,
@@ -177,24 +178,6 @@ impl StoreDirectory {
         }
         let key = if named.is_some_and(|named| named.is_encrypted) { Some(unlock(path, &logs, keys)?) } else { None };
         Ok(Self { path: path.to_owned(), store, logs, oddities, key, _lock: lock })
-    }
-
-    /// Where it is.
-    #[must_use]
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Whose store it is.
-    #[must_use]
-    pub(crate) fn store(&self) -> StoreId {
-        self.store
-    }
-
-    /// Its logs, in order.
-    #[must_use]
-    pub(crate) fn logs(&self) -> &[LogId] {
-        &self.logs
     }
 
     /// The directory of a log.

@@ -27,7 +27,7 @@ pub(crate) struct Inspection {
 }
 
 /// A log.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct LogFacts {
     /// Its number.
     pub(crate) log: u16,
@@ -62,7 +62,7 @@ pub(crate) struct LogFacts {
 }
 
 /// A segment.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct SegmentFacts {
     /// Its number.
     pub(crate) segment: u32,
@@ -158,22 +158,13 @@ pub(crate) struct ConsumerFacts {
     /// The next message to be delivered for the first time has this number or a greater one.
     pub(crate) next_seq: u64,
     /// The last delivery.
-    pub(crate) delivered: PairFacts,
+    pub(crate) delivered: consumer::Pair,
     /// Everything up to here is acknowledged.
-    pub(crate) ack_floor: PairFacts,
+    pub(crate) ack_floor: consumer::Pair,
     /// Messages that wait for acknowledgement.
     pub(crate) ack_pending: u64,
     /// Messages delivered more than once and not acknowledged.
     pub(crate) redelivered: u64,
-}
-
-/// A delivery and its message.
-#[derive(Debug, Serialize)]
-pub(crate) struct PairFacts {
-    /// Number of the delivery.
-    pub(crate) consumer_seq: u64,
-    /// Number of the message.
-    pub(crate) stream_seq: u64,
 }
 
 /// A set of values.
@@ -202,10 +193,10 @@ pub(crate) struct SpareFacts {
 /// When one of its logs cannot be opened.
 pub(crate) fn inspect(directory: &StoreDirectory) -> Result<Inspection, Unusable> {
     Ok(Inspection {
-        directory: directory.path().display().to_string(),
-        store: data_encoding::HEXLOWER.encode(&directory.store().0),
+        directory: directory.path.display().to_string(),
+        store: data_encoding::HEXLOWER.encode(&directory.store.0),
         oddities: directory.oddities.iter().map(|oddity| oddity.text.clone()).collect(),
-        logs: directory.logs().iter().map(|log| inspect_log(directory, *log)).collect::<Result<_, _>>()?,
+        logs: directory.logs.iter().map(|log| inspect_log(directory, *log)).collect::<Result<_, _>>()?,
     })
 }
 
@@ -213,18 +204,18 @@ fn inspect_log(directory: &StoreDirectory, log: LogId) -> Result<LogFacts, Unusa
     let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, &|_| {});
     let (mut facts, last) =
-        survey(&mut files, log, directory.store(), |survey| facts_of_log(log, survey)).map_err(refused)?;
+        survey(&mut files, log, directory.store, |survey| facts_of_log(log, survey)).map_err(refused)?;
     let slots = files.slots().map_err(|fault| refused(crate::storage::log::recovery::Refusal::Unlistable(fault)))?;
     facts.file_bytes = slots.iter().map(|(_, bytes)| bytes).sum();
-    let mut reading = Reading::open(files, log, directory.store(), last).map_err(refused)?;
-    let store = reading.store();
+    let mut reading = Reading::open(files, log, directory.store, last).map_err(refused)?;
+    let store = &reading.store;
     let occupied = store.streams().filter_map(|of| store.stream(of)).flat_map(|stream| stream.occupied());
     for (no, bytes) in occupied {
         if let Some(segment) = facts.segments.iter_mut().find(|segment| segment.segment == no.0) {
             segment.live_bytes += bytes;
         }
     }
-    let report = reading.report();
+    let report = &reading.report;
     // A file that a missing segment has left, or may have left, is not spare. The repairs name it.
     let is_missed = |spare: &SpareFacts| {
         report.repairs.iter().any(|repair| match repair {
@@ -236,9 +227,9 @@ fn inspect_log(directory: &StoreDirectory, log: LogId) -> Result<LogFacts, Unusa
     let foreign = |repair: &&Repair| !matches!(repair, Repair::ForeignFile { .. });
     facts.repairs = report.repairs.iter().filter(foreign).map(ToString::to_string).collect();
     facts.senseless_records = report.senseless;
-    let streams = reading.store().streams().collect::<Vec<_>>();
+    let streams = reading.store.streams().collect::<Vec<_>>();
     facts.streams = streams.into_iter().filter_map(|of| facts_of_stream(&mut reading, of)).collect();
-    facts.sets = reading.store().sets().map(|of| facts_of_set(reading.store(), of)).collect();
+    facts.sets = reading.store.sets().map(|of| facts_of_set(&reading.store, of)).collect();
     Ok(facts)
 }
 
@@ -253,7 +244,6 @@ fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, '_, F>) -> (LogFac
     let facts = LogFacts {
         log: log.0,
         directory: directory_of(log),
-        file_bytes: 0,
         batches: segments.iter().map(|segment| segment.batches).sum(),
         last_batch: last.map(|(batch, _)| batch),
         last_batch_time: last.map(|(_, time)| describe::time(time)),
@@ -262,10 +252,7 @@ fn facts_of_log<F: Files>(log: LogId, survey: &mut Survey<'_, '_, F>) -> (LogFac
         foreign: foreign.collect(),
         segments,
         checkpoints: survey.checkpoints().into_iter().map(facts_of_checkpoint).collect(),
-        streams: Vec::new(),
-        sets: Vec::new(),
-        repairs: Vec::new(),
-        senseless_records: 0,
+        ..LogFacts::default()
     };
     (facts, last.map_or(0, |(_, time)| time))
 }
@@ -282,13 +269,7 @@ fn facts_of_segment<F: Files>(
         end: found.end,
         created: describe::time(found.head.created),
         first_batch: found.head.first.batch.0,
-        batches: 0,
-        lost_batches: 0,
-        records: 0,
-        message_records: 0,
-        message_bytes: 0,
-        live_bytes: 0,
-        sealed: false,
+        ..SegmentFacts::default()
     };
     let ended = survey.scan(SegmentNo(facts.segment), Depth::Indexes, |step| match step {
         Step::Batch(batch) => {
@@ -341,7 +322,7 @@ fn foreign(slot: Slot, repairs: &[Repair]) -> String {
 
 fn facts_of_stream(reading: &mut Reading<'_>, of: StreamId) -> Option<StreamFacts> {
     let state = reading.state(of);
-    let store = reading.store();
+    let store = &reading.store;
     let (stream, meta) = (store.stream(of)?, store.meta_before_aside(of)?);
     Some(StreamFacts {
         incarnation: of.get(),
@@ -358,7 +339,7 @@ fn facts_of_stream(reading: &mut Reading<'_>, of: StreamId) -> Option<StreamFact
         bytes: state.map(|state| state.bytes),
         subjects: state.map(|state| state.subjects),
         deleted: state.map(|state| state.deleted),
-        replica: reading.report().replicas.get(&of).copied(),
+        replica: reading.report.replicas.get(&of).copied(),
         consumers: store.consumers(of).filter_map(|key| facts_of_consumer(store, key)).collect(),
     })
 }
@@ -366,15 +347,14 @@ fn facts_of_stream(reading: &mut Reading<'_>, of: StreamId) -> Option<StreamFact
 fn facts_of_consumer(store: &Store, key: ConsumerKey) -> Option<ConsumerFacts> {
     let (consumer, meta) = (store.consumer(key)?, store.consumer_meta(key)?);
     let info = consumer.info();
-    let pair = |pair: consumer::Pair| PairFacts { consumer_seq: pair.consumer_seq, stream_seq: pair.stream_seq };
     Some(ConsumerFacts {
         number: key.number,
         name: describe::name(meta),
         meta: Bytes::of(meta),
         config: consumer.config().clone(),
         next_seq: consumer.next_seq(),
-        delivered: pair(info.delivered),
-        ack_floor: pair(info.ack_floor),
+        delivered: info.delivered,
+        ack_floor: info.ack_floor,
         ack_pending: info.num_ack_pending,
         redelivered: info.num_redelivered,
     })

@@ -17,18 +17,10 @@ use crate::storage::log::recovery::Files as _;
 /// An opened log. See the module.
 pub(crate) struct Reading<'a> {
     files: SegmentFiles<'a>,
-    store: Store,
-    report: Report,
+    pub(crate) store: Store,
+    /// What opening it has found.
+    pub(crate) report: Report,
     now: Clock,
-}
-
-/// What a turn has brought.
-#[derive(Clone, Copy, Debug, Default)]
-struct Turn {
-    /// There was something to do.
-    busy: bool,
-    /// Something could not be read.
-    failed: bool,
 }
 
 /// Opens a log as it was when its last batch was written.
@@ -39,7 +31,7 @@ pub(in crate::cli) fn open<'a>(
 ) -> Result<Reading<'a>, Unusable> {
     let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
-    let time = survey(&mut files, log, directory.store(), |survey| {
+    let time = survey(&mut files, log, directory.store, |survey| {
         let mut time = 0;
         if let Some(end) = survey.end() {
             survey.scan(end.position.segment(), Depth::Indexes, |step| {
@@ -50,7 +42,7 @@ pub(in crate::cli) fn open<'a>(
         }
         time
     });
-    Reading::open(files, log, directory.store(), time.map_err(refused)?).map_err(refused)
+    Reading::open(files, log, directory.store, time.map_err(refused)?).map_err(refused)
 }
 
 impl<'a> Reading<'a> {
@@ -66,18 +58,6 @@ impl<'a> Reading<'a> {
         Ok(Self { files, store: opened.store, report: opened.report, now })
     }
 
-    /// Everything in it.
-    #[must_use]
-    pub(crate) fn store(&self) -> &Store {
-        &self.store
-    }
-
-    /// What opening it has found.
-    #[must_use]
-    pub(crate) fn report(&self) -> &Report {
-        &self.report
-    }
-
     /// Whether a stream is kept and not served. Replicas are read without their state, which the report has instead.
     pub(crate) fn is_set_aside(&self, of: StreamId) -> bool {
         let mut replicas = self.report.replica_records.iter();
@@ -91,8 +71,7 @@ impl<'a> Reading<'a> {
             if let Some(state) = self.store.state(of).ok()? {
                 return Some(state);
             }
-            let turn = self.turn();
-            if turn.failed || !turn.busy {
+            if !self.turn() {
                 return None;
             }
         }
@@ -106,30 +85,30 @@ impl<'a> Reading<'a> {
                 Ok(Got::Nothing | Got::Unreadable(_)) | Err(_) => return false,
                 Ok(Got::Later) => {}
             }
-            let turn = self.turn();
-            if turn.failed || !turn.busy {
+            if !self.turn() {
                 return false;
             }
         }
     }
 
-    /// Lets the engines work once, and carries out the reads they ask for.
-    fn turn(&mut self) -> Turn {
+    /// Lets the engines work once, and carries out the reads they ask for. Returns whether there was something to do,
+    /// and all could be read.
+    fn turn(&mut self) -> bool {
         let mut requests = Vec::new();
         let mut notices = Notices::default();
         let next = self.store.turn(&self.now, &mut notices, &mut requests);
-        let mut turn = Turn { busy: next.again, failed: notices.failed };
+        let (mut is_busy, mut has_failed) = (next.again, notices.failed);
         for request in requests {
             let Request::Read { id, slot, offset, bytes } = request else { continue };
-            turn.busy = true;
+            is_busy = true;
             let outcome = match self.files.read(slot, offset, bytes as usize) {
                 Ok(bytes) => Outcome::Read(bytes::Bytes::from_owner(bytes)),
                 Err(fault) => Outcome::Failed(fault),
             };
-            turn.failed |= matches!(outcome, Outcome::Failed(_));
+            has_failed |= matches!(outcome, Outcome::Failed(_));
             self.store.completed(&self.now, id, outcome, &mut notices);
         }
-        turn
+        is_busy && !has_failed
     }
 }
 

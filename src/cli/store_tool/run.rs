@@ -1,6 +1,5 @@
 //! From a command to text and an exit code.
 
-use std::cell::Cell;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
@@ -8,11 +7,11 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::directory::StoreDirectory;
-use super::dump::{self, Wanted};
+use super::dump;
 use super::import::{Failure, import};
 use super::inspect::inspect;
-use super::print;
 use super::verify::verify;
+use super::{print, reading};
 use crate::cli::store::StoreCommand;
 use crate::storage::log::recovery::Files;
 
@@ -61,12 +60,12 @@ fn carry_out(command: &StoreCommand, out: &mut impl Write) -> Result<Exit, Failu
         StoreCommand::Verify { directory } => verify_and_tell(directory, out),
         StoreCommand::Dump { directory, stream, log, from, to } => {
             let directory = StoreDirectory::open(directory)?;
-            let wanted = Wanted { stream: stream.clone(), log: *log, seqs: *from..=*to };
-            let dumped = dump::find(&directory, &wanted, &|_| {})?.dump(wanted.seqs, out)?;
-            if dumped.lost.is_empty() {
+            let (log, stream) = dump::find(&directory, stream, *log)?;
+            let lost = dump::dump(reading::open(&directory, log, &|_| {})?, stream, *from..=*to, out)?;
+            if lost.is_empty() {
                 return Ok(Exit::Sound);
             }
-            eprintln!("leat: messages that cannot be read: {}", super::describe::ranges(&dumped.lost));
+            eprintln!("leat: messages that cannot be read: {}", super::describe::ranges(&lost));
             Ok(Exit::Damaged)
         }
     }
@@ -75,12 +74,7 @@ fn carry_out(command: &StoreCommand, out: &mut impl Write) -> Result<Exit, Failu
 fn verify_and_tell(path: &Path, out: &mut impl Write) -> Result<Exit, Failure> {
     let directory = StoreDirectory::open(path)?;
     let progress = progress(&directory);
-    let read = Cell::new(0);
-    let on_read = |bytes| {
-        read.set(read.get() + bytes);
-        progress.set_position(read.get());
-    };
-    let verification = verify(&directory, &on_read);
+    let verification = verify(&directory, &|bytes| progress.inc(bytes));
     progress.finish_and_clear();
     let verification = verification?;
     print::verification(&verification, out)?;
@@ -89,7 +83,7 @@ fn verify_and_tell(path: &Path, out: &mut impl Write) -> Result<Exit, Failure> {
 
 /// A bar on standard error, if that is a terminal.
 fn progress(directory: &StoreDirectory) -> ProgressBar {
-    let sizes = directory.logs().iter().flat_map(|log| directory.files(*log, &|_| {}).slots().unwrap_or_default());
+    let sizes = directory.logs.iter().flat_map(|log| directory.files(*log, &|_| {}).slots().unwrap_or_default());
     let bar = ProgressBar::new(sizes.map(|(_, bytes)| bytes).sum());
     if let Ok(style) = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {bytes_per_sec}") {
         bar.set_style(style);

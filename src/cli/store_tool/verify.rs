@@ -64,7 +64,7 @@ pub struct LogVerdict {
 /// # Errors
 /// When a log cannot be opened at all.
 pub fn verify(directory: &StoreDirectory, on_read: &dyn Fn(u64)) -> Result<Verification, Unusable> {
-    let logs = directory.logs().iter().map(|log| verify_log(directory, *log, on_read)).collect::<Result<_, _>>()?;
+    let logs = directory.logs.iter().map(|log| verify_log(directory, *log, on_read)).collect::<Result<_, _>>()?;
     Ok(Verification { oddities: directory.oddities.clone(), logs })
 }
 
@@ -72,12 +72,12 @@ fn verify_log(directory: &StoreDirectory, log: LogId, on_read: &dyn Fn(u64)) -> 
     let refused = |refusal| Unusable::at(&directory.path_of(log), refusal);
     let mut files = directory.files(log, on_read);
     let reading = reading::open(directory, log, on_read)?;
-    let store = reading.store();
+    let store = &reading.store;
     let name = |of| store.meta_before_aside(of).and_then(describe::full_name);
     let named = |of: StreamId| (of, describe::stream(of.get(), name(of).as_deref(), reading.is_set_aside(of)));
-    let (names, replicas) = (store.streams().map(named).collect(), reading.report().replicas.keys().copied().collect());
+    let (names, replicas) = (store.streams().map(named).collect(), reading.report.replicas.keys().copied().collect());
     let mut audit = Audit { directory: directory_of(log), names, replicas, ..Audit::default() };
-    survey(&mut files, log, directory.store(), |survey| audit.log(survey, store)).map_err(refused)?;
+    survey(&mut files, log, directory.store, |survey| audit.log(survey, store)).map_err(refused)?;
     audit.opened(&reading);
     Ok(audit.verdict)
 }
@@ -287,7 +287,7 @@ impl Audit {
 
     /// Takes over what opening the log has found, and looks whether every message that lives can be read.
     fn opened(&mut self, reading: &Reading<'_>) {
-        let report = reading.report();
+        let report = &reading.report;
         for repair in &report.repairs {
             if !self.repairs.contains(repair) {
                 self.repair(repair.clone());
@@ -296,8 +296,8 @@ impl Audit {
         if report.senseless > 0 {
             self.damage(format!("{}: {} records make no sense and are passed over", self.directory, report.senseless));
         }
-        for of in reading.store().streams() {
-            let Some(stream) = reading.store().stream(of).filter(|stream| !stream.config().is_memory()) else {
+        for of in reading.store.streams() {
+            let Some(stream) = reading.store.stream(of).filter(|stream| !stream.config().is_memory()) else {
                 continue;
             };
             let (mut from, mut seqs) = (stream.first_seq(), Vec::new());

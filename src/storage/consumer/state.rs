@@ -19,7 +19,7 @@ use super::singles::Singles;
 use crate::base::clock::{Clock, Tick};
 
 /// A place in the consumer's deliveries and the place in the stream that belongs to it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Pair {
     /// Number of a delivery, counted from one; every attempt counts.
     pub(crate) consumer_seq: u64,
