@@ -51,29 +51,31 @@ pub(super) struct ServerInfo {
 
 /// A subscription, as the files have it.
 #[derive(Clone, PartialEq, prost::Message)]
-struct SubState {
+pub(super) struct SubState {
     #[prost(uint64, tag = "1")]
     id: u64,
     #[prost(string, tag = "2")]
-    client_id: String,
+    pub(super) client_id: String,
+    /// Empty if it is alone.
     #[prost(string, tag = "3")]
-    q_group: String,
+    pub(super) q_group: String,
     #[prost(string, tag = "4")]
-    inbox: String,
+    pub(super) inbox: String,
     #[prost(string, tag = "5")]
-    ack_inbox: String,
+    pub(super) ack_inbox: String,
     #[prost(int32, tag = "6")]
-    max_in_flight: i32,
+    pub(super) max_in_flight: i32,
     #[prost(int32, tag = "7")]
-    ack_wait_in_secs: i32,
+    pub(super) ack_wait_in_secs: i32,
+    /// Empty if it ends with its client.
     #[prost(string, tag = "8")]
-    durable_name: String,
+    pub(super) durable_name: String,
     #[prost(uint64, tag = "9")]
-    last_sent: u64,
+    pub(super) last_sent: u64,
     #[prost(bool, tag = "10")]
-    is_durable: bool,
+    pub(super) is_durable: bool,
     #[prost(bool, tag = "11")]
-    is_closed: bool,
+    pub(super) is_closed: bool,
 }
 
 /// Something about a subscription: a message that it got, or has acknowledged.
@@ -97,19 +99,9 @@ pub(super) struct ClientInfo {
 }
 
 /// A subscription, with what it has not acknowledged.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Subscription {
-    pub(super) client_id: String,
-    /// The durable name; empty if it ends with its client.
-    pub(super) durable: String,
-    /// The group; empty if it is alone.
-    pub(super) queue: String,
-    /// Where its client gets messages, and sends acknowledgements; empty if it has left.
-    pub(super) inbox: String,
-    pub(super) ack_inbox: String,
-    pub(super) max_in_flight: u32,
-    pub(super) ack_wait_secs: u32,
-    pub(super) last_sent: u64,
+    pub(super) state: SubState,
     pub(super) pending: BTreeSet<u64>,
 }
 
@@ -186,6 +178,23 @@ impl Records {
         }
     }
 
+    /// Hands kind and content of each sound record to `take`, which says what is wrong with one that it cannot use.
+    fn visit(mut self, path: &Path, damages: &mut Damages, mut take: impl FnMut(u8, &[u8]) -> Result<(), String>) {
+        loop {
+            let at = self.at;
+            let outcome = match self.next() {
+                Ok(Next::Record(kind)) => take(kind, &self.content),
+                Ok(Next::Damaged) => Err("damaged".to_owned()),
+                Ok(Next::End) => return,
+                Ok(Next::Lost(checksum)) => return self.report_unless_torn(checksum, path, damages),
+                Err(error) => return damages.add(path, format_args!("offset {at}: {error}")),
+            };
+            if let Err(what) = outcome {
+                damages.add(path, format_args!("offset {at}: {what}"));
+            }
+        }
+    }
+
     /// The length at which what follows has the checksum, if it differs from `length` in one byte.
     fn true_length(&mut self, length: u32, room: u32, checksum: u32) -> io::Result<Option<u32>> {
         let with_byte = |shift: u32| (0..=0xff_u32).map(move |byte| (length & !(0xff << shift)) | (byte << shift));
@@ -242,33 +251,18 @@ pub(super) fn clients(directory: &Path, damages: &mut Damages) -> BTreeMap<Strin
     const NEW: u8 = 1;
     let path = directory.join(CLIENTS);
     let mut known = BTreeMap::new();
-    let mut records = match Records::open(&path, true) {
-        Ok(records) => records,
-        Err(error) => {
-            damages.add(&path, format_args!("{error}; all clients have to connect anew"));
-            return known;
-        }
+    let take = |kind, content: &[u8]| {
+        match ClientInfo::decode(content).map_err(|_| "damaged")? {
+            client if kind == NEW => known.insert(client.id.clone(), client),
+            client => known.remove(&client.id),
+        };
+        Ok(())
     };
-    loop {
-        let at = records.at;
-        match records.next() {
-            Ok(Next::Record(kind)) => match ClientInfo::decode(&*records.content) {
-                Ok(client) if kind == NEW => drop(known.insert(client.id.clone(), client)),
-                Ok(client) => drop(known.remove(&client.id)),
-                Err(_) => damages.add(&path, format_args!("offset {at}: damaged")),
-            },
-            Ok(Next::End) => return known,
-            Ok(Next::Lost(checksum)) => {
-                records.report_unless_torn(checksum, &path, damages);
-                return known;
-            }
-            Ok(Next::Damaged) => damages.add(&path, format_args!("offset {at}: damaged")),
-            Err(error) => {
-                damages.add(&path, format_args!("offset {at}: {error}"));
-                return known;
-            }
-        }
+    match Records::open(&path, true) {
+        Ok(records) => records.visit(&path, damages, take),
+        Err(error) => damages.add(&path, format_args!("{error}; all clients have to connect anew")),
     }
+    known
 }
 
 /// The subscriptions of a channel.
@@ -279,44 +273,16 @@ pub(super) fn subscriptions(channel: &Path, damages: &mut Damages) -> Vec<Subscr
     const ACKNOWLEDGED: u8 = 4;
     const SENT: u8 = 5;
     let path = channel.join(SUBSCRIPTIONS);
-    let mut known: BTreeMap<u64, (SubState, BTreeSet<u64>)> = BTreeMap::new();
-    let mut records = match Records::open(&path, true) {
-        Ok(records) => records,
-        Err(error) => {
-            damages.add(&path, error);
-            return Vec::new();
-        }
-    };
-    loop {
-        let at = records.at;
-        let kind = match records.next() {
-            Ok(Next::Record(kind)) => kind,
-            Ok(Next::End) => break,
-            Ok(Next::Lost(checksum)) => {
-                records.report_unless_torn(checksum, &path, damages);
-                break;
+    let mut known: BTreeMap<u64, Subscription> = BTreeMap::new();
+    let take = |kind, content: &[u8]| {
+        match (kind, SubUpdate::decode(content)) {
+            (NEW | UPDATED, _) => {
+                let state @ SubState { id, .. } = SubState::decode(content).map_err(|_| "damaged")?;
+                known.entry(id).or_default().state = state;
             }
-            Ok(Next::Damaged) => {
-                damages.add(&path, format_args!("offset {at}: damaged"));
-                continue;
-            }
-            Err(error) => {
-                damages.add(&path, format_args!("offset {at}: {error}"));
-                break;
-            }
-        };
-        let update = SubUpdate::decode(&*records.content);
-        match (kind, update) {
-            (NEW | UPDATED, _) => match SubState::decode(&*records.content) {
-                Ok(state) => {
-                    let id = state.id;
-                    known.entry(id).or_default().0 = state;
-                }
-                Err(_) => damages.add(&path, format_args!("offset {at}: damaged")),
-            },
             (DELETED, Ok(deleted)) => drop(known.remove(&deleted.id)),
             (ACKNOWLEDGED | SENT, Ok(update)) => {
-                let Some((state, pending)) = known.get_mut(&update.id) else { continue };
+                let Some(Subscription { state, pending }) = known.get_mut(&update.id) else { return Ok(()) };
                 if kind == SENT {
                     state.last_sent = state.last_sent.max(update.seq);
                     pending.insert(update.seq);
@@ -324,31 +290,15 @@ pub(super) fn subscriptions(channel: &Path, damages: &mut Damages) -> Vec<Subscr
                     pending.remove(&update.seq);
                 }
             }
-            _ => damages.add(&path, format_args!("offset {at}: a record of kind {kind} is not known")),
+            _ => return Err(format!("a record of kind {kind} is not known")),
         }
-    }
-    let subscription = |(state, pending): (SubState, BTreeSet<u64>)| {
-        // A durable group has both names in one.
-        let (durable, queue) =
-            match state.q_group.split_once(':').filter(|_| state.is_durable || state.durable_name.is_empty()) {
-                Some((durable, queue)) => (durable.to_owned(), queue.to_owned()),
-                None => (state.durable_name, state.q_group),
-            };
-        let [inbox, ack_inbox] =
-            [state.inbox, state.ack_inbox].map(|inbox| if state.is_closed { String::new() } else { inbox });
-        Subscription {
-            client_id: state.client_id,
-            durable,
-            queue,
-            inbox,
-            ack_inbox,
-            max_in_flight: state.max_in_flight.unsigned_abs(),
-            ack_wait_secs: state.ack_wait_in_secs.unsigned_abs(),
-            last_sent: state.last_sent,
-            pending,
-        }
+        Ok(())
     };
-    known.into_values().map(subscription).collect()
+    match Records::open(&path, true) {
+        Ok(records) => records.visit(&path, damages, take),
+        Err(error) => damages.add(&path, error),
+    }
+    known.into_values().collect()
 }
 
 /// The files with the messages of a channel, in their order. One whose index alone is left is among them.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::channel_files::{self, ClientInfo, Payloads, Subscription, seem_encrypted};
+use super::channel_files::{self, ClientInfo, Payloads, SubState, Subscription, seem_encrypted};
 use super::report::{Event, Report};
 use super::stream::Damages;
 use super::{Destination, Failure, found};
@@ -246,10 +246,15 @@ fn first_payloads(slices: &[PathBuf]) -> Vec<Vec<u8>> {
 fn groups(subscriptions: Vec<Subscription>, clients: &BTreeMap<String, ClientInfo>) -> Vec<ImportedGroup> {
     let mut named: BTreeMap<(String, String, String), ImportedGroup> = BTreeMap::new();
     let mut alone = Vec::new();
-    for subscription in subscriptions {
-        let Subscription { client_id, durable, queue, inbox, ack_inbox, .. } = subscription;
-        let Subscription { max_in_flight, ack_wait_secs, last_sent, pending, .. } = subscription;
-        let is_there = !inbox.is_empty() && clients.contains_key(&client_id);
+    for Subscription { state, pending } in subscriptions {
+        let SubState { client_id, durable_name, q_group, inbox, ack_inbox, last_sent, .. } = state;
+        // A durable group has both names in one.
+        let (durable, queue) = match q_group.split_once(':').filter(|_| state.is_durable || durable_name.is_empty()) {
+            Some((durable, queue)) => (durable.to_owned(), queue.to_owned()),
+            None => (durable_name, q_group),
+        };
+        let [max_in_flight, ack_wait_secs] = [state.max_in_flight, state.ack_wait_in_secs].map(i32::unsigned_abs);
+        let is_there = !state.is_closed && !inbox.is_empty() && clients.contains_key(&client_id);
         if durable.is_empty() && !is_there {
             continue;
         }
