@@ -65,11 +65,10 @@ pub(super) fn import(
         let importer = Importer::open(now, log, store, &cluster_id).map_err(|error| other(&error))?;
         targets.push(Target { engine, importer });
     }
-    let known = targets.iter().zip(0..).flat_map(|(target, log)| {
-        let names = target.importer.channels().map(str::to_owned);
-        names.map(move |name| (name, LogId(log))).collect::<Vec<_>>()
-    });
-    let known = known.collect::<BTreeMap<_, _>>();
+    let mut known = BTreeMap::new();
+    for (target, log) in targets.iter().zip(0..) {
+        known.extend(target.importer.channels().map(|name| (name.to_owned(), LogId(log))));
+    }
     let hashes = known.iter().map(|(name, log)| (Places::hash(name.as_bytes()), *log));
     let places = Places::new(targets.len() as u16, 1, hashes);
     let mut damages = Damages::default();
@@ -90,12 +89,7 @@ pub(super) fn import(
         report.damages(&damages)?;
         let name = name.escape_debug();
         match taken {
-            Ok(Taken { messages, durables, others }) => {
-                let (messages, durables) = (count(messages, "message"), count(durables, "durable subscription"));
-                let others =
-                    if others == 0 { String::new() } else { format!(", {} of clients", count(others, "other")) };
-                report.tell(Event::Taken, format_args!("channel {name}: {messages}, {durables}{others}"))?;
-            }
+            Ok(what) => report.tell(Event::Taken, format_args!("channel {name}: {what}"))?,
             Err(why) => report.tell(Event::LeftOut, format_args!("channel {name}: left out: {why}"))?,
         }
     }
@@ -103,13 +97,6 @@ pub(super) fn import(
         target.engine.stop(&mut Notices::default()).map_err(|error| other(&error))?;
     }
     Ok(())
-}
-
-struct Taken {
-    messages: u64,
-    durables: u64,
-    /// Subscriptions that end with the connections of their clients.
-    others: u64,
 }
 
 /// Nothing is taken, and no store encrypted, with a key that opens nothing.
@@ -121,17 +108,14 @@ fn check_key(key: &Secret, channels: &[(String, PathBuf)]) -> Result<(), Failure
             && seem_encrypted(one, next)
         {
             let fits = Payloads::new(key, name).open(&mut one.clone()).is_some();
-            return if fits {
-                Ok(())
-            } else {
-                Err(Failure::Other(format!("the key in {KEY_OF_STREAMING} does not fit")))
-            };
+            return fits.then_some(()).ok_or_else(|| format!("the key in {KEY_OF_STREAMING} does not fit").into());
         }
     }
     Ok(())
 }
 
 impl Target {
+    /// Returns what the channel has brought, in words.
     fn take(
         &mut self,
         name: &str,
@@ -139,7 +123,7 @@ impl Target {
         key: Option<&Secret>,
         clients: &BTreeMap<String, ClientInfo>,
         damages: &mut Damages,
-    ) -> Result<Taken, String> {
+    ) -> Result<String, String> {
         let slices = channel_files::slices(folder).map_err(|error| error.to_string())?;
         if key.is_none() && matches!(&first_payloads(&slices)[..], [one, next] if seem_encrypted(one, next)) {
             return Err(format!("it is encrypted; set {KEY_OF_STREAMING} in the environment to its key"));
@@ -193,7 +177,10 @@ impl Target {
         let durables = groups.iter().filter(|group| !group.durable.is_empty()).count();
         let (now, store) = self.engine.parts();
         self.importer.end(now, store, name, of);
-        Ok(Taken { messages, durables: durables as u64, others: (groups.len() - durables) as u64 })
+        // These end with the connections of their clients.
+        let others = (groups.len() - durables) as u64;
+        let others = if others == 0 { String::new() } else { format!(", {} of clients", count(others, "other")) };
+        Ok(format!("{}, {}{others}", count(messages, "message"), count(durables as u64, "durable subscription")))
     }
 
     /// Stores a message when there is room. Returns whether it was: numbers only rise.

@@ -224,9 +224,7 @@ impl OldStore {
                 if to.progress.is_some() {
                     forget(&broker, stream).map_err(|error| lost(&error))?;
                 }
-                let taken = take(&broker, stream, node.as_ref());
-                tell(&taken, stream, report)?;
-                copies.extend(taken.copy.filter(|_| taken.outcome.is_ok()));
+                copies.extend(take(&broker, stream, node.as_ref(), report)?);
                 complete += 1;
                 to.progress.iter().try_for_each(|progress| progress.write(complete))?;
             }
@@ -292,65 +290,61 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// What has become of a stream.
-struct Taken {
-    /// Messages and consumers that the store has now, or why it has not got the stream.
-    outcome: Result<(u64, u64), String>,
-    /// Messages that were sent.
-    sent: u64,
-    damages: Damages,
-    /// How many the stream had.
-    replicas: i64,
-    /// If it is a candidate.
-    copy: Option<StreamCopy>,
-}
-
-fn tell(taken: &Taken, stream: &Found, report: &mut dyn Report) -> Result<(), Failure> {
-    let Taken { outcome, sent, damages, replicas, copy } = taken;
-    report.damages(damages)?;
-    match outcome {
-        Ok((messages, consumers)) => {
-            let gone = match sent.saturating_sub(*messages) {
-                0 => String::new(),
-                gone => format!("; {gone} more had expired or were beyond its limits"),
-            };
-            let consumers = copy.as_ref().map_or(*consumers, |copy| copy.consumers.len() as u64);
-            let (messages, consumers) = (count(*messages, "message"), count(consumers, "consumer"));
-            report.tell(Event::Taken, format_args!("{stream}: {messages}, {consumers}{gone}"))?;
-        }
-        Err(why) => report.tell(Event::LeftOut, format_args!("{stream}: left out: {why}"))?,
-    }
-    if *replicas > 1 && copy.is_none() {
-        report.tell(Event::Note, format_args!("{stream}: it had {replicas} replicas, and has 1 now"))?;
-    }
-    Ok(())
-}
-
-fn take(broker: &Broker, found: &Found, node: Option<&ClusterNode>) -> Taken {
+/// Takes a stream into the store, and tells what has become of it. Returns what is to be said of it if it has come as a
+/// candidate.
+fn take(
+    broker: &Broker,
+    found: &Found,
+    node: Option<&ClusterNode>,
+    report: &mut dyn Report,
+) -> Result<Option<StreamCopy>, Failure> {
     let mut damages = Damages::default();
-    let mut taken = Taken { outcome: Ok((0, 0)), sent: 0, damages: Damages::default(), replicas: 1, copy: None };
-    let opened = match node {
+    let mut opened = match node {
         Some(node) => node.candidate(found, &mut damages).map(|(stored, copy)| (stored, Some(copy))),
         None => Stored::open(found, &mut damages).map(|stored| (stored, None)),
     };
-    taken.outcome = opened.and_then(|(stored, copy)| {
-        (taken.replicas, taken.copy) = (stored.replicas, copy);
-        let before = damages.count();
-        let mut client = broker.connect(&found.account).map_err(|error| lost(&error))?;
-        let (outcome, sent) = send(&mut client, &stored, &mut damages);
-        taken.sent = sent;
-        taken.copy.iter_mut().for_each(|copy| copy.is_damaged |= damages.count() > before);
-        let (messages, mut consumers) = outcome?;
-        for consumer in stored.new_consumers() {
-            match begin(&mut client, &stored.config.name, consumer) {
-                Ok(()) => consumers += 1,
-                Err(why) => damages.omit(&found.path, format_args!("consumer {} is left out: {why}", consumer.name)),
-            }
+    let outcome = match &mut opened {
+        Ok((stored, copy)) => restore(broker, found, stored, copy.as_mut(), &mut damages),
+        Err(why) => Err(why.clone()),
+    };
+    report.damages(&damages)?;
+    match &outcome {
+        Ok(what) => report.tell(Event::Taken, format_args!("{found}: {what}"))?,
+        Err(why) => report.tell(Event::LeftOut, format_args!("{found}: left out: {why}"))?,
+    }
+    if let Ok((Stored { replicas: replicas @ 2.., .. }, None)) = &opened {
+        report.tell(Event::Note, format_args!("{found}: it had {replicas} replicas, and has 1 now"))?;
+    }
+    Ok(outcome.and(opened).ok().and_then(|(_, copy)| copy))
+}
+
+/// Returns what the store has of the stream now, in words, or why it has not got it.
+fn restore(
+    broker: &Broker,
+    found: &Found,
+    stored: &Stored,
+    copy: Option<&mut StreamCopy>,
+    damages: &mut Damages,
+) -> Result<String, String> {
+    let before = damages.count();
+    let mut client = broker.connect(&found.account).map_err(|error| lost(&error))?;
+    let (State { messages, mut consumer_count }, sent) = send(&mut client, stored, damages)?;
+    // The consumers of a candidate are in `copy` alone.
+    if let Some(copy) = copy {
+        copy.is_damaged |= damages.count() > before;
+        consumer_count = copy.consumers.len() as u64;
+    }
+    for consumer in stored.new_consumers() {
+        match begin(&mut client, &stored.config.name, consumer) {
+            Ok(()) => consumer_count += 1,
+            Err(why) => damages.omit(&found.path, format_args!("consumer {} is left out: {why}", consumer.name)),
         }
-        Ok((messages, consumers))
-    });
-    taken.damages = damages;
-    taken
+    }
+    let gone = match sent.saturating_sub(messages) {
+        0 => String::new(),
+        gone => format!("; {gone} more had expired or were beyond its limits"),
+    };
+    Ok(format!("{}, {}{gone}", count(messages, "message"), count(consumer_count, "consumer")))
 }
 
 fn lost(error: &io::Error) -> String {
@@ -372,10 +366,9 @@ struct AnswerError {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct State {
-    #[serde(default)]
     messages: u64,
-    #[serde(default)]
     consumer_count: u64,
 }
 
@@ -395,14 +388,11 @@ fn begin(client: &mut Client, stream: &str, consumer: &Consumer) -> Result<(), S
     read(&answer.map_err(|error| lost(&error))?).map(drop)
 }
 
-/// Sends a stream. Returns what the store has of it, or why it has not got it, and how many messages were sent.
-fn send(client: &mut Client, stored: &Stored, damages: &mut Damages) -> (Result<(u64, u64), String>, u64) {
+/// Sends a stream. Returns what the store has of it and how many messages were sent, or why it has not got it.
+fn send(client: &mut Client, stored: &Stored, damages: &mut Damages) -> Result<(State, u64), String> {
     let request = json!({ "config": stored.config }).to_string();
     let begun = client.ask(&format!("$JS.API.STREAM.RESTORE.{}", stored.config.name), request.as_bytes());
-    let to = match begun.map_err(|error| lost(&error)).and_then(|answer| read(&answer)) {
-        Ok(answer) => answer.deliver_subject,
-        Err(why) => return (Err(why), 0),
-    };
+    let to = read(&begun.map_err(|error| lost(&error))?)?.deliver_subject;
     thread::scope(|scope| {
         let (sender, chunks) = mpsc::sync_channel(CHUNKS_WAITING);
         let reader = scope.spawn(move || stored.archive(damages, &mut |chunk| sender.send(chunk).is_ok()));
@@ -415,8 +405,8 @@ fn send(client: &mut Client, stored: &Stored, damages: &mut Damages) -> (Result<
             }
             read(&client.finish(&to).map_err(|error| lost(&error))?)
         };
-        let outcome = send_all().map(|answer| (answer.state.messages, answer.state.consumer_count));
+        let outcome = send_all();
         let sent = reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        (outcome, sent)
+        Ok((outcome?.state, sent))
     })
 }
