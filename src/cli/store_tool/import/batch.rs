@@ -8,6 +8,7 @@ use std::path::Path;
 use super::blocks::Blocks;
 use super::cipher::Keyring;
 use super::found::folders;
+use super::tail::Message;
 use crate::jetstream::api::filestore::records::Record;
 use crate::jetstream::api::headers::with_field;
 use crate::wire::headers::header_value;
@@ -17,16 +18,9 @@ const ID: &str = "Nats-Batch-Id";
 const SEQUENCE: &str = "Nats-Batch-Sequence";
 const COMMIT: &str = "Nats-Batch-Commit";
 
-/// A message of a batch that is not in the stream.
-#[derive(Debug)]
-pub(super) struct Staged {
-    pub(super) subject: Vec<u8>,
-    pub(super) headers: Vec<u8>,
-    pub(super) payload: Vec<u8>,
-}
-
 /// What is missing of the batch of a stream's last message, which has these headers. The stream's files are in `path`.
-pub(super) fn rest(path: &Path, keyring: &Keyring, last: &[u8]) -> Option<Vec<Staged>> {
+/// Numbers and times are those within the batch.
+pub(super) fn rest(path: &Path, keyring: &Keyring, last: &[u8]) -> Option<Vec<Message>> {
     let id = header_value(last, ID).filter(|_| header_value(last, COMMIT).is_none())?;
     let stored: u64 = str::from_utf8(header_value(last, SEQUENCE)?).ok()?.parse().ok()?;
     let batches = folders(&path.join(FOLDER)).ok()?;
@@ -34,17 +28,18 @@ pub(super) fn rest(path: &Path, keyring: &Keyring, last: &[u8]) -> Option<Vec<St
 }
 
 /// The messages behind the first `stored` ones, if this is the batch `id` and all of it is there.
-fn rest_in(blocks: &Blocks, id: &[u8], stored: u64) -> Option<Vec<Staged>> {
+fn rest_in(blocks: &Blocks, id: &[u8], stored: u64) -> Option<Vec<Message>> {
     let mut rest = Vec::new();
     for block in &blocks.numbers {
         let content = blocks.read(*block).ok()?;
         for record in blocks.records(*block, &content) {
-            let Record::Message { seq, subject, headers, payload, .. } = record else { continue };
+            let Record::Message { seq, time, subject, headers, payload } = record else { continue };
             if header_value(headers, ID) != Some(id) {
                 return None;
             }
             if seq.checked_sub(stored) == Some(rest.len() as u64 + 1) {
-                rest.push(Staged { subject: subject.to_vec(), headers: headers.to_vec(), payload: payload.to_vec() });
+                let [subject, headers, payload] = [subject, headers, payload].map(Vec::from);
+                rest.push(Message { seq, time, subject, headers, payload });
             }
         }
     }

@@ -4,15 +4,14 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::cipher::{Keyring, opened};
+use super::cipher::opened;
 use super::found::{META, folders, has_content};
-use super::stream::{Damages, META_KEY, meta};
+use super::stream::{Damages, META_KEY, Stored, meta};
 use crate::base::subject::PatternMap;
 use crate::io::disk::regular_file;
 use crate::jetstream::api::archive::ConsumerState;
 use crate::jetstream::api::config::consumer::ConsumerConfig;
 use crate::jetstream::api::config::consumer_rules::ConsumerCeilings;
-use crate::jetstream::api::config::stream::StreamConfig;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::api::{errors, filestore};
 
@@ -73,14 +72,8 @@ impl<'a> Interest<'a> {
 }
 
 /// The consumers of a stream.
-pub(super) fn read(
-    stream: &StreamConfig,
-    path: &Path,
-    keyring: &Keyring,
-    last_seq: u64,
-    damages: &mut Damages,
-) -> Vec<Consumer> {
-    let path = path.join(FOLDER);
+pub(super) fn read(stream: &Stored, last_seq: u64, damages: &mut Damages) -> Vec<Consumer> {
+    let path = stream.path.join(FOLDER);
     if !path.exists() {
         return Vec::new();
     }
@@ -90,7 +83,7 @@ pub(super) fn read(
     });
     let mut consumers = Vec::new();
     for (name, path) in folders {
-        match consumer(stream, name, &path, keyring, last_seq, damages) {
+        match consumer(stream, name, &path, last_seq, damages) {
             Ok(consumer) => consumers.extend(consumer),
             // A kill may leave such a folder, and nats-server passes over it too.
             Err(why) if !has_content(&path.join(META)) => {
@@ -104,10 +97,9 @@ pub(super) fn read(
 
 /// `None` if it is that of a copy of the stream, which will have another one, or if nats-server would drop it.
 fn consumer(
-    stream: &StreamConfig,
+    Stored { config: stream, keyring, .. }: &Stored,
     name: String,
     path: &Path,
-    keyring: &Keyring,
     last_seq: u64,
     damages: &mut Damages,
 ) -> Result<Option<Consumer>, String> {

@@ -189,7 +189,9 @@ fn check_importable(from: &OldStore, is_for_cluster: bool) -> Result<(), String>
             "{caveat}; {join}give this server another directory, or import this one for a server alone with: {command}"
         ));
     }
-    from.streams.iter().try_for_each(|found| stream::check_key(found).map_err(|why| format!("{found}: {why}")))
+    from.streams
+        .iter()
+        .try_for_each(|found| stream::key_of_stream(found).map(drop).map_err(|why| format!("{found}: {why}")))
 }
 
 /// Bytes of all messages with their heads, deleted ones too unless their file has been compacted.

@@ -8,7 +8,7 @@ use data_encoding::HEXLOWER;
 use roaring::RoaringTreemap;
 use serde_json::{Map, Value, json};
 
-use super::batch::{self, Staged};
+use super::batch;
 use super::blocks::Blocks;
 use super::cipher::{FileKey, Keyring, opened};
 use super::consumers::{self, Consumer, Interest};
@@ -86,15 +86,11 @@ impl Damages {
     }
 }
 
-/// Whether a stream can be decrypted, if it is encrypted.
+/// `None` if the stream is not encrypted.
 ///
 /// # Errors
-/// It cannot.
-pub(super) fn check_key(found: &Found) -> Result<(), String> {
-    key_of_stream(found).map(drop)
-}
-
-fn key_of_stream(found: &Found) -> Result<Option<FileKey>, String> {
+/// It cannot be decrypted.
+pub(super) fn key_of_stream(found: &Found) -> Result<Option<FileKey>, String> {
     Keyring::of(found).unlock(&found.path.join(META_KEY), &found.name)
 }
 
@@ -140,17 +136,17 @@ pub(super) struct Stored {
     /// How many it had.
     pub(super) replicas: i64,
     created: Value,
-    path: PathBuf,
-    keyring: Keyring,
+    pub(super) path: PathBuf,
+    pub(super) keyring: Keyring,
     consumers: Vec<Consumer>,
     /// None of them is damaged.
     has_all_consumers: bool,
     blocks: Blocks,
     live: Live,
     /// The last number that was given, and when.
-    last: (u64, Time),
+    pub(super) last: (u64, Time),
     /// The same without what only an earlier index knows of.
-    last_in_blocks: (u64, Time),
+    pub(super) last_in_blocks: (u64, Time),
     tail: Tail,
 }
 
@@ -162,7 +158,7 @@ impl Stored {
     pub(super) fn open(found: &Found, damages: &mut Damages) -> Result<Self, String> {
         let mut stored = Self::without_consumers(found, damages)?;
         let before = damages.count();
-        stored.consumers = consumers::read(&stored.config, &found.path, &stored.keyring, stored.last.0, damages);
+        stored.consumers = consumers::read(&stored, stored.last.0, damages);
         stored.has_all_consumers = damages.count() == before;
         Ok(stored)
     }
@@ -182,18 +178,16 @@ impl Stored {
         // Before the consumers are checked against it: those of a work queue need as many as their stream.
         let replicas = std::mem::replace(&mut config.num_replicas, 1);
         let blocks = Blocks::find(&found.path, &config.name, &keyring)?;
-        let (path, consumers) = (found.path.clone(), Vec::new());
-        let live = Live::AllBut(RoaringTreemap::new(), None);
         let mut stored = Self {
             config,
             replicas,
             created,
-            path,
+            path: found.path.clone(),
             keyring,
-            consumers,
+            consumers: Vec::new(),
             has_all_consumers: false,
             blocks,
-            live,
+            live: Live::AllBut(RoaringTreemap::new(), None),
             last: (0, 0),
             last_in_blocks: (0, 0),
             tail: Tail::default(),
@@ -223,18 +217,6 @@ impl Stored {
         serde_json::from_value::<WireTime>(self.created.clone()).ok().and_then(|time| time.0).unwrap_or(0)
     }
 
-    pub(super) fn last(&self) -> (u64, Time) {
-        self.last
-    }
-
-    pub(super) fn last_in_blocks(&self) -> (u64, Time) {
-        self.last_in_blocks
-    }
-
-    pub(super) fn keyring(&self) -> &Keyring {
-        &self.keyring
-    }
-
     /// Adds what the stream's Raft log has.
     pub(super) fn extend(&mut self, mut tail: Tail) {
         // Of the removals by a roll-up, only the last may have a record. Copies have the headers of their origins.
@@ -246,21 +228,15 @@ impl Stored {
                 Ok(None) | Err(_) => {}
             });
         }
-        tail.complete(|note| {
-            self.visit_messages(|block, seq, [subject, ..]| {
-                if self.is_live(block, seq) {
-                    note(seq, subject);
-                }
-            });
-        });
+        tail.complete(|note| self.visit_live(|seq, [subject, ..]| note(seq, subject)));
         (self.last, self.tail) = (self.last.max(tail.last), tail);
     }
 
-    /// Tells subject, headers and payload of each message in the blocks.
-    pub(super) fn visit_live(&self, mut visit: impl FnMut([&[u8]; 3])) {
+    /// Tells number, subject, headers and payload of each message in the blocks.
+    pub(super) fn visit_live(&self, mut visit: impl FnMut(u64, [&[u8]; 3])) {
         self.visit_messages(|block, seq, parts| {
             if self.is_live(block, seq) {
-                visit(parts);
+                visit(seq, parts);
             }
         });
     }
@@ -450,14 +426,14 @@ impl Stored {
     fn add_rest_of_batch(&self, output: &mut Output<'_>, last_headers: &[u8], damages: &mut Damages) {
         let Some(rest) = batch::rest(&self.path, &self.keyring, last_headers) else { return };
         // The messages are staged as the client sent them.
-        let is_changed = |staged: &Staged| {
+        let is_changed = |staged: &Message| {
             header_value(&staged.headers, "Nats-Rollup").is_some() || !is_stored_subject(&staged.subject)
         };
         if self.config.subject_transform.is_some() || self.config.allow_msg_counter || rest.iter().any(is_changed) {
             let what = "the last atomic batch is stored in part; start and stop nats-server once to complete it";
             return damages.omit(&self.path, what);
         }
-        for (seq, Staged { subject, headers, payload }) in (self.last.0.saturating_add(1)..u64::MAX).zip(&rest) {
+        for (seq, Message { subject, headers, payload, .. }) in (self.last.0.saturating_add(1)..u64::MAX).zip(&rest) {
             output.add(&ArchiveEntry { name: subject, time: self.last.1, seq, headers, payload });
         }
     }

@@ -91,14 +91,14 @@ impl ClusterNode {
         let mut stored = Stored::without_consumers(found, damages)?;
         let is_damaged = damages.count() > before;
         let named = self.meta.0.get(&(found.account.clone(), found.name.clone()));
-        let (lives, made, applied) = (named.map(|named| &named.stream), stored.created(), stored.last().0);
+        let (lives, made, applied) = (named.map(|named| &named.stream), stored.created(), stored.last.0);
         let is_since_2_12 = lives.and_then(|it| it.owner_of_files(made)).is_some_and(|it| it.identity.created == made);
         // An earlier version has made the stream, and may have written its log.
         let mut room = Room::of(&stored.config).filter(|_| !is_since_2_12);
         if let Some(room) = &mut room {
-            stored.visit_live(|[subject, headers, payload]| _ = room.take(subject, headers, payload));
+            stored.visit_live(|_, [subject, headers, payload]| _ = room.take(subject, headers, payload));
         }
-        let mut log = StreamLog::new(&stored.config, stored.last_in_blocks(), room);
+        let mut log = StreamLog::new(&stored.config, stored.last_in_blocks, room);
         let provenance = self.replay(lives, made, damages, &mut |entry, receipt| log.apply(entry, receipt));
         if let Some(seq) = log.first_left_out {
             damages.omit(&found.path, format_args!("messages from {seq} on are in the Raft log alone and pass the limits of the stream, so they count as refused"));
@@ -106,7 +106,7 @@ impl ClusterNode {
         let tail = log.tail;
         stored.extend(tail);
         // A consumer may be further than this copy of its stream.
-        let consumers = consumers::read(&stored.config, &found.path, stored.keyring(), u64::MAX, damages);
+        let consumers = consumers::read(&stored, u64::MAX, damages);
         let consumers = consumers.into_iter().filter_map(|Consumer { name, config, mut state, created }| {
             let (lives, made) = (named.and_then(|named| named.consumers.get(&name)), created.0.unwrap_or(0));
             let provenance =
@@ -118,7 +118,7 @@ impl ClusterNode {
             name: stored.config.name.clone(),
             provenance,
             applied,
-            last: stored.last(),
+            last: stored.last,
             consumers: consumers.collect(),
             is_damaged,
             salt: None,
