@@ -22,18 +22,12 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let _ = host::hide_values_of("encryption_key");
     match cli::parse(arguments.iter().cloned()) {
         Ok(Command::Run { options, warnings }) => serve(*options, &warnings, &|| read_again(&arguments)),
-        Ok(Command::Signal(signal)) => match signal.send() {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => refuse(&error, LogFormat::Text),
-        },
+        Ok(Command::Signal(signal)) => exit_code(signal.send()),
         Ok(Command::Store(command)) => ExitCode::from(store_tool::run(&command, std::io::stdout().lock()) as u8),
         Ok(Command::Check(options)) => cli::check::run(*options, std::io::stdout().lock()),
-        Ok(Command::Generate(product)) => match product.make() {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => refuse(&error, LogFormat::Text),
-        },
-        Ok(Command::Migrate(arguments)) => cli::migrate::run(&arguments),
-        Ok(Command::Help(text) | Command::Version(text)) => {
+        Ok(Command::Generate(product)) => exit_code(product.make()),
+        Ok(Command::Migrate(arguments)) => exit_code(cli::migrate::run(&arguments)),
+        Ok(Command::Help(text)) => {
             // The reader may be `head`, and gone.
             let _ = writeln!(std::io::stdout(), "{}", text.trim_end());
             ExitCode::SUCCESS
@@ -43,8 +37,8 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            refuse(error.reason(), cli::parse::format_of_refusal(&arguments));
-            ExitCode::from(error.exit_code())
+            refuse(&error.reason, cli::parse::format_of_refusal(&arguments));
+            ExitCode::from(error.exit_code)
         }
     }
 }
@@ -55,7 +49,7 @@ fn read_again(arguments: &[OsString]) -> Result<(Options, Vec<String>), String> 
     match cli::parse(arguments.iter().cloned()) {
         Ok(Command::Run { options, warnings }) => Ok((*options, warnings)),
         Ok(_) => Err("the arguments do not start a server".to_owned()),
-        Err(error) => Err(error.reason().replace('\n', "; ")),
+        Err(error) => Err(error.reason.replace('\n', "; ")),
     }
 }
 
@@ -71,6 +65,10 @@ fn serve(mut options: Options, warnings: &[String], read_again: control::ReadAga
         // The log has the line.
         Err(_) => ExitCode::from(CliError::EXIT_CODE),
     }
+}
+
+fn exit_code(outcome: Result<(), String>) -> ExitCode {
+    outcome.map_or_else(|reason| refuse(&reason, LogFormat::Text), |()| ExitCode::SUCCESS)
 }
 
 fn refuse(reason: &str, format: LogFormat) -> ExitCode {

@@ -63,13 +63,12 @@ pub(crate) enum Command {
     Migrate(Box<migrate::Arguments>),
     /// Print this and exit with success.
     Help(String),
-    /// Print this and exit with success.
-    Version(String),
 }
 
 /// Error of the command line: one line for standard error, or one for each error of a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CliError {
+    /// Without the program's name.
     reason: String,
     exit_code: u8,
 }
@@ -79,23 +78,12 @@ impl CliError {
     pub(crate) const EXIT_CODE: u8 = 1;
 
     fn new(text: impl Into<String>) -> Self {
-        Self::with_exit_code(text, Self::EXIT_CODE)
+        Self { reason: text.into(), exit_code: Self::EXIT_CODE }
     }
 
-    fn with_exit_code(text: impl Into<String>, exit_code: u8) -> Self {
-        Self { reason: text.into(), exit_code }
-    }
-
-    /// The exit code: [`CliError::EXIT_CODE`] unless a subcommand has another one for this.
-    #[must_use]
-    pub(crate) fn exit_code(&self) -> u8 {
-        self.exit_code
-    }
-
-    /// The error without the program's name.
-    #[must_use]
-    pub(crate) fn reason(&self) -> &str {
-        &self.reason
+    /// The arguments of a subcommand make no sense, which has another exit code than what it may find, such as damage.
+    fn usage(text: impl Into<String>) -> Self {
+        Self { reason: text.into(), exit_code: 2 }
     }
 }
 
@@ -104,5 +92,3 @@ impl fmt::Display for CliError {
         write!(f, "leat: {}", self.reason)
     }
 }
-
-impl std::error::Error for CliError {}

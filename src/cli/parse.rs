@@ -27,7 +27,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
         return generate::parse(args);
     }
     if args.next_if(|first| first == check::WORD).is_some() {
-        return host_check(args).map_err(|error| CliError::with_exit_code(error.reason, store::USAGE_EXIT_CODE));
+        return host_check(args).map_err(|error| CliError::usage(error.reason));
     }
     server(&Arguments::read(args)?)
 }
@@ -55,10 +55,8 @@ fn server(arguments: &Arguments) -> Result<Command, CliError> {
     }
     let loaded = arguments.load()?;
     if arguments.asks(Action::TestConfig) {
-        return match loaded {
-            Some(loaded) => arguments.test(loaded),
-            None => Err(CliError::new("must specify [-c, --config] option to check configuration file syntax")),
-        };
+        let no_file = || CliError::new("must specify [-c, --config] option to check configuration file syntax");
+        return arguments.test(loaded.ok_or_else(no_file)?);
     }
     let origin = arguments.secret_origin();
     let mut warnings = loaded.as_ref().map(remarks).unwrap_or_default();
@@ -128,7 +126,7 @@ impl Arguments {
             return Ok(Some(Command::Help(help::short_help())));
         }
         if self.asks(Action::Version) || word == Some("version") {
-            return Ok(Some(Command::Version(help::version())));
+            return Ok(Some(Command::Help(help::version())));
         }
         if self.asks(Action::HelpTls) {
             return Ok(Some(Command::Help(help::help_tls())));
@@ -181,17 +179,14 @@ impl Arguments {
             let lines: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
             return Err(CliError::new(lines.join("\n")));
         }
-        let mut text = String::new();
-        for notice in remarks(&loaded) {
-            text.push_str(&format!("{notice}\n"));
-        }
+        let mut lines = remarks(&loaded);
         let (options, _) = self.options(loaded.options)?;
         for error in options.check().err().unwrap_or_default() {
-            text.push_str(&format!("leat: a start would be refused: {error}\n"));
+            lines.push(format!("leat: a start would be refused: {error}"));
         }
         let file = options.config_file.as_deref().unwrap_or(Path::new(""));
-        text.push_str(&format!("leat: configuration file {} is valid ({})", file.display(), options.config_digest));
-        Ok(Command::Tested(text))
+        lines.push(format!("leat: configuration file {} is valid ({})", file.display(), options.config_digest));
+        Ok(Command::Tested(lines.join("\n")))
     }
 
     /// The options after all flags, and the warnings about flags without effect.

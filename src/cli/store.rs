@@ -11,9 +11,6 @@ use super::{CliError, Command};
 /// The word that asks for it.
 pub(super) const WORD: &str = "store";
 
-/// Exit code of arguments that make no sense: another than that of damage.
-pub(super) const USAGE_EXIT_CODE: u8 = 2;
-
 /// Command about a store.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub(crate) enum StoreCommand {
@@ -85,7 +82,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command,
     match Arguments::try_parse_from(args) {
         Ok(Arguments { command }) => Ok(Command::Store(command)),
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            Err(CliError::with_exit_code("what is to be done with a store? (see leat store --help)", USAGE_EXIT_CODE))
+            Err(CliError::usage("what is to be done with a store? (see leat store --help)"))
         }
         Err(error) => help_or_refusal(&error),
     }
@@ -98,7 +95,7 @@ pub(super) fn help_or_refusal(error: &clap::Error) -> Result<Command, CliError> 
         return Ok(Command::Help(text));
     }
     let text = text.trim_end();
-    Err(CliError::with_exit_code(text.strip_prefix("error: ").unwrap_or(text), USAGE_EXIT_CODE))
+    Err(CliError::usage(text.strip_prefix("error: ").unwrap_or(text)))
 }
 
 #[cfg(test)]
@@ -160,10 +157,10 @@ mod tests {
             "store import /data",
         ] {
             let error = run(line).unwrap_err();
-            assert_eq!(error.exit_code(), 2, "{line}: {error}");
+            assert_eq!(error.exit_code, 2, "{line}: {error}");
         }
         // As a later word, or as the value of a flag, it is none.
-        assert_eq!(run("-D store").unwrap_err().exit_code(), 1);
+        assert_eq!(run("-D store").unwrap_err().exit_code, 1);
         assert!(matches!(run("--name store"), Ok(Command::Run { .. })));
     }
 }

@@ -89,7 +89,7 @@ fn refusals() {
         ),
         (&["-cid", "a b"], "streaming: cluster ID \"a b\" cannot be part of a subject"),
     ] {
-        assert_eq!(run(args).unwrap_err().reason(), error, "{args:?}");
+        assert_eq!(run(args).unwrap_err().reason, error, "{args:?}");
     }
     assert!(!format!("{:?}", run(&["--encryption_key", "hidden"])).contains("hidden"));
 }
@@ -142,7 +142,7 @@ fn files() {
         assert!(matches!(&tested, Ok(Command::Tested(text)) if text.contains("is valid")), "{tested:?}");
     }
     let error = parse(["-t", "-c", &server, "-sc", &flat].map(OsString::from)).unwrap_err();
-    assert_eq!(error.reason(), format!("{flat}:1:1: unknown field \"server_name\""));
+    assert_eq!(error.reason, format!("{flat}:1:1: unknown field \"server_name\""));
 }
 
 #[test]

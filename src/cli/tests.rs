@@ -180,7 +180,7 @@ fn questions() {
         assert_eq!(run(args), Ok(Command::Help(help::help())));
     }
     for args in [&["-v"], &["--version"], &["version"]] {
-        assert_eq!(run(args), Ok(Command::Version(help::version())));
+        assert_eq!(run(args), Ok(Command::Help(help::version())));
     }
     assert!(matches!(run(&["--help_tls"]), Ok(Command::Help(text)) if text.contains("TLS")));
     assert!(matches!(run(&["-c", "x", "-sl", "quit=12"]), Ok(Command::Signal(_))));

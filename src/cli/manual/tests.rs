@@ -160,7 +160,7 @@ fn commands_are_understood() {
                     "what is to be done with a store?",
                     "were not provided:\n  <STEP>",
                 ];
-                assert!(names.iter().any(|name| error.reason().contains(name)), "{}: {line}: {error}", path.display());
+                assert!(names.iter().any(|name| error.reason.contains(name)), "{}: {line}: {error}", path.display());
             }
             count += 1;
         }

@@ -124,10 +124,7 @@ impl Arguments {
 
 /// Reads the arguments after the word.
 pub(in crate::cli) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Command, CliError> {
-    match Arguments::try_parse_from(args) {
-        Ok(arguments) => Ok(Command::Migrate(Box::new(arguments))),
-        Err(error) => help_or_refusal(&error),
-    }
+    Arguments::try_parse_from(args).map(Box::new).map(Command::Migrate).or_else(|error| help_or_refusal(&error))
 }
 
 /// Unlike arguments, the environment does not show a password to other users.

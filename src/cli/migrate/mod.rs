@@ -36,7 +36,6 @@ mod upload;
 
 use std::fmt;
 use std::io::Write as _;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
@@ -71,19 +70,11 @@ struct Migration<'a> {
     target: Client,
 }
 
-/// Carries out a step.
-pub(super) fn run(arguments: &Arguments) -> ExitCode {
-    let outcome = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Into::into);
-    let outcome = outcome.and_then(|runtime| {
-        LocalSet::new().block_on(&runtime, async { Migration::connect(arguments).await?.run().await })
-    });
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("leat: {error}");
-            ExitCode::FAILURE
-        }
-    }
+/// Carries out a step. The error is one line for standard error.
+pub(super) fn run(arguments: &Arguments) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|it| it.to_string())?;
+    let step = async { Migration::connect(arguments).await?.run().await };
+    LocalSet::new().block_on(&runtime, step).map_err(|error| error.text)
 }
 
 impl<'a> Migration<'a> {
