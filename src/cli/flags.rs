@@ -1,7 +1,6 @@
 //! The flags of a server: those of settings, which [`config::keys::flag`] makes from the tables of keys, and those that
 //! the configuration file has no key for.
 
-use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::config::keys::flag::{LOGGING, STREAMING, STREAMING_STORE, Setter};
@@ -63,21 +62,17 @@ impl Flag {
 
 /// All flags in the order of help, which is also the order in which they take effect.
 pub(super) fn all() -> &'static [Flag] {
-    &TABLE.flags
+    &TABLE
 }
 
 /// The place in [`all`] of the flag with this name (without dashes). `_` and `-` inside a name are alike; letter case
 /// is not.
 pub(super) fn find(name: &str) -> Option<usize> {
-    TABLE.by_name.get(&name.replace('-', "_")).copied()
+    let name = name.replace('-', "_");
+    TABLE.iter().rposition(|flag| flag.names.iter().any(|known| known.trim_start_matches('-') == name))
 }
 
-struct Table {
-    flags: Vec<Flag>,
-    by_name: HashMap<String, usize>,
-}
-
-static TABLE: LazyLock<Table> = LazyLock::new(|| {
+static TABLE: LazyLock<Vec<Flag>> = LazyLock::new(|| {
     let (mut flags, mut others): (Vec<_>, Vec<_>) =
         without_key().into_iter().partition(|flag| flag.section == QUESTIONS);
     for (section, settings) in config::keys::flag::sections() {
@@ -87,11 +82,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
         }));
         flags.extend(others.extract_if(.., |flag| flag.section == section));
     }
-    let names = |(place, flag): (usize, &Flag)| -> Vec<(String, usize)> {
-        flag.names.iter().map(|name| (name.trim_start_matches('-').to_owned(), place)).collect()
-    };
-    let by_name = flags.iter().enumerate().flat_map(names).collect();
-    Table { flags, by_name }
+    flags
 });
 
 const QUESTIONS: &str = "Configuration and help";

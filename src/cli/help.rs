@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use indexmap::IndexSet;
+
 use super::flags::{self, Effect, Flag};
 use crate::base::version::{COMPATIBLE_WITH, VERSION};
 
@@ -43,13 +45,7 @@ pub(super) fn help() -> String {
     let mut text = format!("\nUsage: {USAGE}\n");
     let (without_effect, flags): (Vec<_>, Vec<_>) =
         flags::all().iter().partition(|flag| matches!(flag.effect, Effect::Ignored(_)));
-    let mut sections: Vec<&str> = Vec::new();
-    for flag in &flags {
-        if !sections.contains(&flag.section) {
-            sections.push(flag.section);
-        }
-    }
-    for section in sections {
+    for section in flags.iter().map(|flag| flag.section).collect::<IndexSet<_>>() {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "\n{section}:");
         flags.iter().filter(|flag| flag.section == section).for_each(|flag| write_flag(&mut text, flag));
@@ -76,19 +72,15 @@ fn write_flag(text: &mut String, flag: &Flag) {
     let indent = if flag.names[0].starts_with("--") { LONG_NAME_COLUMN } else { 4 };
     let mut line = format!("{:indent$}{}", "", flag.names.join(", "));
     if !flag.is_boolean() {
-        line.push_str(" <");
-        line.push_str(flag.value);
-        line.push('>');
+        let _ = write!(line, " <{}>", flag.value);
     }
     if line.len() >= TEXT_COLUMN {
-        text.push_str(&line);
-        text.push('\n');
+        let _ = writeln!(text, "{line}");
         line.clear();
     }
     for word in flag.help.split(' ') {
         if line.len() + word.len() >= WIDTH {
-            text.push_str(&line);
-            text.push('\n');
+            let _ = writeln!(text, "{line}");
             line.clear();
         }
         let _ = match line.len() {
@@ -96,8 +88,7 @@ fn write_flag(text: &mut String, flag: &Flag) {
             _ => write!(line, " {word}"),
         };
     }
-    text.push_str(&line);
-    text.push('\n');
+    let _ = writeln!(text, "{line}");
 }
 
 /// The forms of the command line, indented for a place behind `Usage: `.
