@@ -15,7 +15,7 @@ use crate::jetstream::cluster::ClusterSnapshot;
 use crate::jetstream::report::ConsumerSummary;
 use crate::monitor::LogReport;
 use crate::monitor::http::Shared;
-use crate::monitor::pages::varz::total;
+use crate::monitor::pages::varz::{memory_by_purpose, total};
 use crate::monitor::sampler::{ROWS_MAX, Sample, Sampler, StreamRow, Streams};
 use crate::shard::snapshot::ConnSnapshot;
 use crate::storage::log::COMMIT_BOUNDS_US;
@@ -89,7 +89,7 @@ pub(super) fn server(Shared { sampler, .. }: &Shared) -> Text {
         "flushes": flushes,
         "resident_bytes": vitals.resident_bytes,
         "memory_limit": facts.options.memory_limit(),
-        "memory": vitals.memory_by_purpose(),
+        "memory": memory_by_purpose(shards, vitals.resident_bytes),
         "jetstream": vitals.jetstream,
         "meta": vitals.cluster.as_ref().map(meta_group),
     });

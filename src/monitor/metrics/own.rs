@@ -12,6 +12,7 @@ use crate::base::version::VERSION;
 use crate::jetstream::api::answers::PeerInfo;
 use crate::jetstream::report::ConsumerSummary;
 use crate::monitor::LogReport;
+use crate::monitor::pages::varz::memory_by_purpose;
 use crate::monitor::sampler::{State, StreamRow, Vitals};
 use crate::shard::snapshot::{PerKind, ShardSnapshot};
 use crate::storage::replication::Role;
@@ -101,7 +102,8 @@ fn server(scrape: &Scrape, out: &mut Families<'_>) -> fmt::Result {
     out.gauge("process_start_time_seconds", "When the server was started.", unix(facts.start.label))?;
     out.counter("process_cpu_seconds", "Processor time of all threads.", vitals.processor_seconds)?;
     out.gauge("process_resident_memory_bytes", "Resident size of the process.", vitals.resident_bytes)?;
-    let memory = vitals.memory_by_purpose().map(|(purpose, bytes)| ([("purpose", purpose)], bytes));
+    let memory = memory_by_purpose(&vitals.shards, vitals.resident_bytes);
+    let memory = memory.map(|(purpose, bytes)| ([("purpose", purpose)], bytes));
     out.gauges("leat_memory_bytes", "Memory by what it is used for.", memory)?;
     out.optional("leat_memory_limit_bytes", "The memory budget of the process.", facts.options.memory_limit())?;
     let ages = [

@@ -8,14 +8,12 @@ use super::connz_params::{ConnzParams, SortBy, State, Subs};
 use crate::auth::Proxy;
 use crate::base::clock::{Moment, timestamp};
 use crate::base::subject::overlaps;
+use crate::config::DEFAULT_ACCOUNT;
 use crate::monitor::Facts;
 use crate::monitor::go_json::is_default;
 use crate::monitor::text::{elapsed, rtt};
-use crate::shard::snapshot::{ConnSnapshot, ShardSnapshot, SubSnapshot};
+use crate::shard::snapshot::{ConnSnapshot, Flow, ShardSnapshot, SubSnapshot};
 use crate::wire::tls;
-
-/// The account of clients that no configuration puts elsewhere. It is not named in answers.
-const GLOBAL_ACCOUNT: &str = "$G";
 
 #[derive(Serialize)]
 pub(crate) struct Connz<'a> {
@@ -46,10 +44,8 @@ pub(super) struct Connection<'a> {
     uptime: String,
     idle: String,
     pending_bytes: u64,
-    in_msgs: u64,
-    out_msgs: u64,
-    in_bytes: u64,
-    out_bytes: u64,
+    #[serde(flatten)]
+    flow: Flow,
     #[serde(skip_serializing_if = "is_default")]
     stalls: u64,
     subscriptions: u64,
@@ -101,7 +97,7 @@ impl<'a> Lists<'a> {
         match form {
             Subs::None => {}
             Subs::Subjects => lists.subscriptions_list.extend(all.map(|sub| sub.subject.as_str())),
-            Subs::Detail => lists.subscriptions_list_detail.extend(all.map(|sub| describe_sub(sub, cid))),
+            Subs::Detail => lists.subscriptions_list_detail.extend(all.map(|sub| Subscription { sub, cid })),
         }
         lists
     }
@@ -109,13 +105,8 @@ impl<'a> Lists<'a> {
 
 #[derive(Serialize)]
 struct Subscription<'a> {
-    subject: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    qgroup: Option<&'a str>,
-    sid: &'a str,
-    msgs: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max: Option<u64>,
+    #[serde(flatten)]
+    sub: &'a SubSnapshot,
     cid: u64,
 }
 
@@ -192,7 +183,8 @@ fn order(page: &mut [&ConnSnapshot], sort: SortBy, now: Moment) {
 /// With `auth`, also who has logged in.
 pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment) -> Connection<'_> {
     let until = conn.stop.unwrap_or(now);
-    let is_global = conn.account == GLOBAL_ACCOUNT;
+    // That account is not named in answers.
+    let is_global = conn.account == DEFAULT_ACCOUNT;
     let token_user = conn.token_user.as_deref().filter(|_| auth);
     let tls = conn.tls.as_deref();
     Connection {
@@ -209,10 +201,7 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
         uptime: elapsed(until, conn.start),
         idle: elapsed(until, conn.last_activity),
         pending_bytes: conn.pending_bytes,
-        in_msgs: conn.in_msgs,
-        out_msgs: conn.out_msgs,
-        in_bytes: conn.in_bytes,
-        out_bytes: conn.out_bytes,
+        flow: conn.flow(),
         stalls: conn.stalls,
         subscriptions: conn.subscription_count,
         name: &conn.name,
@@ -231,17 +220,6 @@ pub(super) fn describe(conn: &ConnSnapshot, subs: Subs, auth: bool, now: Moment)
         tags: token_user.map_or(&[], |user| &user.tags),
         name_tag: Some(&*conn.name_tag).filter(|_| auth && (!is_global || conn.stop.is_none())),
         shard: conn.shard,
-    }
-}
-
-fn describe_sub(sub: &SubSnapshot, cid: u64) -> Subscription<'_> {
-    Subscription {
-        subject: &sub.subject,
-        qgroup: sub.queue.as_deref(),
-        sid: &sub.sid,
-        msgs: sub.msgs,
-        max: sub.max,
-        cid,
     }
 }
 

@@ -112,29 +112,15 @@ impl IndexStats {
 struct Subscription {
     account: String,
     account_tag: String,
-    subject: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    qgroup: Option<String>,
-    sid: String,
-    msgs: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max: Option<u64>,
+    #[serde(flatten)]
+    subscription: SubSnapshot,
     cid: u64,
 }
 
 impl From<ListedSubscription> for Subscription {
     fn from(listed: ListedSubscription) -> Self {
         let ListedSubscription { account, account_tag, cid, subscription } = listed;
-        Self {
-            account: account.to_string(),
-            account_tag: account_tag.to_string(),
-            subject: subscription.subject,
-            qgroup: subscription.queue,
-            sid: subscription.sid,
-            msgs: subscription.msgs,
-            max: subscription.max,
-            cid,
-        }
+        Self { account: account.to_string(), account_tag: account_tag.to_string(), subscription, cid }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread::available_parallelism;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use super::jsz::{self, Overview};
@@ -201,7 +201,9 @@ struct Leat<'a> {
     /// How the shards do their I/O, by its name in the configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     io: Option<&'static str>,
-    memory: Memory,
+    /// The budget, and what is used for what; bytes.
+    #[serde(serialize_with = "as_object")]
+    memory: Vec<(&'static str, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     store: Option<Store>,
     shards: Vec<Shard>,
@@ -247,46 +249,22 @@ impl Store {
     }
 }
 
-/// The memory budget, and what is used for what; bytes.
-#[derive(Serialize)]
-pub(crate) struct Memory {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    limit: Option<usize>,
-    connections: usize,
-    unflushed: usize,
-    batches: usize,
-    streams: usize,
-    caches: usize,
-    /// The rest of the resident size.
-    other: u64,
+/// The bytes that are used for each purpose; `other` is the rest of the resident size.
+pub(crate) fn memory_by_purpose(shards: &[ShardSnapshot], resident: u64) -> [(&'static str, u64); 6] {
+    let mut used = Figures::default();
+    shards.iter().for_each(|shard| used += shard.memory);
+    [
+        ("connections", used[Use::Connections] as u64),
+        ("unflushed", used[Use::Unflushed] as u64),
+        ("batches", used[Use::Batches] as u64),
+        ("streams", used[Use::Streams] as u64),
+        ("caches", used[Use::Caches] as u64),
+        ("other", resident.saturating_sub(used.sum() as u64)),
+    ]
 }
 
-impl Memory {
-    /// What is used, by the names of the fields.
-    pub(crate) fn by_purpose(&self) -> [(&'static str, u64); 6] {
-        [
-            ("connections", self.connections as u64),
-            ("unflushed", self.unflushed as u64),
-            ("batches", self.batches as u64),
-            ("streams", self.streams as u64),
-            ("caches", self.caches as u64),
-            ("other", self.other),
-        ]
-    }
-
-    pub(crate) fn new(facts: &Facts, shards: &[ShardSnapshot], resident: u64) -> Self {
-        let mut used = Figures::default();
-        shards.iter().for_each(|shard| used += shard.memory);
-        Self {
-            limit: facts.options.memory_limit(),
-            connections: used[Use::Connections],
-            unflushed: used[Use::Unflushed],
-            batches: used[Use::Batches],
-            streams: used[Use::Streams],
-            caches: used[Use::Caches],
-            other: resident.saturating_sub(used.sum() as u64),
-        }
-    }
+fn as_object<S: Serializer>(members: &[(&str, u64)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(members.iter().copied())
 }
 
 #[derive(Serialize)]
@@ -294,15 +272,8 @@ struct Shard {
     shard: u16,
     cpu: usize,
     cpu_seconds: f64,
-    connections: u64,
-    subscriptions: u64,
-    in_msgs: u64,
-    in_bytes: u64,
-    out_msgs: u64,
-    out_bytes: u64,
-    slow_consumers: u64,
-    stale_connections: u64,
-    stalled_clients: u64,
+    #[serde(flatten)]
+    counters: Counters,
     logs: Vec<Log>,
 }
 
@@ -327,6 +298,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
     let has_tls = options.https_port.is_some();
     let (sum, of_clients, routes) = (total(shards), client_flow(shards), links(shards, ConnKind::Route));
     let operators = &options.access.operators.operators;
+    let memory_limit = options.memory_limit().map(|bytes| ("limit", bytes as u64));
     let notice = facts.overview.notice();
     Varz {
         server_id: &facts.server_id,
@@ -408,7 +380,7 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
             version: VERSION,
             also_listen: &facts.more_addresses,
             io: options.io.map(IoMethod::name),
-            memory: Memory::new(facts, shards, around.memory),
+            memory: memory_limit.into_iter().chain(memory_by_purpose(shards, around.memory)).collect(),
             store: Store::new(shards),
             shards: shards.iter().map(Shard::from).collect(),
         },
@@ -417,7 +389,6 @@ pub(crate) fn varz<'a>(facts: &'a Facts, shards: &[ShardSnapshot], around: Surro
 
 impl From<&ShardSnapshot> for Shard {
     fn from(snapshot: &ShardSnapshot) -> Self {
-        let counters = snapshot.counters;
         let logs = LogReport::all(std::slice::from_ref(snapshot)).map(|LogReport { id, written, .. }| Log {
             log: id.0,
             written_bytes: written.all,
@@ -428,15 +399,7 @@ impl From<&ShardSnapshot> for Shard {
             shard: snapshot.shard,
             cpu: snapshot.cpu,
             cpu_seconds: snapshot.cpu_time.as_secs_f64(),
-            connections: counters.connections,
-            subscriptions: counters.subscriptions,
-            in_msgs: counters.in_msgs,
-            in_bytes: counters.in_bytes,
-            out_msgs: counters.out_msgs,
-            out_bytes: counters.out_bytes,
-            slow_consumers: counters.slow_consumers,
-            stale_connections: counters.stale_connections,
-            stalled_clients: counters.stalled_clients,
+            counters: snapshot.counters,
             logs: logs.collect(),
         }
     }

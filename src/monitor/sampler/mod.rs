@@ -16,7 +16,6 @@ pub(super) use self::connections::Connections;
 pub(super) use self::streams::{State, StreamRow, Streams};
 use super::pages::healthz::HealthzParams;
 use super::pages::jsz::{self, Everything, Totals};
-use super::pages::varz::Memory;
 use super::process::ProcessUsage;
 use super::{Facts, Source, reporter};
 use crate::auth::AccountMap;
@@ -162,10 +161,6 @@ impl Vitals {
     /// Whether all shards have answered.
     pub(super) fn is_complete(&self) -> bool {
         self.shards.len() >= self.facts.options.cores.len()
-    }
-
-    pub(super) fn memory_by_purpose(&self) -> [(&'static str, u64); 6] {
-        Memory::new(&self.facts, &self.shards, self.resident_bytes).by_purpose()
     }
 }
 

@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use serde::Serialize;
+
 pub(super) use closed::ClosedRecords;
 pub(crate) use traffic::{AccountSnapshot, Closed, ConnKind, Flow, PerKind};
 
@@ -60,8 +62,12 @@ pub const PLACES_AT_ONCE: usize = 1024;
 pub(crate) const CONNECTIONS_AT_ONCE: usize = 512;
 
 /// Counters of one shard since start. Sums over shards give `/varz`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counters {
+    /// Live client connections.
+    pub(crate) connections: u64,
+    /// Live subscriptions.
+    pub(crate) subscriptions: u64,
     /// Messages received from clients and other servers.
     pub(crate) in_msgs: u64,
     /// Payload bytes (headers included) received from clients and other servers.
@@ -76,10 +82,6 @@ pub struct Counters {
     pub(crate) stale_connections: u64,
     /// How often a publisher was slowed down by a stall gate.
     pub(crate) stalled_clients: u64,
-    /// Live client connections.
-    pub(crate) connections: u64,
-    /// Live subscriptions.
-    pub(crate) subscriptions: u64,
 }
 
 impl Counters {
@@ -359,16 +361,18 @@ impl ConnSnapshot {
 }
 
 /// One subscription.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct SubSnapshot {
     /// Subject as subscribed.
     pub(crate) subject: String,
     /// Queue group, if any.
+    #[serde(rename = "qgroup", skip_serializing_if = "Option::is_none")]
     pub(crate) queue: Option<String>,
     /// Subscription id chosen by the client.
     pub(crate) sid: String,
     /// Messages delivered so far.
     pub(crate) msgs: u64,
     /// Auto-unsubscribe limit, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max: Option<u64>,
 }
