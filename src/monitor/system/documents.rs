@@ -12,10 +12,11 @@ use crate::base::version::COMPATIBLE_WITH;
 use crate::jetstream::advisories::new_id;
 use crate::monitor::Facts;
 use crate::monitor::go_json::{self, is_default};
-use crate::monitor::pages::accstatz::{AccountStat, Amount};
+use crate::monitor::pages::accstatz::Amount;
 use crate::monitor::pages::routez::Rules;
 use crate::shard::snapshot::ConnSnapshot;
-use crate::wire::tls::ocsp::{CertificateInfo, PeerRefusal};
+use crate::shard::system::ConnEvent;
+use crate::wire::tls::ocsp::CertificateInfo;
 
 /// A document on one line.
 pub(super) fn text(document: &impl Serialize) -> Vec<u8> {
@@ -65,27 +66,27 @@ impl Origin {
     }
 }
 
-/// What events with a schema begin with.
+/// An event with a schema.
 #[derive(Serialize)]
-struct Head {
+pub(super) struct Advisory<T> {
     r#type: String,
     id: String,
     timestamp: String,
     server: Origin,
+    #[serde(flatten)]
+    body: T,
 }
 
-impl Head {
-    fn new(schema: &str, server: Origin) -> Self {
+impl<T> Advisory<T> {
+    pub(super) fn new(schema: &str, server: Origin, body: T) -> Self {
         let r#type = format!("io.nats.server.advisory.v1.{schema}");
-        Self { r#type, id: new_id(), timestamp: server.time.clone(), server }
+        Self { r#type, id: new_id(), timestamp: server.time.clone(), server, body }
     }
 }
 
 /// The event of a connection that has begun or ended.
 #[derive(Serialize)]
 pub(super) struct ConnDocument<'a> {
-    #[serde(flatten)]
-    head: Head,
     client: Client<'a>,
     #[serde(flatten)]
     end: Option<End<'a>>,
@@ -124,7 +125,7 @@ struct Client<'a> {
 }
 
 impl<'a> ConnDocument<'a> {
-    pub(super) fn new(server: Origin, conn: &'a ConnSnapshot, user: &'a UserInfo, reason: Option<&'a str>) -> Self {
+    pub(super) fn advisory(server: Origin, ConnEvent { conn, user, reason, .. }: &'a ConnEvent) -> Advisory<Self> {
         let client = Client {
             start: timestamp(conn.start.label),
             host: conn.ip(),
@@ -144,56 +145,20 @@ impl<'a> ConnDocument<'a> {
             client_type: conn.client_type(),
         };
         let (sent, received) = (Amount::received(conn.flow()), Amount::sent(conn.flow()));
-        let end = reason.or(conn.reason).map(|reason| End { sent, received, reason });
-        Self {
-            head: Head::new(if end.is_some() { "client_disconnect" } else { "client_connect" }, server),
-            client,
-            end,
-        }
+        let end = reason.as_deref().or(conn.reason).map(|reason| End { sent, received, reason });
+        Advisory::new(if end.is_some() { "client_disconnect" } else { "client_connect" }, server, Self { client, end })
     }
 }
 
 /// The event of a peer that OCSP has refused, or of the certificate in its chain that is the cause.
 #[derive(Serialize)]
 pub(super) struct OcspDocument<'a> {
-    #[serde(flatten)]
-    head: Head,
     #[serde(skip_serializing_if = "is_default")]
-    kind: &'a str,
+    pub(super) kind: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    link: Option<&'a CertificateInfo>,
-    peer: &'a CertificateInfo,
-    reason: &'a str,
-}
-
-impl<'a> OcspDocument<'a> {
-    pub(super) fn of_peer(server: Origin, PeerRefusal { kind, peer, reason, .. }: &'a PeerRefusal) -> Self {
-        Self { head: Head::new("ocsp_peer_reject", server), kind, link: None, peer, reason }
-    }
-
-    pub(super) fn of_link(
-        server: Origin,
-        peer: &'a CertificateInfo,
-        link: &'a CertificateInfo,
-        reason: &'a str,
-    ) -> Self {
-        Self { head: Head::new("ocsp_peer_link_invalid", server), kind: "", link: Some(link), peer, reason }
-    }
-}
-
-/// The event that counts the connections of an account.
-#[derive(Serialize)]
-pub(super) struct CountsDocument<'a> {
-    #[serde(flatten)]
-    head: Head,
-    #[serde(flatten)]
-    stat: AccountStat<'a>,
-}
-
-impl<'a> CountsDocument<'a> {
-    pub(super) fn new(server: Origin, stat: AccountStat<'a>) -> Self {
-        Self { head: Head::new("account_connections", server), stat }
-    }
+    pub(super) link: Option<&'a CertificateInfo>,
+    pub(super) peer: &'a CertificateInfo,
+    pub(super) reason: &'a str,
 }
 
 /// Who a client is, as it is told itself.

@@ -24,7 +24,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Select, Sender, TryRecvError
 use serde::Serialize;
 
 use self::claims::HeldAnswers;
-use self::documents::{ConnDocument, OcspDocument, Origin};
+use self::documents::{Advisory, ConnDocument, OcspDocument, Origin};
 use self::reports::Schedule;
 use self::servers::Servers;
 use self::subjects::Topic;
@@ -37,7 +37,8 @@ use crate::monitor::{Facts, Reporter};
 use crate::resolver::Resolver;
 use crate::shard::fair_queue::FairQueue;
 use crate::shard::service::{Letter, Outbox, Purpose};
-use crate::shard::system::{ConnEvent, Mailbox, QUEUE_BYTES_MAX, Queue, Task};
+use crate::shard::system::{Mailbox, QUEUE_BYTES_MAX, Queue, Task};
+use crate::wire::tls::ocsp::PeerRefusal;
 
 /// Longest wait for a shard's answer, and of the control thread for an announcement.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -172,11 +173,9 @@ impl System {
         loop {
             self.wait(&signals);
             self.facts = Arc::new(self.reporter.source.facts());
-            for ConnEvent { account, subject, conn, user, reason } in
-                std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX)
-            {
-                let document = documents::text(&ConnDocument::new(self.origin(), &conn, &user, reason.as_deref()));
-                self.post(Letter::publication(account, &subject), b"", &document);
+            for event in std::iter::from_fn(|| mailbox.events.pop()).take(BATCH_MAX) {
+                let document = documents::text(&ConnDocument::advisory(self.origin(), &event));
+                self.post(Letter::publication(event.account, &event.subject), b"", &document);
             }
             self.advise_ocsp_refusal();
             self.request_lists();
@@ -223,10 +222,13 @@ impl System {
         let Ok(refusal) = self.facts.ocsp_cache.refusals.receiver.try_recv() else { return };
         let prefix = format!("$SYS.SERVER.{}.OCSP.PEER", self.facts.server_id);
         if let Some((link, reason)) = &refusal.link {
-            let document = OcspDocument::of_link(self.origin(), &refusal.peer, link, reason);
+            let body = OcspDocument { kind: "", link: Some(link), peer: &refusal.peer, reason };
+            let document = Advisory::new("ocsp_peer_link_invalid", self.origin(), body);
             self.publish(format!("{prefix}.LINK.INVALID"), &document);
         }
-        let document = OcspDocument::of_peer(self.origin(), &refusal);
+        let PeerRefusal { kind, peer, reason, .. } = &*refusal;
+        let document =
+            Advisory::new("ocsp_peer_reject", self.origin(), OcspDocument { kind, link: None, peer, reason });
         self.publish(format!("{prefix}.CONN.REJECT"), &document);
     }
 

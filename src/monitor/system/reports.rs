@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::documents::{CountsDocument, Origin, text};
+use super::documents::{Advisory, Origin, text};
 use super::subjects::counts_inbox;
 use super::{Signals, System};
 use crate::auth::AccountNo;
@@ -19,6 +19,8 @@ use crate::shard::snapshot::{AccountSnapshot, ConnKind, Want};
 use crate::shard::system::counts_subjects;
 use crate::wire::errors::CloseReason;
 
+/// Of the event that counts the connections of an account.
+const COUNTS_SCHEMA: &str = "account_connections";
 /// Statistics follow news of another server after this time, and then at intervals that double up to the longest.
 const STATISTICS_GAP_MIN: Duration = Duration::from_millis(250);
 const STATISTICS_GAP_MAX: Duration = Duration::from_secs(10);
@@ -212,7 +214,7 @@ impl System {
             let is_news = has_changed && (self.schedule.has_audience || account.is_count_heard.load(Ordering::Relaxed));
             if number != AccountNo::DEFAULT && (is_news || which == Accounts::AllInUse && now.connections() > 0) {
                 for subject in counts_subjects(&account.name) {
-                    let event = CountsDocument::new(self.origin(), AccountStat::new(account, &now));
+                    let event = Advisory::new(COUNTS_SCHEMA, self.origin(), AccountStat::new(account, &now));
                     self.publish(subject.concat(), &event);
                 }
             }
@@ -242,7 +244,7 @@ impl System {
     pub(super) fn answer_counts(&mut self, account: &str, reply: &[u8]) {
         let Some((number, sum)) = self.account_in_use(account).filter(|_| !self.schedule.has_ended) else { return };
         let facts = self.facts.clone();
-        let answer = CountsDocument::new(self.origin(), AccountStat::new(facts.access.account(number), &sum));
+        let answer = Advisory::new(COUNTS_SCHEMA, self.origin(), AccountStat::new(facts.access.account(number), &sum));
         self.publish(reply, &answer);
     }
 
