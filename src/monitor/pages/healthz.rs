@@ -28,14 +28,6 @@ pub(crate) struct HealthzParams {
     sought: Arc<Sought>,
 }
 
-/// What a request is about and is not there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Missing {
-    Account,
-    Stream,
-    Consumer,
-}
-
 /// An answer and its HTTP status, which the system account tells in one document.
 #[derive(Debug, Serialize)]
 pub(crate) struct Health {
@@ -194,7 +186,7 @@ impl HealthzParams {
         let streams: BTreeMap<_, _> =
             lagging.chain(absent.take(LAGGING_MAX).map(|name| (name, "stream not found".to_owned()))).collect();
         if streams.is_empty() && is_named {
-            return Ok(Vec::from_iter(self.missing(&shards).map(|missing| self.not_found(missing))));
+            return Ok(Vec::from_iter(self.missing(&shards)));
         }
         Ok(streams.into_iter().map(|(name, why)| Problem::of_stream(name, &why)).collect())
     }
@@ -204,38 +196,28 @@ impl HealthzParams {
     }
 
     /// What the request names and is not there.
-    fn missing(&self, shards: &[ShardSnapshot]) -> Option<Missing> {
+    fn missing(&self, shards: &[ShardSnapshot]) -> Option<Problem> {
+        let Sought { account, stream, consumer } = &*self.sought;
         let parts = || shards.iter().filter_map(|shard| ServiceReport::of(shard)?.jetstream.as_ref());
         let is_account = |part: &JetStreamSnapshot| {
             part.accounts.values().any(|account| *account.name == *self.sought.account && account.limits.is_some())
         };
+        let missing = |kind, stream: Option<&String>, consumer: Option<&String>, error| {
+            let [account, stream, consumer] = [Some(account), stream, consumer].map(|name| name.cloned());
+            Problem { http: 404, status: "unavailable", error: HealthzError { kind, account, stream, consumer, error } }
+        };
         if !parts().any(is_account) {
-            Some(Missing::Account)
-        } else if !self.sought.stream.is_empty() && !parts().any(|part| part.found.stream) {
-            Some(Missing::Stream)
-        } else if !self.sought.consumer.is_empty() && !parts().any(|part| part.found.consumer) {
-            Some(Missing::Consumer)
+            Some(missing("ACCOUNT", None, None, format!("JetStream account {account:?} not found")))
+        } else if !stream.is_empty() && !parts().any(|part| part.found.stream) {
+            let text = format!("JetStream stream {stream:?} not found on account {account:?}");
+            Some(missing("STREAM", Some(stream), None, text))
+        } else if !consumer.is_empty() && !parts().any(|part| part.found.consumer) {
+            let text =
+                format!("JetStream consumer {consumer:?} not found for stream {stream:?} on account {account:?}");
+            Some(missing("CONSUMER", Some(stream), Some(consumer), text))
         } else {
             None
         }
-    }
-
-    /// Tells what is not there.
-    fn not_found(&self, missing: Missing) -> Problem {
-        let Sought { account, stream, consumer } = &*self.sought;
-        let (kind, text) = match missing {
-            Missing::Account => ("ACCOUNT", format!("JetStream account {account:?} not found")),
-            Missing::Stream => ("STREAM", format!("JetStream stream {stream:?} not found on account {account:?}")),
-            Missing::Consumer => (
-                "CONSUMER",
-                format!("JetStream consumer {consumer:?} not found for stream {stream:?} on account {account:?}"),
-            ),
-        };
-        let mut problem = Problem::unavailable((404, kind), text);
-        problem.error.account = Some(account.clone());
-        problem.error.stream = (missing != Missing::Account).then(|| stream.clone());
-        problem.error.consumer = (missing == Missing::Consumer).then(|| consumer.clone());
-        problem
     }
 }
 
