@@ -78,6 +78,10 @@ impl Page {
     pub(crate) fn routez(query: &Query) -> Result<Self, String> {
         subs(query).map(Self::Routez)
     }
+
+    pub(crate) fn ipqueuesz(query: &Query) -> Result<Self, String> {
+        Ok(Self::Ipqueuesz { with_empty: query.boolean("all")?, filter: query.get("queues").to_owned() })
+    }
 }
 
 impl Reporter {

@@ -71,9 +71,7 @@ const ENDPOINTS: &[Endpoint] = &[
     ("/leafz", |query| LeafzParams::parse(query).map(Page::Leafz)),
     ("/accountz", |query| Ok(Page::Accountz(query.get("acc").to_owned()))),
     ("/accstatz", |query| Ok(Page::Accstatz { with_unused: query.boolean("unused")? })),
-    ("/ipqueuesz", |query| {
-        Ok(Page::Ipqueuesz { with_empty: query.boolean("all")?, filter: query.get("queues").to_owned() })
-    }),
+    ("/ipqueuesz", Page::ipqueuesz),
 ];
 
 /// The running monitoring server.

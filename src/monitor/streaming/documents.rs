@@ -10,7 +10,7 @@ use crate::config::streaming::{ChannelLimits, Options, StoreLimits};
 use crate::monitor::http::query::Query;
 use crate::monitor::process::Descriptors;
 use crate::monitor::text::elapsed;
-use crate::monitor::{Facts, ServiceReport};
+use crate::monitor::{Facts, ServiceReport, Unmade};
 use crate::shard::snapshot::ShardSnapshot;
 use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
 
@@ -240,11 +240,11 @@ impl<'a> Service<'a> {
         Clientsz { page: self.page(params, clients.len(), total), clients }
     }
 
-    /// One client; `None` if there is no such.
-    pub(super) fn client(&self, id: &str, subscriptions: bool) -> Option<Client<'a>> {
-        let client = self.clients().find(|client| client.id == id)?;
+    pub(super) fn client(&self, id: &str, subscriptions: bool) -> Result<Client<'a>, Unmade> {
+        let missing = || Unmade::NotFound(format!("Client {id} not found\n"));
+        let client = self.clients().find(|client| client.id == id).ok_or_else(missing)?;
         let active = self.active().filter(|(_, subscription)| subscription.client_id == id).collect();
-        Some(Client::new(client, active, subscriptions))
+        Ok(Client::new(client, active, subscriptions))
     }
 
     pub(super) fn channelsz(&self, params: &ListParams) -> Channelsz<'a> {
@@ -262,10 +262,10 @@ impl<'a> Service<'a> {
         }
     }
 
-    /// One channel; `None` if there is no such.
-    pub(super) fn channel(&self, name: &str, subscriptions: bool) -> Option<Channel<'a>> {
-        let channel = self.channels().find(|channel| channel.name == name)?;
-        Some(Channel::new(channel, subscriptions))
+    pub(super) fn channel(&self, name: &str, subscriptions: bool) -> Result<Channel<'a>, Unmade> {
+        let missing = || Unmade::NotFound(format!("Channel {name} not found\n"));
+        let channel = self.channels().find(|channel| channel.name == name).ok_or_else(missing)?;
+        Ok(Channel::new(channel, subscriptions))
     }
 
     fn whose(&self) -> Whose<'a> {
@@ -307,12 +307,8 @@ impl<'a> Client<'a> {
         for (channel, subscription) in active.into_iter().filter(|_| lists) {
             by_channel.entry(channel).or_default().push(subscription);
         }
-        Self {
-            id: &client.id,
-            hb_inbox: &client.hb_inbox,
-            subs_count,
-            subscriptions: by_channel.into_iter().map(|(channel, list)| (channel, ordered(list))).collect(),
-        }
+        let subscriptions = by_channel.into_iter().map(|(channel, list)| (channel, ordered(list))).collect();
+        Self { id: &client.id, hb_inbox: &client.hb_inbox, subs_count, subscriptions }
     }
 }
 

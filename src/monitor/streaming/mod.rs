@@ -25,55 +25,41 @@ use documents::{ListParams, Service};
 
 const JAVASCRIPT: HeaderValue = HeaderValue::from_static("application/javascript");
 
+type Make = fn(&Service<'_>, &Query) -> Result<Made, Unmade>;
+
+const DOCUMENTS: [(&str, Make); 4] = [
+    ("/streaming/serverz", |service, _| made(&service.serverz(&Descriptors::of_this_process()))),
+    ("/streaming/storez", |service, _| made(&service.storez())),
+    ("/streaming/clientsz", clientsz),
+    ("/streaming/channelsz", channelsz),
+];
+
 /// Adds the pages to a router. `at` makes the route of a path.
-pub(super) fn routes(router: Router<Arc<Shared>>, at: impl Fn(&str) -> String) -> Router<Arc<Shared>> {
-    router
-        .route(&at("/streaming"), any(get_index))
-        .route(&at("/streaming/serverz"), any(get_serverz))
-        .route(&at("/streaming/storez"), any(get_storez))
-        .route(&at("/streaming/clientsz"), any(get_clientsz))
-        .route(&at("/streaming/channelsz"), any(get_channelsz))
-        .route(&at("/streaming/isFTActive"), any(is_ft_active))
+pub(super) fn routes(mut router: Router<Arc<Shared>>, at: impl Fn(&str) -> String) -> Router<Arc<Shared>> {
+    for (path, make) in DOCUMENTS {
+        router = router.route(&at(path), any(move |shared, query| document(shared, query, make)));
+    }
+    router.route(&at("/streaming"), any(get_index)).route(&at("/streaming/isFTActive"), any(is_ft_active))
 }
 
 async fn get_index() -> Response {
     ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], index::streaming_page()).into_response()
 }
 
-async fn get_serverz(shared: SharedState, query: RawQuery) -> Response {
-    document(shared, query, |service, _| made(&service.serverz(&Descriptors::of_this_process()))).await
+fn clientsz(service: &Service<'_>, query: &Query) -> Result<Made, Unmade> {
+    let params = ListParams::parse(query);
+    match query.get("client") {
+        "" => made(&service.clientsz(&params)),
+        id => made(&service.client(id, params.subscriptions)?),
+    }
 }
 
-async fn get_storez(shared: SharedState, query: RawQuery) -> Response {
-    document(shared, query, |service, _| made(&service.storez())).await
-}
-
-async fn get_clientsz(shared: SharedState, query: RawQuery) -> Response {
-    document(shared, query, |service, query| {
-        let params = ListParams::parse(query);
-        match query.get("client") {
-            "" => made(&service.clientsz(&params)),
-            id => match service.client(id, params.subscriptions) {
-                Some(client) => made(&client),
-                None => Err(Unmade::NotFound(format!("Client {id} not found\n"))),
-            },
-        }
-    })
-    .await
-}
-
-async fn get_channelsz(shared: SharedState, query: RawQuery) -> Response {
-    document(shared, query, |service, query| {
-        let params = ListParams::parse(query);
-        match query.get("channel") {
-            "" => made(&service.channelsz(&params)),
-            name => match service.channel(name, params.subscriptions) {
-                Some(channel) => made(&channel),
-                None => Err(Unmade::NotFound(format!("Channel {name} not found\n"))),
-            },
-        }
-    })
-    .await
+fn channelsz(service: &Service<'_>, query: &Query) -> Result<Made, Unmade> {
+    let params = ListParams::parse(query);
+    match query.get("channel") {
+        "" => made(&service.channelsz(&params)),
+        name => made(&service.channel(name, params.subscriptions)?),
+    }
 }
 
 /// Whether this server is the active one of a fault-tolerance group.
@@ -83,11 +69,7 @@ async fn is_ft_active(State(shared): SharedState) -> StatusCode {
 }
 
 /// Makes a document of what all shards say; a call of the function `callback` around it if there is that parameter.
-async fn document(
-    State(shared): SharedState,
-    RawQuery(query): RawQuery,
-    make: impl FnOnce(&Service<'_>, &Query) -> Result<Made, Unmade> + Send + 'static,
-) -> Response {
+async fn document(State(shared): SharedState, RawQuery(query): RawQuery, make: Make) -> Response {
     let query = Query::parse(&query.unwrap_or_default());
     from_shards(shared, move |shared| {
         let facts = shared.reporter.source.facts();

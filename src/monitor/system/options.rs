@@ -167,6 +167,9 @@ pub(super) const RAFTZ: PageOptions = PageOptions {
     page: |query| Ok(Page::Raftz(RaftzParams::new(query))),
 };
 
+pub(super) const IPQUEUESZ: PageOptions =
+    PageOptions { members: &[("all", "all", Flag), ("filter", "queues", Text)], page: Page::ipqueuesz };
+
 pub(super) const HEALTHZ: &[Member] = &[
     ("js-enabled", "js-enabled", Flag),
     ("js-enabled-only", "js-enabled-only", Flag),

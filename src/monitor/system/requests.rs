@@ -15,10 +15,9 @@ use crate::monitor::go_json::Layout;
 use crate::monitor::live::peer_lists;
 use crate::monitor::pages::accstatz::{self, accstatz};
 use crate::monitor::pages::healthz::HealthzParams;
-use crate::monitor::pages::ipqueuesz::ipqueuesz;
 use crate::monitor::{Page, Unmade};
 use crate::shard::snapshot::{ConnKind, ConnSnapshot, Want};
-use crate::shard::system::{Mail, Mailbox, Task};
+use crate::shard::system::{Mail, Task};
 use crate::wire::errors::CloseReason;
 use crate::wire::headers::header_value;
 
@@ -146,7 +145,6 @@ impl System {
             Service::Profile => Ok(data(&json!({"profile": null, "error": "Leat has no profiles of a Go runtime"}))),
             // Arguments may hold passwords.
             Service::Variables => Ok(data(&json!({"memstats": {"Sys": self.reporter.memory()}, "cmdline": ["leat"]}))),
-            Service::Queues => queues(&self.mailbox, &body).map_err(Failure::unreadable),
             Service::User => Ok(self.sender(mail).map_or(Outcome::Silence, |conn| data(&UserDocument::new(&conn)))),
             Service::Reload => self.broker.reload().map(|()| Outcome::Done).map_err(Failure::undone),
             Service::Kick if self.close(vec![cid()?], CloseReason::Kicked) => Ok(Outcome::Done),
@@ -201,12 +199,6 @@ impl System {
 
 fn data(document: &impl Serialize) -> Outcome {
     Outcome::Data(text(document))
-}
-
-/// What waits for this thread.
-fn queues(mailbox: &Mailbox, body: &Body) -> Result<Outcome, String> {
-    let (with_empty, filter): (bool, String) = (body.get("all")?, body.get("filter")?);
-    Ok(data(&ipqueuesz(mailbox, with_empty, &filter)))
 }
 
 /// An answer in an encoding that is accepted, and the name of that. Readers of S2 read Snappy.

@@ -46,7 +46,6 @@ pub(super) enum Service {
     Health,
     Profile,
     Variables,
-    Queues,
     User,
     Reload,
     Kick,
@@ -67,7 +66,7 @@ const OF_SERVERS: &[(&str, Service)] = &[
     ("HEALTHZ", Service::Health),
     ("PROFILEZ", Service::Profile),
     ("EXPVARZ", Service::Variables),
-    ("IPQUEUESZ", Service::Queues),
+    ("IPQUEUESZ", Service::Page(&options::IPQUEUESZ)),
     ("RAFTZ", Service::Page(&options::RAFTZ)),
 ];
 
