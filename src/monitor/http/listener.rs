@@ -137,10 +137,7 @@ impl BoundedStream {
         if self.slot.poll_evicted(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        match self.deadline.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
-        }
+        self.deadline.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 
     /// Answers a request that is too long, and ends the connection when its sender has had a chance to see that.
@@ -165,18 +162,13 @@ impl BoundedStream {
     }
 
     fn wrote(&mut self, result: Poll<io::Result<usize>>, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        match result {
-            Poll::Ready(Ok(bytes)) => {
-                (self.request_bytes, self.line) = (0, RequestLine::default());
-                self.allow(self.limits.idle);
-                if std::mem::take(&mut self.is_half_closed) {
-                    cx.waker().wake_by_ref();
-                }
-                Poll::Ready(Ok(bytes))
-            }
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Pending => self.still_pending(cx),
+        let Poll::Ready(bytes) = result? else { return self.still_pending(cx) };
+        (self.request_bytes, self.line) = (0, RequestLine::default());
+        self.allow(self.limits.idle);
+        if std::mem::take(&mut self.is_half_closed) {
+            cx.waker().wake_by_ref();
         }
+        Poll::Ready(Ok(bytes))
     }
 }
 
@@ -186,26 +178,21 @@ impl AsyncRead for BoundedStream {
             return self.refuse(cx);
         }
         let Self { stream, line, .. } = &mut *self;
-        match line.poll_read(Pin::new(stream), cx, buf) {
-            // The HTTP library would abandon the request. Probes such as `printf … | nc` end theirs this way.
-            Poll::Ready(Ok(0)) if self.request_bytes > 0 => {
-                self.is_half_closed = true;
-                self.still_pending(cx)
-            }
-            Poll::Ready(Ok(bytes)) => {
-                if self.request_bytes == 0 && bytes > 0 {
-                    let time = self.limits.request;
-                    self.allow(time);
-                }
-                self.request_bytes += bytes;
-                if self.request_bytes > REQUEST_BYTES_MAX {
-                    return self.refuse(cx);
-                }
-                Poll::Ready(Ok(()))
-            }
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-            Poll::Pending => self.still_pending(cx),
+        let Poll::Ready(bytes) = line.poll_read(Pin::new(stream), cx, buf)? else { return self.still_pending(cx) };
+        // The HTTP library would abandon the request. Probes such as `printf … | nc` end theirs this way.
+        if bytes == 0 && self.request_bytes > 0 {
+            self.is_half_closed = true;
+            return self.still_pending(cx);
         }
+        if self.request_bytes == 0 && bytes > 0 {
+            let time = self.limits.request;
+            self.allow(time);
+        }
+        self.request_bytes += bytes;
+        if self.request_bytes > REQUEST_BYTES_MAX {
+            return self.refuse(cx);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
+use crate::topology::client::Socket;
 use crate::wire::tls::{Current, HANDSHAKE_BYTE};
 
 /// The answer to a request without TLS where TLS is expected, as the reference gives it.
@@ -33,6 +34,15 @@ impl Transport {
     pub(crate) fn new(stream: TcpStream, peer: SocketAddr, tls: Option<&Current>) -> Self {
         let Some(tls) = tls else { return Self::Clear(stream) };
         Self::Fresh(stream, TlsAcceptor::from(tls.get().config.clone()), peer)
+    }
+
+    /// `None` before the end of the handshake, and after its failure.
+    fn socket(&mut self) -> Option<Pin<&mut dyn Socket>> {
+        match self {
+            Self::Clear(stream) => Some(Pin::new(stream)),
+            Self::Secured(stream) => Some(Pin::new(stream)),
+            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => None,
+        }
     }
 
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -68,22 +78,14 @@ fn ended<T>() -> Poll<io::Result<T>> {
 impl AsyncRead for Transport {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_open(cx))?;
-        match &mut *self {
-            Self::Clear(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Secured(stream) => Pin::new(stream).poll_read(cx, buf),
-            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => ended(),
-        }
+        self.socket().map_or_else(ended, |socket| socket.poll_read(cx, buf))
     }
 }
 
 impl AsyncWrite for Transport {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
-        match &mut *self {
-            Self::Clear(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Secured(stream) => Pin::new(stream).poll_write(cx, buf),
-            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => ended(),
-        }
+        self.socket().map_or_else(ended, |socket| socket.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -92,11 +94,7 @@ impl AsyncWrite for Transport {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_open(cx))?;
-        match &mut *self {
-            Self::Clear(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Secured(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => ended(),
-        }
+        self.socket().map_or_else(ended, |socket| socket.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -104,18 +102,10 @@ impl AsyncWrite for Transport {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Clear(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Secured(stream) => Pin::new(stream).poll_flush(cx),
-            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => Poll::Ready(Ok(())),
-        }
+        self.socket().map_or(Poll::Ready(Ok(())), |socket| socket.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *self {
-            Self::Clear(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
-            Self::Fresh(..) | Self::Handshake(..) | Self::Ended => Poll::Ready(Ok(())),
-        }
+        self.socket().map_or(Poll::Ready(Ok(())), |socket| socket.poll_shutdown(cx))
     }
 }
