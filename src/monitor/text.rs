@@ -19,14 +19,8 @@ pub(super) fn elapsed(later: Moment, earlier: Moment) -> String {
         (seconds % DAY / HOUR, 'h'),
         (seconds % HOUR / MINUTE, 'm'),
     ];
-    let mut text = String::new();
-    for (count, unit) in units.iter().skip_while(|(count, _)| *count == 0) {
-        text.push_str(&count.to_string());
-        text.push(*unit);
-    }
-    text.push_str(&(seconds % MINUTE).to_string());
-    text.push('s');
-    text
+    let larger = units.iter().skip_while(|(count, _)| *count == 0).map(|(count, unit)| format!("{count}{unit}"));
+    format!("{}{}s", String::from_iter(larger), seconds % MINUTE)
 }
 
 /// A round trip. Below a millisecond the reference shows whole microseconds.

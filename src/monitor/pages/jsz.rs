@@ -59,25 +59,18 @@ impl JszParams {
         let accounts = query.boolean("accounts")?;
         let streams = query.boolean("streams")?;
         let consumers = query.boolean("consumers")?;
-        let direct_consumers = query.boolean("direct-consumers")?;
-        let config = query.boolean("config")?;
-        let (offset, limit) = (query.int("offset")?, query.int("limit")?);
-        let leader_only = query.boolean("leader-only")?;
-        let raft = query.boolean("raft")?;
-        let stream_leader_only = query.boolean("stream-leader-only")?;
-        let streams = streams || consumers;
         Ok(Self {
             account: query.get("acc").to_owned(),
-            accounts: accounts || streams,
-            streams,
+            accounts: accounts || streams || consumers,
+            streams: streams || consumers,
             consumers,
-            direct_consumers,
-            config,
-            raft,
-            leader_only,
-            stream_leader_only,
-            offset,
-            limit: if limit == 0 { ACCOUNTS_PER_PAGE } else { limit },
+            direct_consumers: query.boolean("direct-consumers")?,
+            config: query.boolean("config")?,
+            offset: query.int("offset")?,
+            limit: Some(query.int("limit")?).filter(|limit| *limit != 0).unwrap_or(ACCOUNTS_PER_PAGE),
+            leader_only: query.boolean("leader-only")?,
+            raft: query.boolean("raft")?,
+            stream_leader_only: query.boolean("stream-leader-only")?,
         })
     }
 

@@ -43,6 +43,7 @@ pub(super) struct Sampler {
 }
 
 /// The place of the last sample of one kind.
+#[derive(Default)]
 pub(super) struct Paced<T>(Mutex<Option<Arc<Sample<T>>>>);
 
 /// A value, and for how long it is used.
@@ -142,12 +143,6 @@ impl Sampler {
         let value = take();
         let pause = (spent().saturating_sub(before) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         Arc::clone(last.insert(Arc::new(Sample { value, taken: Moment::now(), pause })))
-    }
-}
-
-impl<T> Default for Paced<T> {
-    fn default() -> Self {
-        Self(Mutex::new(None))
     }
 }
 
