@@ -383,8 +383,7 @@ impl Gateways {
         let node = &self.node;
         let (mut reloads, mut changes) = (node.reloads(), node.changes());
         let mut link_settings = self.link_settings(&agreed, remote);
-        let (connection, mut events) =
-            node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
+        let (connection, mut events) = node.adopt(greeting, link_settings.clone(), node.next_shard());
         if !agreed.is_outbound {
             for other in self.remotes.borrow().values().filter(|other| other.name != remote.name) {
                 let word = Info::of_gateway(agreed.own.server_id.clone(), &other.name, other.addresses());
@@ -413,11 +412,7 @@ impl Gateways {
                 node.instruct(connection, Instruction::Say(own.line()));
             }
             agreed.own = own;
-            let now = self.link_settings(&agreed, remote);
-            if now != link_settings {
-                node.instruct(connection, Instruction::Renew(Box::new(now.clone())));
-            }
-            link_settings = now;
+            node.renew(connection, &mut link_settings, self.link_settings(&agreed, remote));
             tokio::select! {
                 event = events.recv() => match event {
                     Some(Event::Info(document)) if agreed.is_outbound => {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::dial;
 use super::documents::{Connect, Info};
 use super::node::Node;
-use super::transport::{Connection, Finished};
+use super::transport::Connection;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::wire::errors::CloseReason;
 use crate::wire::tls::{ClientContext, Context};
@@ -48,9 +48,8 @@ pub(super) struct Greeting {
     pub(super) deadline: Instant,
     /// Without a CONNECT for so long it is stale, whatever time a login may take.
     pub(super) stale_after: Duration,
-    /// A line that has been read, and is the shard's.
-    put_back: Vec<u8>,
-    awaits_pong: bool,
+    /// A PING of the handshake is yet to be answered.
+    pub(super) awaits_pong: bool,
 }
 
 /// Why a handshake has failed.
@@ -149,17 +148,8 @@ impl Greeting {
 
     pub(super) fn over(node: &Node, kind: Kind, connection: Connection) -> Self {
         let (id, address, began) = (node.next_id(), connection.peer(), Instant::now());
-        Self {
-            id,
-            connection,
-            address,
-            kind,
-            began,
-            deadline: began + HANDSHAKE_TIME,
-            stale_after: Duration::MAX,
-            put_back: Vec::new(),
-            awaits_pong: false,
-        }
+        let deadline = began + HANDSHAKE_TIME;
+        Self { id, connection, address, kind, began, deadline, stale_after: Duration::MAX, awaits_pong: false }
     }
 
     /// Begins with a connection that has been accepted. A failure is logged.
@@ -254,12 +244,13 @@ impl Greeting {
         self.awaits_pong = true;
         let line = match self.read_line().await {
             // Only a subscription can be that long, and a server sends those when it has agreed. The shard reads on.
-            Err(_) if self.connection.unread_bytes() > LINE_BYTES_MAX => return Ok(()),
+            Err(_) if self.connection.unread.len() > LINE_BYTES_MAX => return Ok(()),
             line => line?,
         };
         self.awaits_pong = after(&line, "PONG").is_none();
         if self.awaits_pong {
-            self.put_back = [&line[..], b"\r\n"].concat();
+            // The line is the shard's.
+            self.connection.unread.splice(..0, [&line[..], b"\r\n"].concat());
         }
         Ok(())
     }
@@ -294,12 +285,6 @@ impl Greeting {
         if let Some(text) = &failure.told {
             self.connection.refuse(text).await;
         }
-    }
-
-    pub(super) fn finish(self) -> Finished {
-        let mut finished = self.connection.finish();
-        finished.unread.splice(..0, self.put_back);
-        Finished { awaits_pong: self.awaits_pong, ..finished }
     }
 }
 

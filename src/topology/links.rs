@@ -37,7 +37,6 @@ use super::settings::Settings;
 use super::transport::Finished;
 use crate::base::server_id::ServerId;
 use crate::config::links::ServerUrl;
-use crate::io::net::sockets::Carrier;
 use crate::shard::service::{Peer, Roster};
 
 const LINK: Kind = Kind { id: "rid", title: "Replication link", name: "replication link" };
@@ -188,23 +187,18 @@ impl Links {
         let names = candidates.map(|(_, candidate)| &candidate.name).chain(linked);
         let peers = BTreeSet::from_iter(names.map(|name| (ServerId::of(name), name)));
         let peers = peers.into_iter().map(|(id, name)| Peer { id, name: name.clone() }).collect();
-        let have_all_answered = reaches.iter().all(|reach| reach.have_all_answered);
-        let expects_peers = reaches.iter().any(|reach| reach.expects_peers);
-        let may_be_seed = reaches.iter().any(|reach| reach.may_be_seed);
-        let (extends_hub, options) = (reaches.iter().any(|reach| reach.extends_hub), &self.node.settings().options);
-        let is_clustered = options.may_replicate();
+        let options = &self.node.settings().options;
         self.node.update(|overview| {
-            let cluster_name = overview.site(options);
             let roster = Roster {
-                cluster_name,
-                is_clustered,
-                have_all_answered,
-                expects_peers,
-                may_be_seed,
-                extends_hub,
+                cluster_name: overview.site(options),
+                is_clustered: options.may_replicate(),
+                have_all_answered: reaches.iter().all(|reach| reach.have_all_answered),
+                expects_peers: reaches.iter().any(|reach| reach.expects_peers),
+                may_be_seed: reaches.iter().any(|reach| reach.may_be_seed),
+                extends_hub: reaches.iter().any(|reach| reach.extends_hub),
                 peers,
             };
-            overview.roster = if is_clustered { roster } else { Roster::default() };
+            overview.roster = if roster.is_clustered { roster } else { Roster::default() };
         });
         self.changed.notify_waiters();
     }
@@ -273,7 +267,7 @@ impl Links {
             greeting.say(&[connect.line(), Info { link, ..Info::of(settings) }.line()].concat()).await?;
             after(&greeting.read_line().await?, "+OK").ok_or_else(|| Failure::violation("the answer is not +OK"))?;
             let login = Login::of_dialled(&greeting);
-            connections.push(greeting.finish());
+            connections.push(greeting.connection.finish());
             if connections.len() == *count {
                 return Ok((connections, login));
             }
@@ -301,7 +295,7 @@ impl Links {
         let gathered = linking.get_mut(id).expect("each candidate has a task");
         gathered.attempt = applicant.request.attempt;
         gathered.connections.truncate(applicant.request.number);
-        gathered.connections.push(greeting.finish());
+        gathered.connections.push(greeting.connection.finish());
         if gathered.connections.len() == candidate.connections {
             let connections = std::mem::take(&mut gathered.connections);
             drop(linking);
@@ -343,7 +337,7 @@ impl Links {
         let link =
             Link { id: self.node.next_id(), server_id: server_id.to_owned(), name: name.clone(), is_tunnel: false };
         let (this, server_id, port) = (self.clone(), server_id.to_owned(), port.clone());
-        self.adopt(link, connections.into_iter().map(|it| (it.link, it.unread)).collect(), async move {
+        self.adopt(link, connections, async move {
             tokio::select! {
                 () = this.until_gone(&server_id, &port) => if port == Port::Routes { "Route Removed" } else { "Gateway Lost" },
                 reason = port.until_revoked(&this.node, &login, made_by) => reason.monitor_text(),
@@ -356,17 +350,17 @@ impl Links {
         self: &Rc<Self>,
         server_id: String,
         name: String,
-        sockets: Vec<Carrier>,
+        sockets: Vec<Finished>,
     ) -> JoinHandle<()> {
         let link = Link { id: self.node.next_id(), server_id, name, is_tunnel: true };
-        self.adopt(link, sockets.into_iter().map(|socket| (socket, Vec::new())).collect(), std::future::pending())
+        self.adopt(link, sockets, std::future::pending())
     }
 
     /// Hands sockets and their unread bytes to the shards, in place of any other link to the same peer, `until` there is a reason.
     fn adopt(
         self: &Rc<Self>,
         link: Link,
-        connections: Vec<(Carrier, Vec<u8>)>,
+        connections: Vec<Finished>,
         until: impl Future<Output = &'static str> + 'static,
     ) -> JoinHandle<()> {
         let (this, id, name) = (self.clone(), link.id, link.name.clone());

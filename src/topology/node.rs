@@ -8,13 +8,13 @@ use crossbeam_channel::Sender;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::spawn_local;
 
+use super::greeting::Greeting;
 use super::overview::Overview;
 use super::settings::Settings;
 use super::transport::Finished;
 use crate::auth::Refusal;
 use crate::base::server_id::ServerId;
 use crate::io::driver::Order;
-use crate::io::net::sockets::Carrier;
 use crate::io::poller::doorbell::Doorbell;
 use crate::shard::ServerState;
 use crate::shard::neighbours::handover::{ClusterNotice, Established, Event, Instruction, LinkSettings};
@@ -122,15 +122,15 @@ impl Node {
     /// Hands a connection to `shard`, modulo their number. The events end when the connection has.
     pub(super) fn adopt(
         &self,
-        id: u64,
-        connection: Finished,
-        link_settings: LinkSettings,
+        Greeting { id, connection, awaits_pong, .. }: Greeting,
+        settings: LinkSettings,
         shard: usize,
     ) -> (Adopted, mpsc::Receiver<Event>) {
         let shard = shard % self.shards.orders.len();
         let (events, heard) = mpsc::channel(EVENTS_QUEUED);
-        let Finished { link, unread, awaits_pong, tls, peer } = connection;
-        let established = Established { id, peer, tls, settings: link_settings, unread, awaits_pong, events };
+        let (peer, tls) = (connection.peer(), connection.tls().cloned());
+        let Finished { link, unread } = connection.finish();
+        let established = Established { id, peer, tls, settings, unread, awaits_pong, events };
         self.shards.order(shard, Order::AdoptNeighbour(link, Box::new(established)));
         (Adopted { id, shard }, heard)
     }
@@ -140,17 +140,25 @@ impl Node {
         self.shards.order(connection.shard, Order::Instruct(connection.id, instruction));
     }
 
+    /// Gives a connection other link settings, if they differ from those `in_force`.
+    pub(super) fn renew(&self, connection: Adopted, in_force: &mut LinkSettings, new: LinkSettings) {
+        if new != *in_force {
+            self.instruct(connection, Instruction::Renew(Box::new(new.clone())));
+            *in_force = new;
+        }
+    }
+
     /// Hands connection `n` of a replication link to shard `n`, modulo their number. Gives the way by which the first
     /// shard on which the link ends says why.
     pub(super) fn adopt_link(
         &self,
         id: u64,
         peer: ServerId,
-        connections: Vec<(Carrier, Vec<u8>)>,
+        connections: Vec<Finished>,
     ) -> mpsc::Receiver<&'static str> {
         let mut shares: Vec<_> = self.shards.orders.iter().map(|_| (Vec::new(), Vec::new())).collect();
-        for (number, connection) in connections.into_iter().enumerate() {
-            shares[number % self.shards.orders.len()].extend([connection]);
+        for (number, Finished { link, unread }) in connections.into_iter().enumerate() {
+            shares[number % self.shards.orders.len()].extend([(link, unread)]);
         }
         let (ended, reasons) = mpsc::channel(1);
         for (shard, (sockets, unread)) in shares.into_iter().enumerate() {

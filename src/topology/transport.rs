@@ -41,7 +41,7 @@ pub(crate) struct Connection {
     socket: AsyncStream,
     link: Option<Carrier>,
     scratch: Box<Scratch>,
-    unread: Vec<u8>,
+    pub(super) unread: Vec<u8>,
     /// Something has been written or read.
     is_used: bool,
     tls: Option<Arc<TlsFacts>>,
@@ -54,10 +54,6 @@ pub(crate) struct Finished {
     pub(crate) link: Carrier,
     /// Protocol text behind the last line that was read.
     pub(crate) unread: Vec<u8>,
-    /// A PING of the handshake is yet to be answered.
-    pub(crate) awaits_pong: bool,
-    pub(crate) tls: Option<Arc<TlsFacts>>,
-    pub(crate) peer: SocketAddr,
 }
 
 impl Connection {
@@ -87,10 +83,6 @@ impl Connection {
 
     pub(crate) fn tls(&self) -> Option<&Arc<TlsFacts>> {
         self.tls.as_ref()
-    }
-
-    pub(crate) fn unread_bytes(&self) -> usize {
-        self.unread.len()
     }
 
     /// The next line, without its end. Nothing is lost if the future is dropped.
@@ -271,13 +263,7 @@ impl Connection {
     }
 
     pub(crate) fn finish(self) -> Finished {
-        Finished {
-            link: self.link.expect(HAS_LINK),
-            unread: self.unread,
-            awaits_pong: false,
-            tls: self.tls,
-            peer: self.peer,
-        }
+        Finished { link: self.link.expect(HAS_LINK), unread: self.unread }
     }
 }
 

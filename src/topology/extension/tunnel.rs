@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 use crate::io::net::sockets::Carrier;
 use crate::shard::system::PACKET_BYTES_MAX;
 use crate::topology::node::Node;
+use crate::topology::transport::Finished;
 
 /// Bytes on their way in one direction. Keep-alives wait behind them, so a line has to carry that within a few seconds.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -94,7 +95,7 @@ impl Tunnel {
         (id, peer): (u64, String),
         connections: usize,
         max_payload: usize,
-    ) -> io::Result<(Self, Vec<Carrier>)> {
+    ) -> io::Result<(Self, Vec<Finished>)> {
         let window = Semaphore::new(WINDOW_BYTES);
         let shared = Rc::new(Shared { node, id, peer, next_seq: Cell::new(0), window, uncredited: Cell::new(0) });
         let data_bytes_max = max_payload.clamp(2 * OVERHEAD_BYTES, PACKET_BYTES_MAX) - OVERHEAD_BYTES;
@@ -102,7 +103,8 @@ impl Tunnel {
         for connection in (0..).take(connections) {
             let (ours, theirs) = UnixStream::pair()?;
             // A shard only reads and writes the descriptor.
-            sockets.push(Carrier::Plain(OwnedFd::from(theirs.into_std()?).into()));
+            let link = Carrier::Plain(OwnedFd::from(theirs.into_std()?).into());
+            sockets.push(Finished { link, unread: Vec::new() });
             let (reader, writer) = ours.into_split();
             tasks.spawn_local(shared.clone().read(connection, reader, data_bytes_max));
             writers.push(writer);

@@ -83,7 +83,7 @@ impl Peer {
             );
         }
         let (link_settings, tls) = (self.link_settings(&settings), greeting.connection.tls().cloned());
-        let (adopted, events) = node.adopt(greeting.id, greeting.finish(), link_settings.clone(), node.next_shard());
+        let (adopted, events) = node.adopt(greeting, link_settings.clone(), node.next_shard());
         Joined { peer: self, events, label, tls, node: node.clone(), adopted, link_settings }
     }
 
@@ -135,11 +135,7 @@ impl Peer {
 impl Joined {
     /// Tells the shard what has changed in the settings or in `peer`.
     pub(super) fn renew(&mut self) {
-        let link_settings = self.peer.link_settings(&self.node.settings());
-        if link_settings != self.link_settings {
-            self.link_settings = link_settings.clone();
-            self.node.instruct(self.adopted, Instruction::Renew(Box::new(link_settings)));
-        }
+        self.node.renew(self.adopted, &mut self.link_settings, self.peer.link_settings(&self.node.settings()));
     }
 
     pub(super) fn say(&self, lines: Vec<u8>) {

@@ -174,7 +174,7 @@ impl Bridge {
     fn route(&self, session: &Session) -> io::Result<(UnixStream, mpsc::Receiver<Event>)> {
         let options = self.options.borrow();
         let accounts = RouteAccounts::Dedicated(DEFAULT_ACCOUNT.to_owned());
-        let link_settings = LinkSettings {
+        let settings = LinkSettings {
             server_id: session.client.info.server_id.clone(),
             server_name: session.client.info.server_name.clone(),
             role: Role::Route(RouteSettings {
@@ -203,15 +203,8 @@ impl Bridge {
         // The only event is the end.
         let (events, heard) = mpsc::channel(1);
         let (id, unread) = (self.shards.state.next_id(), translate::OPENING.to_vec());
-        let established = Established {
-            id,
-            peer: session.peer,
-            tls: None,
-            settings: link_settings,
-            unread,
-            awaits_pong: false,
-            events,
-        };
+        let established =
+            Established { id, peer: session.peer, tls: None, settings, unread, awaits_pong: false, events };
         self.shards.order(0, Order::AdoptNeighbour(link, Box::new(established)));
         Ok((ours, heard))
     }

@@ -142,7 +142,7 @@ impl Routes {
         let basis = Basis { theirs, dialled, compression, pool_size, wanted_compression };
         let link_settings = self.link_settings(&slot, &basis, &member.asked);
         let shard = member.first_shard + place;
-        let (connection, events) = self.node.adopt(greeting.id, greeting.finish(), link_settings.clone(), shard);
+        let (connection, events) = self.node.adopt(greeting, link_settings.clone(), shard);
         member.routes.insert(slot.clone(), Route { connection, basis, link_settings, told: own, is_closing: false });
         let in_force = self.in_force();
         if in_force.settings.info.jetstream != made_by.settings.info.jetstream {
@@ -260,7 +260,8 @@ impl Routes {
                     route.close(&self.node, CloseReason::RouteRemoved);
                 }
                 if !route.is_closing {
-                    route.renew(&self.node, self.link_settings(slot, &route.basis, &member.asked));
+                    let link_settings = self.link_settings(slot, &route.basis, &member.asked);
+                    self.node.renew(route.connection, &mut route.link_settings, link_settings);
                     let info = Info { ldm: overview.is_lame_duck && place == 0, ..own.clone() };
                     route.tell(&self.node, info, &in_force);
                 }
@@ -405,13 +406,6 @@ impl Route {
     fn close(&mut self, node: &Node, reason: CloseReason) {
         if !std::mem::replace(&mut self.is_closing, true) {
             node.instruct(self.connection, Instruction::Close(reason));
-        }
-    }
-
-    fn renew(&mut self, node: &Node, link_settings: LinkSettings) {
-        if link_settings != self.link_settings {
-            node.instruct(self.connection, Instruction::Renew(Box::new(link_settings.clone())));
-            self.link_settings = link_settings;
         }
     }
 
