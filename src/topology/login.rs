@@ -1,4 +1,4 @@
-//! Who may connect as a route or a gateway, and what this server presents to others.
+//! Who may connect as a route or a gateway.
 
 use std::sync::Arc;
 
@@ -11,13 +11,12 @@ use super::settings::Settings;
 use crate::auth::verify::equal;
 use crate::config::Secret;
 use crate::config::links::{Credentials, LinkOptions, ServerUrl};
-use crate::wire::errors::CloseReason;
 use crate::wire::tls::TlsFacts;
 
 /// What another server has shown of itself. It is kept to be judged again after a reload.
 #[derive(Debug)]
 pub(super) struct Login {
-    tls: Option<Arc<TlsFacts>>,
+    pub(super) tls: Option<Arc<TlsFacts>>,
     /// `None` where this server has dialled.
     given: Option<Credentials>,
 }
@@ -49,21 +48,7 @@ impl Login {
         }
     }
 
-    /// Why the connection cannot stay under these settings, if it cannot.
-    pub(super) async fn review(
-        &self,
-        node: &Node,
-        link: &LinkOptions,
-        known: &[ServerUrl],
-        pinned: &[String],
-    ) -> Option<CloseReason> {
-        if !TlsFacts::satisfy_pins(self.tls.as_deref(), pinned) {
-            return Some(CloseReason::TlsHandshakeFailure);
-        }
-        (!self.holds(node, link, known).await).then_some(CloseReason::AuthorizationViolation)
-    }
-
-    async fn holds(&self, node: &Node, link: &LinkOptions, known: &[ServerUrl]) -> bool {
+    pub(super) async fn holds(&self, node: &Node, link: &LinkOptions, known: &[ServerUrl]) -> bool {
         let Some(given) = &self.given else { return true };
         // Where certificates say who a server is, no password is asked for.
         if let Some(tls) = link.tls.as_ref().filter(|tls| tls.verify_and_map || tls.verify_known_urls) {
@@ -88,22 +73,6 @@ fn names(facts: &TlsFacts, user: &str) -> bool {
     let Some(names) = &facts.peer_names else { return false };
     let subjects = names.subject.summaries();
     [&names.emails, &names.dns, &names.uris, &subjects].into_iter().flatten().any(|name| name == user)
-}
-
-/// The CONNECT for the server at `url`. If that has no credentials, it gets those of the `configured` URLs that lead to
-/// the same cluster, or else those that this server asks for itself.
-pub(super) fn connect(
-    settings: &Settings,
-    greeting: &Greeting,
-    link: &LinkOptions,
-    url: &ServerUrl,
-    configured: &[ServerUrl],
-) -> Connect {
-    let own = link.credentials.as_ref().filter(|own| !own.password.is_bcrypt());
-    let credentials = std::iter::once(url).chain(configured).find_map(|url| url.credentials.as_ref()).or(own);
-    let (user, pass) = credentials.map(|it| (it.user.clone(), it.password.expose().to_owned())).unwrap_or_default();
-    let (name, headers) = (settings.info.server_id.clone(), settings.info.headers);
-    Connect { user, pass, name, headers, tls_required: greeting.connection.tls().is_some(), ..Connect::default() }
 }
 
 /// What INFO says of a listener with these options, beside what it says of the server.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::documents::Connect;
 use super::greeting::Greeting;
-use super::login::{self, Login};
+use super::login::Login;
 use super::node::Node;
 use super::settings::Settings;
 use crate::config::links::{LinkOptions, ServerUrl};
 use crate::wire::errors::CloseReason;
-use crate::wire::tls::ClientContext;
+use crate::wire::tls::{ClientContext, TlsFacts};
 
 /// Where another server is met.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,9 +46,15 @@ impl Port {
         link.cloned().unwrap_or_default()
     }
 
-    /// What this server says first to the one at `url`.
+    /// What this server says first to the one at `url`. If that has no credentials, it gets those of the configured URLs
+    /// that lead to the same cluster, or else those that this server asks for itself.
     pub(super) fn connect(&self, node: &Node, settings: &Settings, greeting: &Greeting, url: &ServerUrl) -> Connect {
-        let connect = login::connect(settings, greeting, &self.options(settings), url, &self.configured(settings));
+        let own = self.options(settings).credentials.filter(|own| !own.password.is_bcrypt());
+        let configured = self.configured(settings).into_iter().find_map(|url| url.credentials);
+        let credentials = url.credentials.clone().or(configured).or(own);
+        let (user, pass) = credentials.map(|it| (it.user, it.password.expose().to_owned())).unwrap_or_default();
+        let (name, tls_required) = (settings.info.server_id.clone(), greeting.connection.tls().is_some());
+        let connect = Connect { user, pass, name, headers: settings.info.headers, tls_required, ..Connect::default() };
         let overview = node.overview();
         let (cluster, cluster_dynamic) = (overview.cluster_name.unwrap_or_default(), overview.is_name_dynamic);
         match self {
@@ -77,7 +83,10 @@ impl Port {
             }
             Self::Routes | Self::Gateway(_) => return None,
         };
-        login.review(node, &link, &known, pinned.unwrap_or_default()).await
+        if !TlsFacts::satisfy_pins(login.tls.as_deref(), pinned.unwrap_or_default()) {
+            return Some(CloseReason::TlsHandshakeFailure);
+        }
+        (!login.holds(node, &link, &known).await).then_some(CloseReason::AuthorizationViolation)
     }
 
     /// Waits for a reload after which a login, accepted under `judged_by`, no longer holds.
