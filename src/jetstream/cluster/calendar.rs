@@ -26,18 +26,18 @@ impl Cluster {
         match message {
             _ if from == self.peers.me => {}
             TimeMessage::Ask { asked_at } => {
-                let answer = TimeMessage::Answer { asked_at, reading: self.calendar.read(context.now) };
+                let answer = TimeMessage::Answer { asked_at, reading: self.meta.calendar.read(context.now) };
                 self.peers.send(from, &Message::Time(answer), context.out);
             }
             TimeMessage::Answer { asked_at, reading } => {
-                self.calendar.hear(context.now, from, Tick::from_nanos(asked_at), reading);
+                self.meta.calendar.hear(context.now, from, Tick::from_nanos(asked_at), reading);
                 // A quicker answer says more.
                 if context.now.tick().nanos().abs_diff(asked_at) > TOLERANCE_NS {
                     self.ask_time(context, from);
                 }
             }
             TimeMessage::WasSet => {
-                self.calendar.retain(|server| server != from);
+                self.meta.calendar.retain(|server| server != from);
                 self.ask_time(context, from);
             }
         }
@@ -50,13 +50,14 @@ impl Cluster {
         mode: Mode,
         servers: usize,
     ) -> Option<Steering> {
-        if self.calendar.notice_setting(context.now) {
+        if self.meta.calendar.notice_setting(context.now) {
             self.peers.broadcast(&Message::Time(TimeMessage::WasSet), context.out);
             self.peers
                 .broadcast(&Message::Time(TimeMessage::Ask { asked_at: context.now.tick().nanos() }), context.out);
         }
-        self.calendar
+        self.meta
+            .calendar
             .retain(|server| !self.peers.is_foreign(server) && (self.is_observer || !self.peers.is_observer(server)));
-        (mode == Mode::Clustered).then(|| self.calendar.review(servers)).flatten()
+        (mode == Mode::Clustered).then(|| self.meta.calendar.review(servers)).flatten()
     }
 }

@@ -19,6 +19,7 @@ use super::peers::Peers;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::catalog::ReplicaCommand;
+use crate::storage::shared::meta;
 
 /// The first byte of their keys, which no [`Key`] has. The number of the stream and the name follow.
 const KIND: u8 = 5;
@@ -157,12 +158,6 @@ impl Requests {
     }
 }
 
-fn prefix(number: u64) -> [u8; 9] {
-    let mut prefix = [KIND; 9];
-    prefix[1..].copy_from_slice(&number.to_be_bytes());
-    prefix
-}
-
 impl Session<'_, '_> {
     pub(super) fn serve_definitions(&mut self, from: ServerId, Request { number, ticket, writer, action }: Request) {
         let held = self.draft.directory.assignment(number).filter(|it| it.servers.contains(&from));
@@ -182,7 +177,8 @@ impl Session<'_, '_> {
 
     fn read_definitions(&self, number: u64, after: &str) -> Vec<(String, String)> {
         let (text, mut page, mut bytes) = (|bytes| String::from_utf8_lossy(bytes).into_owned(), Vec::new(), 0);
-        for (name, record) in self.context.log.store.values_after(self.draft.of, prefix(number), after.as_bytes()) {
+        let prefix = meta::key(KIND, number);
+        for (name, record) in self.context.log.store.values_after(self.draft.meta.of, prefix, after.as_bytes()) {
             page.push((text(name), text(record)));
             bytes += record.len();
             if bytes >= PAGE_BYTES {
@@ -195,9 +191,10 @@ impl Session<'_, '_> {
     pub(super) fn write_definitions(&mut self, account: String, number: u64, changes: Vec<(String, Option<String>)>) {
         let mut bytes = self.draft.directory.definitions.streams.get(&number).map_or(0, |size| size.bytes);
         for (name, record) in changes {
-            let (key, record) = ([&prefix(number), name.as_bytes()].concat(), record.as_ref().map(String::as_bytes));
+            let key = [&meta::key(KIND, number), name.as_bytes()].concat();
+            let record = record.as_ref().map(String::as_bytes);
             let size = |record: Option<&[u8]>| record.map_or(0, |record| (key.len() + record.len()) as u64);
-            bytes = (bytes + size(record)).saturating_sub(size(self.context.log.store.value(self.draft.of, &key)));
+            bytes = (bytes + size(record)).saturating_sub(size(self.context.log.store.value(self.draft.meta.of, &key)));
             self.put_bytes(&key, record);
         }
         self.record_size(number, (bytes > 0).then_some(Size { account, bytes }));
@@ -211,9 +208,9 @@ impl Session<'_, '_> {
     /// Comes before the tombstone of a stream, and is committed with that.
     pub(super) fn delete_definitions(&mut self, number: u64) {
         self.draft.writers.remove(&number);
-        let (store, of) = (&mut self.context.log.store, self.draft.of);
-        if store.values_under(of, prefix(number)).next().is_some() {
-            store.unset_under(self.context.now, of, &prefix(number)).expect("a replica that leads has its values");
+        let (store, of, prefix) = (&mut self.context.log.store, self.draft.meta.of, meta::key(KIND, number));
+        if store.values_under(of, prefix).next().is_some() {
+            store.unset_under(self.context.now, of, &prefix).expect("a replica that leads has its values");
             self.record_size(number, None);
         }
     }

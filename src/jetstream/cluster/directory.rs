@@ -15,6 +15,7 @@ use super::succession::Phase;
 use crate::base::clock::Time;
 use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
+use crate::storage::shared::meta;
 
 /// Tombstones that wait for servers which are offline.
 const TOMBSTONES_MAX: usize = 50_000;
@@ -44,14 +45,11 @@ impl Key {
             Self::Succession => (4, 0),
             Self::DefinitionsSize(number) => (6, number),
         };
-        let mut key = [kind; 9];
-        key[1..].copy_from_slice(&number.to_be_bytes());
-        key
+        meta::key(kind, number)
     }
 
     pub(super) fn decode(key: &[u8]) -> Option<Self> {
-        let (kind, number) = key.split_first()?;
-        let number = u64::from_be_bytes(number.try_into().ok()?);
+        let (kind, number) = meta::split_key(key)?;
         match kind {
             0 => Some(Self::LastNumber),
             1 => ServerId::new(number).map(Self::Server),

@@ -24,6 +24,7 @@ use crate::jetstream::home::{Requester, post};
 use crate::shard::service::Outbox;
 use crate::storage::log::{Pending, StreamId, Urgency};
 use crate::storage::replication::GroupId;
+use crate::storage::shared::MetaWriter;
 use crate::storage::store::Store;
 
 /// Bytes that may wait for commits. Further requests are refused.
@@ -47,7 +48,7 @@ pub(super) struct Leader {
 /// The directory as it will be when all is committed, and what waits for that.
 #[derive(Debug)]
 pub(super) struct Draft {
-    pub(super) of: StreamId,
+    pub(super) meta: MetaWriter,
     pub(super) directory: Directory,
     /// Of the last change.
     last: Pending,
@@ -85,24 +86,19 @@ impl Leader {
         let catalog = Catalog::new(committed.assignments().map(|it| (it.account.clone(), it.config.clone())));
         let mut directory = committed.clone();
         directory.last_number = directory.last_number.max(GroupId::meta(cluster).number);
-        let (waiting, confirmed, unborn, pending_requests, writers) = Default::default();
-        Self {
-            catalog,
-            draft: Draft {
-                of,
-                directory,
-                last: Pending::NONE,
-                waiting,
-                waiting_bytes: 0,
-                confirmed,
-                unborn,
-                pending_requests,
-                writers,
-                barrier_tokens: HashMap::new(),
-            },
-            offers_awaited: HashMap::new(),
-            offers: Vec::new(),
-        }
+        let draft = Draft {
+            meta: MetaWriter { of },
+            directory,
+            last: Pending::NONE,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            confirmed: HashMap::new(),
+            unborn: HashSet::new(),
+            pending_requests: Vec::new(),
+            writers: HashMap::new(),
+            barrier_tokens: HashMap::new(),
+        };
+        Self { catalog, draft, offers_awaited: HashMap::new(), offers: Vec::new() }
     }
 
     /// Whether a server may still bring streams along. Until then no name is known to be free: an application that
@@ -185,7 +181,7 @@ impl Draft {
 
     /// Whether [`Draft::release`] has something to do.
     pub(super) fn goes_on(&self, store: &Store) -> bool {
-        self.waiting.front().is_some_and(|(pending, _)| store.is_committed(self.of, *pending))
+        self.waiting.front().is_some_and(|(pending, _)| store.is_committed(self.meta.of, *pending))
     }
 
     /// Sends the answers, and lets the pending requests begin, that need wait no longer.
@@ -221,17 +217,11 @@ pub(super) struct Session<'a, 'b> {
 
 impl Session<'_, '_> {
     pub(super) fn put(&mut self, key: Key, value: Option<&impl serde::Serialize>) {
-        let value = value.map(|value| serde_json::to_vec(value).expect("plain strings and numbers always serialise"));
-        self.put_bytes(&key.encode(), value.as_deref());
+        self.draft.last = self.draft.meta.put(self.context.now, self.context.log, &key.encode(), value);
     }
 
     pub(super) fn put_bytes(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let (now, store, of) = (self.context.now, &mut self.context.log.store, self.draft.of);
-        let pending = match value {
-            Some(value) => store.put(now, of, key, value, Urgency::Now),
-            None => store.unset(now, of, key, Urgency::Now),
-        };
-        self.draft.last = pending.expect("a replica that leads has its values");
+        self.draft.last = self.draft.meta.put_bytes(self.context.now, self.context.log, key, value);
     }
 
     pub(super) fn record(&mut self, number: u64, record: Option<StreamRecord>) {
@@ -260,7 +250,7 @@ impl Session<'_, '_> {
     }
 
     fn wait(&mut self, waiting: Waiting) {
-        let pending = self.context.log.store.confirmation(self.context.now, self.draft.of, self.draft.last);
+        let pending = self.context.log.store.confirmation(self.context.now, self.draft.meta.of, self.draft.last);
         self.draft.waiting_bytes += waiting.bytes();
         self.draft.waiting.push_back((pending, waiting));
     }

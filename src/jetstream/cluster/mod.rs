@@ -264,7 +264,6 @@ pub(super) struct Cluster {
     fault: Option<String>,
     confirmation: Confirmation,
     suspicion_end: Option<Tick>,
-    calendar: Calendar,
     tags: Vec<String>,
     leafnodes: LeafnodeLayout,
     /// As the shards were last told.
@@ -325,7 +324,7 @@ impl Cluster {
         streams: impl Iterator<Item = &'a KnownStream> + Clone,
         options: &Options,
     ) -> Self {
-        let meta = log.store.streams().find_map(|of| Some((of, log.groups.group_of(of)?.cluster_of_meta()?)));
+        let meta = log.replicas().find_map(|(of, group)| Some((of, group.cluster_of_meta()?)));
         let (replica, cluster) = meta.unzip();
         let offers: Vec<_> = streams.clone().filter_map(offer_of).collect();
         let mut founding = Founding::open(&log.store, cluster, !offers.is_empty(), options);
@@ -345,7 +344,6 @@ impl Cluster {
             fault: None,
             confirmation: Confirmation::default(),
             suspicion_end: None,
-            calendar: Calendar::new("JetStream"),
             tags: Vec::new(),
             leafnodes: LeafnodeLayout::default(),
             membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
@@ -355,7 +353,7 @@ impl Cluster {
             needs_review: true,
             owed: Vec::new(),
             briefed: Vec::new(),
-            meta: MetaReplica::new(replica),
+            meta: MetaReplica::new(replica, "JetStream"),
             seat: Seat::default(),
             announced: None,
             admission: None,
@@ -433,7 +431,7 @@ impl Cluster {
             self.peers.send(id, &Message::Linked, context.out);
             self.ask_time(context, id);
         } else if let Some(peer) = self.peers.remove(id) {
-            self.calendar.retain(|server| server != id);
+            self.meta.calendar.retain(|server| server != id);
             usage::forget(&context.server.accounts, &peer);
             self.pending_requests.server_lost(context, &self.peers);
             self.handovers.leader_lost(context, &self.directory, &self.peers, &peer);
@@ -463,7 +461,7 @@ impl Cluster {
                     self.peers.far_ahead_of(self.accounts.len()).filter(|_| context.server.accounts.is_loading())
                 {
                     // Requests in the accounts that it lacks do not reach it. Without a successor they wait for the loading.
-                    _ = context.log.groups.step_down(context.now, of, Some(ahead));
+                    _ = self.meta.step_down(context.now, context.log, Some(ahead));
                 }
             }
             Event::HandoverPlanned(_) => self.handovers.plan(META_GROUP, Round::Pause),
@@ -798,7 +796,7 @@ impl Cluster {
         let is_outdated = told.is_some_and(|told| told != condition)
             || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
         let seat = self.meta.id().and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
-        self.needs_review |= std::mem::replace(&mut self.seat, seat) != seat || self.calendar.was_set(context.now);
+        self.needs_review |= std::mem::replace(&mut self.seat, seat) != seat || self.meta.calendar.was_set(context.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= context.now.tick());
         if self.needs_review || is_outdated || has_settled {
             self.review(context);
@@ -851,7 +849,7 @@ impl Cluster {
         deadlines
             .into_iter()
             .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
-            .chain([self.calendar.deadline(context.now), self.handovers.deadline(), suspicion, pulls, failovers])
+            .chain([self.meta.calendar.deadline(context.now), self.handovers.deadline(), suspicion, pulls, failovers])
             .flatten()
             .min()
     }
@@ -1027,12 +1025,12 @@ impl Cluster {
                 session.give_up(&std::mem::take(&mut self.lost));
             }
             session.enrol();
-        } else if self.meta.id().is_some_and(|of| context.log.groups.is_current(of)) {
+        } else if self.meta.is_current(context.log) {
             self.lost.clear();
         }
-        if let Some(of) = self.meta.id().filter(|_| self.leader.is_some() && self.is_removed()) {
+        if self.leader.is_some() && self.is_removed() {
             // Without a successor, the next news of a server brings another try.
-            _ = context.log.groups.step_down(context.now, of, None);
+            _ = self.meta.step_down(context.now, context.log, None);
         }
         self.unserved.review(context.now, &self.accounts, &self.directory);
         let standing = self.founding.standing(&context.log.store).cloned();

@@ -13,11 +13,11 @@ use super::directory::{Key, ServerRecord};
 use super::leader::Session;
 use super::messages::Message;
 use super::pending_requests::unreachable;
-use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::storage::replication::MemberStatus;
 use crate::storage::rules::{Rule, broken};
+use crate::storage::shared::meta;
 
 /// Most streams that a refusal names.
 const NAMES_MAX: usize = 100;
@@ -53,11 +53,14 @@ impl Session<'_, '_> {
         let servers = members.iter().map(|member| member.id).chain(directory.servers.keys().copied());
         let servers = Vec::from_iter(BTreeSet::from_iter(servers.filter(|id| stays(id) && !must_rejoin(id))));
         let (observers, voters): (Vec<_>, Vec<_>) = servers.iter().partition(|id| directory.is_observer(**id));
-        self.context.log.groups.set_goal(self.draft.of, 0, &voters);
-        self.context.log.groups.add_observers(self.draft.of, &observers);
+        self.context.log.groups.set_goal(self.draft.meta.of, 0, &voters);
+        self.context.log.groups.add_observers(self.draft.meta.of, &observers);
         let all = members.iter().map(|member| member.id).chain(servers);
-        let versions = all.map(|id| peers.hello(id).map(|hello| hello.version).unwrap_or_default());
-        self.raise_version(versions.min().unwrap_or_default());
+        let version = meta::common_version(all.map(|id| peers.hello(id).map(|hello| hello.version)));
+        if version > self.draft.directory.version {
+            self.put(Key::Version, Some(&version));
+            self.draft.directory.version = version;
+        }
         let directory = &self.draft.directory;
         let count = directory.members().count();
         let is_short = |assignment: &&Assignment| {
@@ -79,21 +82,13 @@ impl Session<'_, '_> {
         }
     }
 
-    fn raise_version(&mut self, version: ClusterVersion) {
-        if version > self.draft.directory.version {
-            self.put(Key::Version, Some(&version));
-            self.draft.directory.version = version;
-        }
-    }
-
     fn record_server(&mut self, id: ServerId, record: ServerRecord) {
         self.put(Key::Server(id), Some(&record));
         self.draft.directory.servers.insert(id, record);
     }
 
     fn meta_group(&self) -> Vec<MemberStatus> {
-        let status = self.context.log.groups.status(self.context.now, &self.context.log.store, self.draft.of);
-        status.map(|status| status.members).unwrap_or_default()
+        self.draft.meta.status(self.context.now, self.context.log).map(|status| status.members).unwrap_or_default()
     }
 
     /// The streams that a server has in the end.

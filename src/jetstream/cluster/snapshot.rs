@@ -54,7 +54,7 @@ impl Cluster {
     /// What the operator should mend, although this server serves.
     pub(in crate::jetstream) fn warnings(&self) -> impl Iterator<Item = String> {
         let foreign = self.peers.hellos().filter(|(id, _)| self.peers.is_foreign(*id));
-        foreign.map(|(_, hello)| super::peers::describe_foreign(&hello.record.name)).chain(self.calendar.warning())
+        foreign.map(|(_, hello)| super::peers::describe_foreign(&hello.record.name)).chain(self.meta.calendar.warning())
     }
 
     pub(super) fn is_current(&self, now: &Clock, log: &SharedLog) -> bool {

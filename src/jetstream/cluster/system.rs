@@ -173,12 +173,8 @@ impl Cluster {
             body => serde_json::from_slice(body).map_err(ApiError::json)?,
         };
         let preferred = request.placement.map(|placement| self.successor(context, &placement)).transpose()?;
-        let of = self.meta.id().expect("the leader has a replica");
-        context
-            .log
-            .groups
-            .step_down(context.now, of, preferred)
-            .map_err(|_| ApiError::placement("no replacement peer connected"))
+        let has_successor = self.meta.step_down(context.now, context.log, preferred);
+        if has_successor { Ok(()) } else { Err(ApiError::placement("no replacement peer connected")) }
     }
 
     /// A server that is as a request to step down wants it.

@@ -7,7 +7,7 @@ mod channels;
 mod loads;
 mod local;
 mod log;
-mod meta;
+pub(crate) mod meta;
 mod pins;
 mod places;
 mod quiet;
@@ -17,7 +17,7 @@ pub(crate) use aside::{delete_set_aside, describe_superseded};
 pub(crate) use channels::{ChannelChange, is_jetstream_consumer};
 pub(crate) use local::LocalValue;
 pub(crate) use log::SharedLog;
-pub(crate) use meta::MetaReplica;
+pub(crate) use meta::{MetaReplica, MetaWriter};
 pub(crate) use places::{PlaceKey, Places};
 pub(crate) use quiet::Quiet;
 pub(crate) use twins::{

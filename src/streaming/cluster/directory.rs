@@ -84,15 +84,6 @@ pub(super) fn group_of(channel: &str, number: u64) -> GroupId {
     GroupId { place: Places::hash(channel.as_bytes()), number }
 }
 
-pub(super) fn channel_key(number: u64) -> Vec<u8> {
-    [&[CHANNEL], &number.to_be_bytes()[..]].concat()
-}
-
-/// The inverse of [`channel_key`].
-pub(super) fn number_of(key: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(key.strip_prefix(&[CHANNEL])?.try_into().ok()?))
-}
-
 /// `None` for an absent value, and for one that makes no sense.
 pub(super) fn decode<T: serde::de::DeserializeOwned>(value: Option<&[u8]>) -> Option<T> {
     let report = |error: &serde_json::Error| {

@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes, Origin, channel_key};
+use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes, Origin};
 use super::links::Hello;
-use super::{ADD_NODE, Context, Notice, REMOVE_NODE, subject, to_json};
+use super::{ADD_NODE, Context, Notice, REMOVE_NODE, subject};
 use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{NODES_MAX, is_node_id};
 use crate::shard::service::Subscription;
-use crate::storage::log::{Pending, StreamId, Urgency, Waiting};
+use crate::storage::log::{Pending, StreamId, Waiting};
+use crate::storage::shared::{MetaWriter, meta};
 use crate::streaming::home::{is_inbox, respond};
 use crate::streaming::protocol::errors;
 
@@ -28,7 +29,7 @@ const REMOVED_MAX: usize = 64;
 /// What runs ahead of the committed directory.
 #[derive(Debug)]
 pub(super) struct Leader {
-    of: StreamId,
+    meta: MetaWriter,
     me: ServerId,
     nodes: Nodes,
     last_number: u64,
@@ -55,7 +56,7 @@ impl Leader {
         let last_number = numbers.max().unwrap_or_else(|| groups.group_of(of).expect("it leads that group").number);
         let is_first = store.value(of, NODES).is_none();
         let mut leader = Self {
-            of,
+            meta: MetaWriter { of },
             me,
             nodes,
             last_number,
@@ -85,11 +86,11 @@ impl Leader {
     }
 
     fn put(&self, context: &mut Context<'_>, key: &[u8], value: &impl serde::Serialize) -> Pending {
-        context.log.store.put(context.now, self.of, key, &to_json(value), Urgency::Now).expect("it leads")
+        self.meta.put(context.now, context.log, key, Some(value))
     }
 
     fn entry(&self, context: &Context<'_>, number: u64) -> Option<ChannelEntry> {
-        directory::decode(context.log.store.value(self.of, &channel_key(number)))
+        directory::decode(context.log.store.value(self.meta.of, &meta::key(CHANNEL, number)))
     }
 
     /// Has a channel created unless there is one.
@@ -121,7 +122,7 @@ impl Leader {
         while self.unborn.len() < UNBORN_MAX
             && let Some(name) = self.queue.pop_front().and_then(|lowercase| self.wanted.remove(&lowercase))
         {
-            let status = context.log.groups.status(context.now, &context.log.store, self.of).expect("it leads");
+            let status = self.meta.status(context.now, context.log).expect("it leads");
             let others = status.others().filter(|member| member.is_voter).map(|member| member.id);
             let voters = [self.me].into_iter().chain(others).collect();
             self.add(context, &name, (voters, boots.clone().collect()), Origin::Unborn);
@@ -142,7 +143,7 @@ impl Leader {
         // An empty replica of a channel that was adopted is not the first.
         let eras = self.nodes.eras.values().copied().filter(|_| origin != Origin::Adopted).collect();
         let entry = ChannelEntry { name: name.to_owned(), number, created, voters, boots, eras, origin };
-        self.put(context, &channel_key(number), &entry);
+        self.put(context, &meta::key(CHANNEL, number), &entry);
         self.put(context, LAST_NUMBER, &number);
         self.numbers.insert(name.to_lowercase(), number);
     }
@@ -150,7 +151,7 @@ impl Leader {
     pub(super) fn born(&mut self, context: &mut Context<'_>, number: u64) {
         if let Some(entry) = self.unborn.remove(&number).and_then(|_| self.entry(context, number)) {
             tracing::info!("STREAM: Channel {:?} has been created", entry.name);
-            self.put(context, &channel_key(number), &ChannelEntry { origin: Origin::Born, ..entry });
+            self.put(context, &meta::key(CHANNEL, number), &ChannelEntry { origin: Origin::Born, ..entry });
         }
     }
 
@@ -161,7 +162,7 @@ impl Leader {
         }
         self.numbers.remove(&entry.name.to_lowercase());
         self.unborn.remove(&number);
-        context.log.store.unset(context.now, self.of, &channel_key(number), Urgency::Now).expect("it leads");
+        self.meta.put_bytes(context.now, context.log, &meta::key(CHANNEL, number), None);
     }
 
     /// Makes a member of a node that has come, unless it was removed, and notes its era.
@@ -182,11 +183,9 @@ impl Leader {
 
     /// Records the lowest version of the members, once all of them are `heard`.
     pub(super) fn raise_version(&mut self, context: &mut Context<'_>, heard: &[Hello]) {
-        let version_of = |name: &String| {
-            heard.iter().find(|hello| hello.name == *name).map(|hello| hello.version).unwrap_or_default()
-        };
-        let all = self.nodes.members.iter().chain(self.nodes.leaving.keys());
-        if let Some(version) = all.map(version_of).min().filter(|version| *version > self.nodes.version) {
+        let version_of = |name: &String| heard.iter().find(|hello| hello.name == *name).map(|hello| hello.version);
+        let version = meta::common_version(self.nodes.members.iter().chain(self.nodes.leaving.keys()).map(version_of));
+        if version > self.nodes.version {
             self.nodes.version = version;
             self.put(context, NODES, &self.nodes);
         }
@@ -261,7 +260,7 @@ impl Leader {
         committed: &Nodes,
         boots: impl Iterator<Item = u64> + Clone,
     ) -> Option<Tick> {
-        if let Some(proof) = context.log.store.proof_of(self.of) {
+        if let Some(proof) = context.log.store.proof_of(self.meta.of) {
             self.replies.release(&proof).for_each(|reply| respond(context.out, &reply, b"+OK"));
         }
         [self.review_births(context, boots), self.watch_removals(context, committed)].into_iter().flatten().min()
@@ -282,8 +281,7 @@ impl Leader {
     /// No channel of a shard has a node that was removed.
     pub(super) fn settled(&mut self, context: &mut Context<'_>, round: u64, committed: &Nodes) {
         self.round.2 += u16::from(round == self.round.0);
-        let (status, voters) =
-            (context.log.groups.status(context.now, &context.log.store, self.of), committed.voters());
+        let (status, voters) = (self.meta.status(context.now, context.log), committed.voters());
         let is_settled = status.is_some_and(|status| status.members.iter().all(|member| voters.contains(&member.id)));
         let is_complete = self.round.2 == context.places.shards() && is_settled && *committed == self.nodes;
         if is_complete && !self.nodes.leaving.is_empty() {

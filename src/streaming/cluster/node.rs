@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::directory::{self, ChannelEntry, LAST_NUMBER, NODES, Nodes};
+use super::directory::{self, CHANNEL, ChannelEntry, LAST_NUMBER, NODES, Nodes};
 use super::founding::{self, Found, Founding, Identity, Standing};
 use super::leader::Leader;
 use super::links::{Hello, Links, hello_subject, link_subject};
@@ -15,7 +15,7 @@ use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscript
 use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, Role};
-use crate::storage::shared::{MetaReplica, SharedLog};
+use crate::storage::shared::{MetaReplica, SharedLog, meta};
 use crate::streaming::snapshot::NodeSnapshot;
 
 /// Between two hellos, and at least between two.
@@ -47,7 +47,6 @@ pub(in crate::streaming) struct StreamingNode {
     said: Tick,
     say_at: Tick,
     links: Links,
-    calendar: Calendar,
     /// As the shards were last told.
     steering: Option<Steering>,
     /// A hello has come that founding or the leader has to look at.
@@ -58,11 +57,8 @@ pub(in crate::streaming) struct StreamingNode {
     rival: Option<Founding>,
     /// Likewise the last process whose version is too early.
     outdated: Option<u64>,
-    /// When this process has set its directory aside.
-    superseded: Option<Time>,
     /// Of the service group. No hello is said before its creation is flushed.
     meta: MetaReplica,
-    creation: Pending,
     /// What is committed, as far as it has been read.
     nodes: Nodes,
     /// The names of the channels in the directory, by their numbers.
@@ -98,7 +94,6 @@ impl StreamingNode {
         Self {
             me: ServerId::of(&hello.name),
             links: Links::new(hello.boot),
-            calendar: Calendar::new("STREAM: This node"),
             steering: None,
             hello,
             started: now.tick(),
@@ -109,9 +104,7 @@ impl StreamingNode {
             halt: None,
             rival: None,
             outdated: None,
-            superseded: None,
-            meta: MetaReplica::new(replica),
-            creation: Pending::NONE,
+            meta: MetaReplica::new(replica, "STREAM: This node"),
             nodes: Nodes::default(),
             unconfirmed: found.replicated.into_iter().filter(|(number, _)| *number >= first).collect(),
             channels: BTreeMap::new(),
@@ -142,13 +135,13 @@ impl StreamingNode {
         match (&self.halt, self.meta.id()) {
             (Some(halt), _) => Some(halt.reason.clone()),
             (None, None) => Some("this node of NATS Streaming is in no cluster yet".to_owned()),
-            (None, Some(of)) if log.groups.is_current(of) && !self.goes_on(log) => None,
+            (None, Some(_)) if self.meta.is_current(log) && !self.goes_on(log) => None,
             (None, Some(_)) => Some("this node of NATS Streaming has no leader, or has not caught up".to_owned()),
         }
     }
 
     pub(in crate::streaming) fn warning(&self) -> Option<String> {
-        self.calendar.warning()
+        self.meta.calendar.warning()
     }
 
     pub(in crate::streaming) fn snapshot(&self, now: &Clock, log: &SharedLog) -> NodeSnapshot {
@@ -225,7 +218,7 @@ impl StreamingNode {
         } else if self.halt.is_none() {
             let echo = hello.heard.iter().find(|(boot, _)| *boot == self.hello.boot);
             if let Some((reading, (_, uptime_ns))) = hello.calendar.zip(echo) {
-                self.calendar.hear(context.now, ServerId::of(name), self.started + *uptime_ns, reading);
+                self.meta.calendar.hear(context.now, ServerId::of(name), self.started + *uptime_ns, reading);
             }
             if self.links.hear(context, hello) {
                 self.needs_review = true;
@@ -236,11 +229,12 @@ impl StreamingNode {
     }
 
     fn review_calendar(&mut self, context: &mut Context<'_>) {
-        self.calendar.notice_setting(context.now);
-        self.calendar.retain(|node| self.links.hellos().any(|(linked, _)| linked == node));
+        self.meta.calendar.notice_setting(context.now);
+        self.meta.calendar.retain(|node| self.links.hellos().any(|(linked, _)| linked == node));
         // A node that has yet to join is no majority by itself.
         let nodes = if self.nodes.members.contains(&self.hello.name) { self.nodes.members.len() } else { usize::MAX };
-        if let Some(steering) = self.calendar.review(nodes).filter(|new| self.steering.replace(*new) != Some(*new)) {
+        if let Some(steering) = self.meta.calendar.review(nodes).filter(|new| self.steering.replace(*new) != Some(*new))
+        {
             Notice::Calendar(steering).send(None, context.out);
         }
     }
@@ -300,7 +294,6 @@ impl StreamingNode {
         let founding = self.hello.standing.founding().expect("a node with a replica is a member");
         let servers = Vec::from_iter(self.members().map(|(id, _)| id));
         self.meta.join(context.now, context.log, (founding.group(), &founding.meta()), &servers, Birth::Late);
-        self.superseded = Some(context.now.time());
         self.unconfirmed.extend(std::mem::take(&mut self.channels));
     }
 
@@ -313,8 +306,7 @@ impl StreamingNode {
         let was_replaced = context.log.has_replaced_directory();
         let has_all = was_replaced && groups.is_current(of) && replica.unapplied().len() == 0;
         let last: u64 = directory::decode(store.committed_value(of, LAST_NUMBER)).unwrap_or(0);
-        let entry =
-            |number| directory::decode::<ChannelEntry>(store.committed_value(of, &directory::channel_key(number)));
+        let entry = |number| directory::decode::<ChannelEntry>(store.committed_value(of, &meta::key(CHANNEL, number)));
         let judged = self.unconfirmed.extract_if(.., |(number, _)| has_all || *number <= last);
         let unlisted = judged.filter(|(number, name)| entry(*number).is_none_or(|entry| entry.name != *name));
         let unlisted = Vec::from_iter(unlisted);
@@ -339,17 +331,17 @@ impl StreamingNode {
 
     /// Takes what a shard tells.
     pub(in crate::streaming) fn notice(&mut self, context: &mut Context<'_>, notice: Notice) {
-        let Some((leader, of)) = self.leader.as_mut().zip(self.meta.id()) else { return };
+        let Some(leader) = &mut self.leader else { return };
         match notice {
             Notice::Create { name } => leader.create(context, name),
             Notice::Born { number } => leader.born(context, number),
             Notice::Closed { number } => leader.remove(context, number),
             Notice::Settled { round } => leader.settled(context, round, &self.nodes),
             // Without a successor it goes on.
-            Notice::Unfit => _ = context.log.groups.step_down(context.now, of, None),
+            Notice::Unfit => _ = self.meta.step_down(context.now, context.log, None),
             Notice::Lagging { leader } if self.lag_pause.is_none_or(|(end, _)| end <= context.now.tick()) => {
                 let successor = leader.or_else(|| fastrand::choice(Vec::from_iter(self.members().map(|(id, _)| id))));
-                if context.log.groups.step_down(context.now, of, successor).is_ok() {
+                if self.meta.step_down(context.now, context.log, successor) {
                     let recent = self.lag_pause.filter(|(end, _)| context.now.tick() < *end + LAG_PAUSE_NS_MAX);
                     let pause = recent.map_or(LAG_PAUSE_NS, |(_, pause)| LAG_PAUSE_NS_MAX.min(2 * pause));
                     self.lag_pause = Some((context.now.tick() + pause, pause));
@@ -386,11 +378,11 @@ impl StreamingNode {
         if std::mem::take(&mut self.needs_review) {
             self.review(context);
         }
-        let is_flushed = context.log.store.commits.is_flushed(self.creation);
+        let is_flushed = context.log.store.commits.is_flushed(self.meta.creation);
         if self.say_at <= now && is_flushed && self.halt.is_none() {
             (self.said, self.say_at, self.hello.uptime_ns) = (now, now + HELLO_NS, now - self.started);
             self.review_calendar(context);
-            self.hello.calendar = Some(self.calendar.read(context.now));
+            self.hello.calendar = Some(self.meta.calendar.read(context.now));
             self.hello.heard = self.links.hellos().map(|(_, hello)| (hello.boot, hello.uptime_ns)).collect();
             self.hello.send(context.options, context.out);
         }
@@ -439,7 +431,6 @@ impl StreamingNode {
         let (servers, birth): (Vec<_>, _) =
             if is_fresh { (founders, Birth::Fresh) } else { (self.members().map(|(id, _)| id).collect(), Birth::Late) };
         self.meta.join(context.now, context.log, (group, &meta), &servers, birth);
-        self.creation = context.log.store.log().pending();
         self.unconfirmed.retain(|(number, _)| *number > group.number);
         self.say_at = context.now.tick();
     }
@@ -457,8 +448,8 @@ impl StreamingNode {
         if is_first || keys.iter().any(|key| key == NODES) {
             self.follow_nodes(context, of);
         }
-        let numbers = keys.iter().filter_map(|key| directory::number_of(key));
-        numbers.for_each(|number| self.follow_channel(context, of, number));
+        let channels = keys.iter().filter_map(|key| meta::split_key(key)).filter(|(kind, _)| *kind == CHANNEL);
+        channels.for_each(|(_, number)| self.follow_channel(context, of, number));
     }
 
     fn follow_nodes(&mut self, context: &mut Context<'_>, of: StreamId) {
@@ -482,7 +473,7 @@ impl StreamingNode {
     }
 
     fn follow_channel(&mut self, context: &mut Context<'_>, of: StreamId, number: u64) {
-        let Some(value) = context.log.store.committed_value(of, &directory::channel_key(number)) else {
+        let Some(value) = context.log.store.committed_value(of, &meta::key(CHANNEL, number)) else {
             if let Some(name) = self.channels.remove(&number) {
                 context.tell_home(&name.clone(), Notice::Withdraw { name, number });
             }
@@ -491,7 +482,9 @@ impl StreamingNode {
         let Some(entry) = directory::decode::<ChannelEntry>(Some(value)) else { return };
 
         let birth = match entry.voters.contains(&self.me) {
-            true if entry.boots.contains(&self.hello.boot) && self.superseded < Some(entry.created) => Birth::Fresh,
+            true if entry.boots.contains(&self.hello.boot) && self.meta.replaced_at < Some(entry.created) => {
+                Birth::Fresh
+            }
             true if entry.eras.contains(&self.hello.era) => Birth::Delayed,
             _ => Birth::Late,
         };
