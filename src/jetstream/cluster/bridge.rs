@@ -259,7 +259,7 @@ impl Cluster {
             let request = BridgeMessage::Request {
                 account: account.clone(),
                 subject: passed.subject.to_vec(),
-                reply: reply_address::by_way_of(self.boot, passed.reply),
+                reply: reply_address::by_way_of(self.peers.boot, passed.reply),
                 cluster: cluster.to_owned(),
                 payload: String::from_utf8_lossy(passed.payload).into_owned(),
                 may_be_copy: !carriers.clone().all(|it| is_isolated(&self.peers, self.peers.me, to, it)),
@@ -333,7 +333,7 @@ impl Cluster {
         edge: ServerId,
         names: impl Iterator<Item = &'a String>,
     ) {
-        if !self.is_observer && self.peers.is_observer(edge) {
+        if !self.profile.is_observer && self.peers.is_observer(edge) {
             names.for_each(|name| _ = context.server.accounts.with_streams(name));
         }
     }

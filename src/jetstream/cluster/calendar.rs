@@ -55,9 +55,9 @@ impl Cluster {
             self.peers
                 .broadcast(&Message::Time(TimeMessage::Ask { asked_at: context.now.tick().nanos() }), context.out);
         }
-        self.meta
-            .calendar
-            .retain(|server| !self.peers.is_foreign(server) && (self.is_observer || !self.peers.is_observer(server)));
+        self.meta.calendar.retain(|server| {
+            !self.peers.is_foreign(server) && (self.profile.is_observer || !self.peers.is_observer(server))
+        });
         (mode == Mode::Clustered).then(|| self.meta.calendar.review(servers)).flatten()
     }
 }

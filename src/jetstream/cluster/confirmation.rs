@@ -65,20 +65,20 @@ impl Cluster {
         let is_settled =
             self.replicas.has_been_current() && self.replicas.missing.is_empty() && !self.replicas.has_overtakings();
         let now = context.now.tick();
-        let end = self.suspicion_end.unwrap_or(now + SUSPICION_NS);
-        self.suspicion_end = (self.membership.has_replaced_directory && is_settled).then_some(end);
-        if self.suspicion_end.take_if(|end| *end <= now).is_some() {
+        let end = self.replicas.suspicion_end.unwrap_or(now + SUSPICION_NS);
+        self.replicas.suspicion_end = (self.membership.has_replaced_directory && is_settled).then_some(end);
+        if self.replicas.suspicion_end.take_if(|end| *end <= now).is_some() {
             context.log.set_directory_replaced(context.now, false);
             self.needs_review = true;
         }
-        self.suspicion_end
+        self.replicas.suspicion_end
     }
 
     /// Returns when the wait may end.
     pub(super) fn await_confirmation(&mut self, context: &mut MetaContext<'_>) -> Option<Tick> {
         let (now, owner) = (context.now.tick(), self.other_owner(context));
-        if self.confirmation == Confirmation::Unrequested {
-            self.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS, members: 1 };
+        if self.replicas.confirmation == Confirmation::Unrequested {
+            self.replicas.confirmation = Confirmation::Awaited { until: now + TIMEOUT_NS, members: 1 };
         }
         if let Some(cluster) = self.peers.cluster
             && owner.is_some_and(|owner| self.peers.is_online(owner) && !broken(Rule::CopyKept))
@@ -89,9 +89,10 @@ impl Cluster {
             self.replace_directory(context, cluster);
             self.needs_review = true;
         }
-        let Confirmation::Awaited { until, members } = &mut self.confirmation else { return None };
-        if self.replicas.has_been_current() {
-            self.confirmation = Confirmation::Received;
+        let has_been_current = self.replicas.has_been_current();
+        let Confirmation::Awaited { until, members } = &mut self.replicas.confirmation else { return None };
+        if has_been_current {
+            self.replicas.confirmation = Confirmation::Received;
             return None;
         }
         let online = self.peers.hellos().filter(|(id, _)| self.peers.is_online(*id)).count();
@@ -105,9 +106,9 @@ impl Cluster {
             return Some(*until);
         }
         if owner.is_some() || self.peers.meta_leaders().next().is_none() {
-            (self.confirmation, self.needs_review) = (Confirmation::TimedOut, true);
+            (self.replicas.confirmation, self.needs_review) = (Confirmation::TimedOut, true);
             self.founding.cease_to_await_routes();
-            self.replicas.cease_to_wait(context, (self.peers.me, self.boot), &self.directory);
+            self.replicas.cease_to_wait(context, &self.peers, &self.directory);
         }
         None
     }

@@ -182,14 +182,14 @@ impl Founding {
         now: &Clock,
         log: &mut SharedLog,
         replica: &mut MetaReplica,
-        (peers, boot): (&Peers, u64),
+        peers: &Peers,
     ) -> Option<u32> {
         self.settles.take_if(|settles| *settles <= now.tick());
         let Standing::Outside { may_serve_alone, .. } = self.standing else { return None };
         let is_ready = self.have_all_answered && self.settles.is_none();
         let are_all_heard = is_ready && self.others.iter().all(|id| peers.hello(*id).is_some());
         self.awaits_routes &= !are_all_heard;
-        if let Some((cluster, founders)) = self.join(peers, boot).or_else(|| self.found(peers, boot)) {
+        if let Some((cluster, founders)) = self.join(peers).or_else(|| self.found(peers)) {
             let (servers, birth): (Vec<_>, _) = if founders.is_empty() {
                 (members(peers).filter(|(_, of, _)| *of == cluster).map(|(id, ..)| id).collect(), Birth::Late)
             } else {
@@ -221,20 +221,21 @@ impl Founding {
     }
 
     /// The cluster that another server is a member of, and its founders if this process is one.
-    fn join(&self, peers: &Peers, boot: u64) -> Option<(u32, Vec<(ServerId, u64)>)> {
+    fn join(&self, peers: &Peers) -> Option<(u32, Vec<(ServerId, u64)>)> {
         let promised = self.record.promise.as_ref().map(|promise| promise.cluster);
         let (_, cluster, _) = members(peers).min_by_key(|(_, cluster, _)| Some(*cluster) != promised)?;
-        let founded = members(peers).find(|(_, of, founders)| *of == cluster && founders.contains(&(peers.me, boot)));
+        let own = (peers.me, peers.boot);
+        let founded = members(peers).find(|(_, of, founders)| *of == cluster && founders.contains(&own));
         Some((cluster, founded.map(|(.., founders)| founders.to_vec()).unwrap_or_default()))
     }
 
     /// The cluster that this server has proposed, if all have promised.
-    fn found(&self, peers: &Peers, boot: u64) -> Option<(u32, Vec<(ServerId, u64)>)> {
+    fn found(&self, peers: &Peers) -> Option<(u32, Vec<(ServerId, u64)>)> {
         let own = self.record.promise.as_ref().filter(|promise| promise.servers.first() == Some(&peers.me))?;
         let promised = |id: &ServerId| {
             let hello = peers.hello(*id)?;
             let has_promised = matches!(&hello.standing, Standing::Outside { promise: Some(it), .. } if it == own);
-            has_promised.then_some((*id, if *id == peers.me { boot } else { hello.boot }))
+            has_promised.then_some((*id, if *id == peers.me { peers.boot } else { hello.boot }))
         };
         Some((own.cluster, own.servers.iter().map(promised).collect::<Option<_>>()?))
     }

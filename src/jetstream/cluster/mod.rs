@@ -27,7 +27,7 @@
 //! | `recovery.rs`, `rescue.rs` | going on without a majority, when an operator says so |
 //! | `succession/` | taking over from a cluster of nats-server |
 //! | `replicas.rs` | this server's share of the directory |
-//! | `unserved.rs`, `balance.rs` | the streams that this server must not, or need not, go on leading |
+//! | `balance.rs` | the streams that this server must not, or need not, go on leading |
 //! | `handovers.rs`, `pulls.rs`, `failovers.rs` | clients and their pull requests wait while a leader changes |
 //! | `messages.rs`, `peers.rs`, `usage.rs`, `oversized.rs` | what servers tell each other |
 //! | `requests.rs`, `system.rs`, `mirrors.rs`, `held_deletions.rs` | who answers a request that no home here does |
@@ -71,7 +71,6 @@ mod servers;
 mod snapshot;
 mod succession;
 mod system;
-mod unserved;
 mod update_barriers;
 mod usage;
 
@@ -114,9 +113,9 @@ use self::replicas::{Replicas, Trust};
 use self::requesters::Requesters;
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
+use self::snapshot::Health;
 use self::succession::Succession;
 pub(super) use self::succession::{Inheritance, InheritedConsumer};
-use self::unserved::Unserved;
 use self::update_barriers::UpdateCopies;
 use self::usage::Reporter;
 use super::api::answers;
@@ -254,67 +253,73 @@ impl MetaContext<'_> {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Cluster {
-    /// Random, and new at each start.
-    boot: u64,
     /// Whether the server has routes or gateways, or a replica of the meta group. Otherwise nothing happens here.
     is_active: bool,
-    /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
-    is_observer: bool,
-    /// Why this server cannot be current until its configuration changes.
-    fault: Option<String>,
-    confirmation: Confirmation,
-    suspicion_end: Option<Tick>,
-    tags: Vec<String>,
-    leafnodes: LeafnodeLayout,
-    /// As the shards were last told.
-    membership: Membership,
-    founding: Founding,
-    peers: Peers,
-    /// The last one that was sent.
-    hello: Option<Hello>,
     /// Something has happened that [`Cluster::review`] depends on.
     needs_review: bool,
-    /// Servers that are to be told all about this one.
-    owed: Vec<ServerId>,
-    /// Meta leaders that know what this server wants of them.
-    briefed: Vec<ServerId>,
+    health: Health,
+    /// As the shards were last told.
+    membership: Membership,
+    announced: Announced,
+    founding: Founding,
+    peers: Peers,
+    profile: Profile,
     meta: MetaReplica,
-    /// Of that, at the last turn.
-    seat: Seat,
-    /// The version that the shard has been told with its id.
-    announced: Option<ClusterVersion>,
-    admission: Option<Admission>,
     /// What is committed, as far as it has been read.
     directory: Directory,
-    listens_to_system: bool,
     leader: Option<Leader>,
     /// Servers that were declared lost, until there is a meta leader to give them up.
     lost: Vec<ServerId>,
-    /// Raised when this server was last elected in the meta group.
-    fence: Fence,
     pending_requests: PendingRequests,
     replicas: Replicas,
     definitions: definitions::Requests,
     succession: Succession,
-    /// Those with JetStream here, and the changes of which the others have yet to hear. `hello` leaves them out.
-    accounts: BTreeSet<String>,
-    untold_accounts: BTreeMap<String, bool>,
-    unserved: Unserved,
-    /// Monitoring has been told so. Accounts that are loaded after that are no reason to fail a probe.
-    was_current: Cell<bool>,
     balance: Balance,
     handovers: Handovers,
     pulls: WaitingPulls,
+    requests: ClientRequests,
+}
+
+/// What this server tells the others about itself.
+#[derive(Debug, Default)]
+struct Profile {
+    /// The last one that was sent.
+    hello: Option<Hello>,
+    tags: Vec<String>,
+    leafnodes: LeafnodeLayout,
+    /// It has met the hub that it extends. That holds until a restart, or its last words could get it a vote.
+    is_observer: bool,
+    /// In the meta group, at the last turn.
+    seat: Seat,
+    /// Those with JetStream here, and the changes of which the others have yet to hear. `hello` leaves them out.
+    accounts: BTreeSet<String>,
+    untold_accounts: BTreeMap<String, bool>,
+    oversized: OversizedAccounts,
+    reporter: Reporter,
+}
+
+/// What the catalog's shard has been told.
+#[derive(Debug, Default)]
+struct Announced {
+    /// With the id of the cluster.
+    version: Option<ClusterVersion>,
+    admission: Option<Admission>,
+    listens_to_system: bool,
+}
+
+/// What a server keeps of the requests of clients, which reach all servers.
+#[derive(Debug, Default)]
+struct ClientRequests {
+    /// Raised when this server was last elected in the meta group.
+    fence: Fence,
+    /// Of all servers.
+    claims: Claims,
+    delayed: Delayed,
     failovers: Failovers,
     requesters: Requesters,
     update_copies: UpdateCopies,
     mirrors: Mirrors,
     held_deletions: HeldDeletions,
-    delayed: Delayed,
-    /// Of all servers.
-    claims: Claims,
-    reporter: Reporter,
-    oversized: OversizedAccounts,
 }
 
 impl Cluster {
@@ -338,51 +343,27 @@ impl Cluster {
         let found = streams.filter_map(|stream| Some((stream.number?, name(stream)))).collect();
         let trust = if log.store.was_damaged() { Trust::None } else { Trust::Awaited };
         Self {
-            boot: fastrand::u64(1..),
             is_active: Founding::awaits_servers(options) || replica.is_some() || succession.needs_cluster(),
-            is_observer: false,
-            fault: None,
-            confirmation: Confirmation::default(),
-            suspicion_end: None,
-            tags: Vec::new(),
-            leafnodes: LeafnodeLayout::default(),
-            membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
-            founding,
-            peers: Peers::new(ServerId::of(""), cluster),
-            hello: None,
             needs_review: true,
-            owed: Vec::new(),
-            briefed: Vec::new(),
+            health: Health::default(),
+            membership: Membership { mode: founding.mode([].into_iter()), ..Membership::default() },
+            announced: Announced::default(),
+            founding,
+            peers: Peers::new(cluster),
+            profile: Profile::default(),
             meta: MetaReplica::new(replica, "JetStream"),
-            seat: Seat::default(),
-            announced: None,
-            admission: None,
             directory: Directory::default(),
-            listens_to_system: false,
             leader: None,
             lost: Vec::new(),
-            fence: Fence::default(),
             pending_requests: PendingRequests::new(),
             // A server that is outside offers what it has when it enters.
             replicas: Replicas::new(if replica.is_some() { offers } else { Vec::new() }, found, trust),
             definitions: definitions::Requests::default(),
             succession,
-            accounts: BTreeSet::new(),
-            untold_accounts: BTreeMap::new(),
-            unserved: Unserved::default(),
-            was_current: Cell::new(false),
             balance: Balance::default(),
             handovers: Handovers::default(),
             pulls: WaitingPulls::default(),
-            failovers: Failovers::default(),
-            requesters: Requesters::default(),
-            update_copies: UpdateCopies::default(),
-            mirrors: Mirrors::default(),
-            held_deletions: HeldDeletions::default(),
-            delayed: Delayed::default(),
-            claims: Claims::default(),
-            reporter: Reporter::default(),
-            oversized: OversizedAccounts::default(),
+            requests: ClientRequests::default(),
         }
     }
 
@@ -393,7 +374,7 @@ impl Cluster {
     /// At the start, and after each reload.
     pub(super) fn configured(&mut self, server: &Server, config: &shard::Config, switched: BTreeMap<String, bool>) {
         if self.membership.names.is_empty() {
-            self.peers = Peers::new(ServerId::of(&server.name), self.peers.cluster);
+            self.peers.set_name(&server.name);
             self.membership.names.push((self.peers.me, server.name.clone()));
             if self.membership.mode != Mode::Standalone {
                 tracing::info!("Starting JetStream cluster");
@@ -404,19 +385,19 @@ impl Cluster {
                 );
             }
         }
-        self.tags = config.server_tags.clone();
-        self.leafnodes = LeafnodeLayout {
+        self.profile.tags = config.server_tags.clone();
+        self.profile.leafnodes = LeafnodeLayout {
             remotes: config.accounts_with_remotes.clone(),
             accepts_leafnodes: config.accepts_leafnodes,
         };
-        switch_accounts(&mut self.accounts, &switched);
-        self.untold_accounts.extend(switched.into_iter().filter(|_| self.hello.is_some()));
+        switch_accounts(&mut self.profile.accounts, &switched);
+        self.profile.untold_accounts.extend(switched.into_iter().filter(|_| self.profile.hello.is_some()));
         self.needs_review = true;
     }
 
     pub(super) fn roster_changed(&mut self, context: &mut MetaContext<'_>, roster: &Roster) {
         (self.is_active, self.needs_review) = (true, true);
-        self.is_observer |= roster.extends_hub;
+        self.profile.is_observer |= roster.extends_hub;
         self.founding.roster_changed(context.now, roster);
         let names = roster.peers.iter().map(|peer| (peer.id, peer.name.clone()));
         self.tell_shards(context, self.membership.mode, &roster.cluster_name, names.collect());
@@ -424,10 +405,10 @@ impl Cluster {
 
     pub(super) fn link_changed(&mut self, context: &mut MetaContext<'_>, id: ServerId, is_up: bool) {
         self.needs_review = true;
-        self.briefed.retain(|leader| *leader != id);
+        self.peers.briefed.retain(|leader| *leader != id);
         if is_up {
             self.peers.entry(id).is_linked = true;
-            self.owed.push(id);
+            self.peers.owed.push(id);
             self.peers.send(id, &Message::Linked, context.out);
             self.ask_time(context, id);
         } else if let Some(peer) = self.peers.remove(id) {
@@ -457,8 +438,10 @@ impl Cluster {
                 if let Some((account, status)) = context.server.accounts.system().zip(status) {
                     system::announce(context, account, self.peers.me, &status);
                 }
-                if let Some(ahead) =
-                    self.peers.far_ahead_of(self.accounts.len()).filter(|_| context.server.accounts.is_loading())
+                if let Some(ahead) = self
+                    .peers
+                    .far_ahead_of(self.profile.accounts.len())
+                    .filter(|_| context.server.accounts.is_loading())
                 {
                     // Requests in the accounts that it lacks do not reach it. Without a successor they wait for the loading.
                     _ = self.meta.step_down(context.now, context.log, Some(ahead));
@@ -468,7 +451,9 @@ impl Cluster {
             Event::Follows(_) => self.cease_to_lead(context),
             Event::LeaderChanged(_) => match context.log.groups.leader(of) {
                 None => tracing::info!("JetStream cluster no metadata leader"),
-                Some(leader) if leader == self.peers.me => self.fence = context.server.fences.raise(context.out),
+                Some(leader) if leader == self.peers.me => {
+                    self.requests.fence = context.server.fences.raise(context.out)
+                }
                 Some(leader) => {
                     let name = self.membership.name_of(leader).map_or_else(|| leader.to_string(), str::to_owned);
                     let cluster = self.membership.cluster_of(leader);
@@ -499,7 +484,7 @@ impl Cluster {
         NumberChange::DirectoryReplaced.broadcast(context.out);
         for (_, record) in former.records() {
             alternates::follow(Some(record), None, context.out);
-            self.mirrors.touch(&former, record);
+            self.requests.mirrors.touch(&former, record);
         }
         let servers = Vec::from_iter(self.peers.hellos().map(|(id, _)| id).filter(|id| self.peers.is_online(*id)));
         self.meta.join(context.now, context.log, (GroupId::meta(cluster), META), &servers, Birth::Late);
@@ -516,9 +501,9 @@ impl Cluster {
         let Some(message) = self.peers.entry(from).pieces.add(frame) else { return };
         match message {
             Message::Linked => {
-                self.briefed.retain(|leader| *leader != from);
-                self.owed.retain(|owed| *owed != from);
-                self.owed.push(from);
+                self.peers.briefed.retain(|leader| *leader != from);
+                self.peers.owed.retain(|owed| *owed != from);
+                self.peers.owed.push(from);
                 self.ask_time(context, from);
                 self.needs_review = true;
             }
@@ -534,7 +519,7 @@ impl Cluster {
                     switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name),
                 );
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
-                (self.needs_review, self.delayed.may_go_on) = (true, true);
+                (self.needs_review, self.requests.delayed.may_go_on) = (true, true);
             }
             Message::Leads { is_complete, gained, mut lost } => {
                 let leads = &mut self.peers.entry(from).leads;
@@ -549,15 +534,17 @@ impl Cluster {
                 if self.peers.is_online(from) {
                     gained.iter().for_each(|number| self.pending_requests.led(context, &self.peers, from, *number));
                 }
-                lost.iter().for_each(|number| self.failovers.resigned(*number, from));
+                lost.iter().for_each(|number| self.requests.failovers.resigned(*number, from));
                 // In a handover the successor may be heard first.
                 let paused = gained.iter().filter(|number| self.handovers.is_paused(**number));
                 for stream in paused.filter_map(|number| self.directory.assignment(*number)) {
-                    self.peers.leaders(stream).for_each(|leader| self.failovers.resigned(stream.number, leader));
+                    self.peers
+                        .leaders(stream)
+                        .for_each(|leader| self.requests.failovers.resigned(stream.number, leader));
                 }
-                self.failovers.led(context, &self.directory, from, &gained);
+                self.requests.failovers.led(context, &self.directory, from, &gained);
                 self.handovers.led(context, &gained);
-                self.held_deletions.led(context.now.tick(), &gained);
+                self.requests.held_deletions.led(context.now.tick(), &gained);
                 lost.iter().for_each(|number| self.pulls.resigned(context.now.tick(), from, *number));
                 if is_complete && from != self.peers.me {
                     self.pulls.leader_met(&gained);
@@ -584,7 +571,7 @@ impl Cluster {
             }
             Message::Bridge(message) => self.take_bridged(context, from, message),
             _ if !self.peers.is_online(from) => {}
-            Message::Requester { request, client } => self.requesters.learn(context, request, client),
+            Message::Requester { request, client } => self.requests.requesters.learn(context, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(context, &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
                 self.asked(context, ((from, ticket), assignment, question));
@@ -658,7 +645,7 @@ impl Cluster {
 
     /// Tells the shards those that are new. This server's own are not.
     fn learn_claims(&mut self, context: &mut MetaContext<'_>, claims: Vec<Claim>) {
-        let new = self.claims.add(context.now.tick(), claims);
+        let new = self.requests.claims.add(context.now.tick(), claims);
         if !new.is_empty() {
             RelayMessage::Claims(new).broadcast(context.out);
         }
@@ -667,7 +654,7 @@ impl Cluster {
     fn greeted(&mut self, context: &mut MetaContext<'_>, from: ServerId, hello: Hello) {
         self.needs_review = true;
         if !hello.is_meta_leader {
-            self.briefed.retain(|leader| *leader != from);
+            self.peers.briefed.retain(|leader| *leader != from);
         } else if self.peers.hello(from).is_none_or(|former| !former.is_meta_leader) {
             self.handovers.led(context, &[META_GROUP]);
         }
@@ -675,7 +662,7 @@ impl Cluster {
         let (name, is_meta_leader) = (hello.record.name.clone(), hello.is_meta_leader);
         self.peers.entry(from).has_returned = self.directory.is_removed(from);
         if self.peers.entry(from).hello.replace(hello).is_none() && is_meta_leader {
-            self.delayed.leave_to(from);
+            self.requests.delayed.leave_to(from);
         }
         self.load_accounts_of(context, from, self.peers.hello(from).into_iter().flat_map(|it| &it.accounts));
         if self.peers.is_foreign(from) && !was_foreign {
@@ -692,7 +679,7 @@ impl Cluster {
 
     fn leaders_changed(&mut self, numbers: impl IntoIterator<Item = u64>) {
         let records = numbers.into_iter().filter_map(|number| self.directory.record(number));
-        records.for_each(|record| self.mirrors.touch(&self.directory, record));
+        records.for_each(|record| self.requests.mirrors.touch(&self.directory, record));
     }
 
     /// Takes what a shard of this server tells.
@@ -703,7 +690,7 @@ impl Cluster {
                 if !is_leading {
                     self.definitions.cancel(number);
                 }
-                self.unserved.plan(context.now);
+                self.balance.plan_unserved(context.now);
             }
             HomeReport::RestoreEnded { number, is_complete } => {
                 self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, context.out);
@@ -718,9 +705,11 @@ impl Cluster {
                     self.directory.assignment(changes.number).into_iter().flat_map(|it| it.servers.iter().copied());
                 Message::Pulls(changes).send(self.peers.me, servers, context.out);
             }
-            HomeReport::Stalled { number, is_stalled } => {
-                self.directory.record(number).into_iter().for_each(|it| self.mirrors.set_stalled(it, is_stalled))
-            }
+            HomeReport::Stalled { number, is_stalled } => self
+                .directory
+                .record(number)
+                .into_iter()
+                .for_each(|it| self.requests.mirrors.set_stalled(it, is_stalled)),
             HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), context.out),
             HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, context.out),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), context.out),
@@ -734,10 +723,10 @@ impl Cluster {
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, context.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::Definitions(stream, request) => self.definitions.add(stream, request),
-            HomeReport::UsageChanged => self.reporter.changed(context.now),
+            HomeReport::UsageChanged => self.profile.reporter.changed(context.now),
             HomeReport::Answer(answer) => self.return_answer(context, answer),
             HomeReport::Claim(request) => {
-                let claim = self.claims.make(context.now, request);
+                let claim = self.requests.claims.make(context.now, request);
                 self.peers.broadcast(&Message::Claim(claim), context.out);
             }
         }
@@ -766,7 +755,7 @@ impl Cluster {
             self.system_request(context, source, passed);
         } else {
             let may_run = |id: &ServerId| self.founding.others().contains(id) || self.peers.is_online(*id);
-            self.mirrors.asked(context, &self.directory, source, passed, may_run);
+            self.requests.mirrors.asked(context, &self.directory, source, passed, may_run);
         }
     }
 
@@ -782,7 +771,7 @@ impl Cluster {
         }
         self.follow_directory(context);
         if !self.replicas.has_been_current() && self.is_current(context.now, context.log) {
-            self.replicas.trust_fully(context, (self.peers.me, self.boot), &self.directory);
+            self.replicas.trust_fully(context, &self.peers, &self.directory);
         }
         let confirmation = self.await_confirmation(context);
         let suspicion = self.end_suspicion(context);
@@ -791,12 +780,13 @@ impl Cluster {
         let questions = self.replicas.pass_questions(context, &self.directory, interest);
         let condition =
             (is_full(context), room_to_grow(context), context.log.groups.is_leaving(), self.replicas.has_offers());
-        let told = self.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
-        let oversized = self.oversized.review(context.now.tick(), context.server, &self.peers);
+        let told = self.profile.hello.as_ref().map(|it| (it.is_full, it.room_to_grow, it.is_leaving, it.has_offers));
+        let oversized = self.profile.oversized.review(context.now.tick(), context.server, &self.peers);
         let is_outdated = told.is_some_and(|told| told != condition)
-            || self.hello.as_ref().is_some_and(|told| told.oversized != self.oversized.own);
+            || self.profile.hello.as_ref().is_some_and(|told| told.oversized != self.profile.oversized.own);
         let seat = self.meta.id().and_then(|of| context.log.groups.seat(of)).unwrap_or_default();
-        self.needs_review |= std::mem::replace(&mut self.seat, seat) != seat || self.meta.calendar.was_set(context.now);
+        self.needs_review |=
+            std::mem::replace(&mut self.profile.seat, seat) != seat || self.meta.calendar.was_set(context.now);
         let has_settled = self.founding.deadline().is_some_and(|due| due <= context.now.tick());
         if self.needs_review || is_outdated || has_settled {
             self.review(context);
@@ -819,7 +809,7 @@ impl Cluster {
         }
         self.replicas.tell(&self.peers, context.out);
         let pulls = self.pulls.turn(context, &self.directory, &self.peers);
-        let failovers = self.failovers.turn(context);
+        let failovers = self.requests.failovers.turn(context);
         self.handovers.review_pauses(context, &self.directory, &self.peers);
         if let Some(of) = self.meta.id().filter(|_| has_requests && self.handovers.await_requests(context.now.tick())) {
             context.log.groups.postpone_handover(of, context.now.tick());
@@ -833,22 +823,21 @@ impl Cluster {
         if self.replicas.has_been_current() {
             self.definitions.send(context, &self.peers, &self.directory);
         }
-        self.mirrors.review(context, &self.directory, &self.peers);
+        self.requests.mirrors.review(context, &self.directory, &self.peers);
         self.report_unknown_streams(context);
         let deadlines = [
             pending_requests,
             oversized,
-            self.delayed.release(context),
-            self.requesters.turn(context),
-            self.held_deletions.turn(context, &self.directory, &self.peers),
-            self.update_copies.expire(context.now.tick()),
-            self.reporter.turn(context, &self.peers),
+            self.requests.delayed.release(context),
+            self.requests.requesters.turn(context),
+            self.requests.held_deletions.turn(context, &self.directory, &self.peers),
+            self.requests.update_copies.expire(context.now.tick()),
+            self.profile.reporter.turn(context, &self.peers),
         ];
-        let handover = self.unserved.turn(context, &self.directory, &self.peers, &self.replicas);
         let balance = self.balance.turn(context, &self.directory, &self.peers, &self.replicas);
         deadlines
             .into_iter()
-            .chain([confirmation, succession, questions, handover, balance, self.founding.deadline()])
+            .chain([confirmation, succession, questions, balance, self.founding.deadline()])
             .chain([self.meta.calendar.deadline(context.now), self.handovers.deadline(), suspicion, pulls, failovers])
             .flatten()
             .min()
@@ -886,7 +875,7 @@ impl Cluster {
         let is_whole =
             || context.log.store.replica(of).is_some_and(|it| !it.is_incomplete() && !it.has_unapplied_values());
         let is_sound = || context.log.groups.seat(of).is_some_and(|seat| !seat.is_in_doubt);
-        if is_first && self.confirmation == Confirmation::Unrequested && is_whole() && is_sound() {
+        if is_first && self.replicas.confirmation == Confirmation::Unrequested && is_whole() && is_sound() {
             self.replicas.unseen_after = Some(self.directory.last_number);
         }
     }
@@ -925,7 +914,7 @@ impl Cluster {
                 let new = serde_json::from_slice::<Option<_>>(value)?.map(Arc::new);
                 let old = self.directory.set_stream(number, new.clone());
                 if self.other_owner(context).is_none() {
-                    self.replicas.follow(context, (self.peers.me, self.boot), number, old.as_deref(), new.as_deref());
+                    self.replicas.follow(context, &self.peers, number, old.as_deref(), new.as_deref());
                 }
                 let is_unserved =
                     |record: &Arc<StreamRecord>| context.server.accounts.with_streams(&record.name().0).is_none();
@@ -941,7 +930,7 @@ impl Cluster {
                     self.pulls.forget(number);
                 }
                 if assignment.is_none() {
-                    self.failovers.stream_deleted(number);
+                    self.requests.failovers.stream_deleted(number);
                 }
                 if new.is_none() {
                     self.pending_requests.stream_gone(context, number);
@@ -958,7 +947,7 @@ impl Cluster {
                         .broadcast(context.out);
                 }
                 alternates::follow(old.as_deref(), new.as_deref(), context.out);
-                [old, new].iter().flatten().for_each(|record| self.mirrors.touch(&self.directory, record));
+                [old, new].iter().flatten().for_each(|record| self.requests.mirrors.touch(&self.directory, record));
             }
         }
         Ok(())
@@ -966,7 +955,7 @@ impl Cluster {
 
     /// Whether this server was removed from the cluster since its start.
     fn is_removed(&self) -> bool {
-        self.directory.servers.get(&self.peers.me).is_some_and(|record| record.removed_boot == Some(self.boot))
+        self.directory.servers.get(&self.peers.me).is_some_and(|record| record.removed_boot == Some(self.peers.boot))
     }
 
     /// Only a tombstone deletes a stream. One that the cluster has never heard of stays in the store, and is not served.
@@ -991,31 +980,30 @@ impl Cluster {
         if self.founding.may_serve_alone() {
             self.replicas.shards_to_offer = context.places.shards();
         }
-        if let Some(cluster) = self.founding.review(context.now, context.log, &mut self.meta, (&self.peers, self.boot))
-        {
+        if let Some(cluster) = self.founding.review(context.now, context.log, &mut self.meta, &self.peers) {
             self.peers.cluster = Some(cluster);
             if self.membership.mode == Mode::Standalone {
                 tracing::info!("Starting JetStream cluster");
             }
         }
         let (me, version) = (self.peers.me, self.directory.version);
-        if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.replace(version) != Some(version)) {
+        if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.version.replace(version) != Some(version)) {
             context.out.announce_meta_group(cluster, version);
         }
         let admission = Admission { serves_alone: self.founding.may_serve_alone(), voters: self.directory.voters() };
-        if self.admission.replace(admission.clone()).is_none_or(|told| told != admission) {
+        if self.announced.admission.replace(admission.clone()).is_none_or(|told| told != admission) {
             context.out.set_admission(admission);
         }
         let fault = self.find_fault(context);
-        if let Some(fault) = fault.as_ref().filter(|_| fault != self.fault) {
+        if let Some(fault) = fault.as_ref().filter(|_| fault != self.health.fault) {
             tracing::error!("{fault}");
         }
-        self.fault = fault;
+        self.health.fault = fault;
         let mode = self.founding.mode(self.peers.hellos().filter(|(id, _)| *id != me).map(|(_, it)| &it.standing));
         let names = self.directory.servers.iter().map(|(id, record)| (*id, record.name.clone())).collect();
         self.tell_shards(context, mode, &self.membership.cluster_name.clone(), names);
         if let Some(account) = context.server.accounts.system().filter(|_| mode == Mode::Clustered)
-            && !std::mem::replace(&mut self.listens_to_system, true)
+            && !std::mem::replace(&mut self.announced.listens_to_system, true)
         {
             system::subscribe(context, account);
         }
@@ -1032,7 +1020,7 @@ impl Cluster {
             // Without a successor, the next news of a server brings another try.
             _ = self.meta.step_down(context.now, context.log, None);
         }
-        self.unserved.review(context.now, &self.accounts, &self.directory);
+        self.balance.review_accounts(context.now, &self.profile.accounts, &self.directory);
         let standing = self.founding.standing(&context.log.store).cloned();
         self.needs_review = standing.is_none();
         // Without a greeting the others do not take it for a member.
@@ -1063,8 +1051,8 @@ impl Cluster {
             cluster_name: cluster_name.to_owned(),
             version: self.directory.version,
             steering,
-            confirmation_deadline: self.confirmation.deadline(),
-            is_unconfirmed: self.confirmation == Confirmation::TimedOut,
+            confirmation_deadline: self.replicas.confirmation.deadline(),
+            is_unconfirmed: self.replicas.confirmation == Confirmation::TimedOut,
             has_replaced_directory: context.log.has_replaced_directory(),
             room_to_grow: self.peers.room_of_majority(servers),
             shares: self.directory.definitions.shares(&self.peers),
@@ -1098,8 +1086,8 @@ impl Cluster {
             Limit { total: options.max_storage, single: options.default_max_storage },
             Limit { total: options.max_memory, single: options.default_max_memory },
         ];
-        let (name, tags) = (context.server.name.clone(), self.tags.clone());
-        let is_observer = self.is_observer;
+        let (name, tags) = (context.server.name.clone(), self.profile.tags.clone());
+        let is_observer = self.profile.is_observer;
         let spans_clusters =
             options.has_gateways || is_observer || self.directory.members().any(|(_, it)| it.is_observer);
         // Otherwise reloads may be renaming the cluster one server after the other.
@@ -1108,48 +1096,48 @@ impl Cluster {
         let record = ServerRecord { name, cluster, tags, limits, max_ha_assets, is_observer, removed_boot: None };
         let is_meta_leader = self.leader.is_some();
         let has_left = self.is_removed() && !is_meta_leader && self.directory.load(self.peers.me).streams == 0;
-        if has_left && self.hello.as_ref().is_none_or(|told| !told.has_left) {
+        if has_left && self.profile.hello.as_ref().is_none_or(|told| !told.has_left) {
             tracing::warn!("JetStream being DISABLED, our server was removed from the cluster");
         }
         let (is_full, is_leaving) = (is_full(context), context.log.groups.is_leaving());
         let hello = Hello {
-            boot: self.boot,
+            boot: self.peers.boot,
             version: ClusterVersion::own(),
             standing,
             record,
             is_meta_leader,
-            is_in_doubt: self.seat.is_in_doubt,
+            is_in_doubt: self.profile.seat.is_in_doubt,
             is_full,
             room_to_grow: room_to_grow(context),
             memory_limit: Some(context.server.budget.limit() as u64),
-            oversized: self.oversized.own.clone(),
+            oversized: self.profile.oversized.own.clone(),
             is_leaving,
             has_left,
-            leafnodes: self.leafnodes.clone(),
+            leafnodes: self.profile.leafnodes.clone(),
             has_offers: self.replicas.has_offers(),
             has_legacy: self.succession.has_legacy(),
             accounts: BTreeSet::new(),
         };
-        let is_new = self.hello.replace(hello.clone()).is_none_or(|last| last != hello);
-        let hello = || Message::Hello(Box::new(Hello { accounts: self.accounts.clone(), ..hello.clone() }));
-        let switched = std::mem::take(&mut self.untold_accounts);
+        let is_new = self.profile.hello.replace(hello.clone()).is_none_or(|last| last != hello);
+        let hello = || Message::Hello(Box::new(Hello { accounts: self.profile.accounts.clone(), ..hello.clone() }));
+        let switched = std::mem::take(&mut self.profile.untold_accounts);
         if is_new || !switched.is_empty() && self.membership.version < ClusterVersion::PAUSES {
             self.peers.broadcast(&hello(), context.out);
         } else if !switched.is_empty() {
             self.peers.broadcast(&Message::Accounts(switched), context.out);
         }
-        for to in std::mem::take(&mut self.owed) {
+        for to in std::mem::take(&mut self.peers.owed) {
             self.peers.send(to, &hello(), context.out);
             if self.meta.id().is_some() {
-                self.peers.send(to, &Message::Claims(self.claims.all(context.now.tick())), context.out);
+                self.peers.send(to, &Message::Claims(self.requests.claims.all(context.now.tick())), context.out);
                 self.peers.send(to, &self.replicas.all_leads(), context.out);
                 self.pulls.brief(context.now.tick(), &self.directory, &self.peers, to, context.out);
                 self.peers.send(to, &usage::complete(&context.server.accounts), context.out);
             }
         }
-        for leader in self.peers.meta_leaders() {
-            if !self.briefed.contains(&leader) {
-                self.briefed.push(leader);
+        for leader in Vec::from_iter(self.peers.meta_leaders()) {
+            if !self.peers.briefed.contains(&leader) {
+                self.peers.briefed.push(leader);
                 self.replicas.brief(&self.peers, leader, context.out);
                 self.succession.brief(&self.peers, leader, context.out);
                 self.definitions.repeat();

@@ -31,14 +31,27 @@ pub(super) struct Peer {
 #[derive(Debug)]
 pub(super) struct Peers {
     pub(super) me: ServerId,
+    /// Random, and new at each start.
+    pub(super) boot: u64,
     /// The id of the cluster, once this server is in one.
     pub(super) cluster: Option<u32>,
     all: BTreeMap<ServerId, Peer>,
+    /// Servers that are to be told all about this one.
+    pub(super) owed: Vec<ServerId>,
+    /// Meta leaders that know what this server wants of them.
+    pub(super) briefed: Vec<ServerId>,
 }
 
 impl Peers {
-    pub(super) fn new(me: ServerId, cluster: Option<u32>) -> Self {
-        Self { me, cluster, all: [(me, Peer { is_linked: true, ..Peer::default() })].into() }
+    pub(super) fn new(cluster: Option<u32>) -> Self {
+        let (me, boot) = (ServerId::of(""), fastrand::u64(1..));
+        Self { me, boot, cluster, all: BTreeMap::new(), owed: Vec::new(), briefed: Vec::new() }
+    }
+
+    /// That of this server comes with its first configuration, before anything is heard.
+    pub(super) fn set_name(&mut self, name: &str) {
+        self.me = ServerId::of(name);
+        self.all = [(self.me, Peer { is_linked: true, ..Peer::default() })].into();
     }
 
     /// A frame may overtake the news of its link, which comes by another shard.

@@ -94,7 +94,7 @@ impl Cluster {
         if voters.is_empty() {
             return Err(ApiError::recovery("only leafnodes are left: restart them without their remotes".to_owned()));
         }
-        if self.is_observer && self.peers.online(&voters) > 0 {
+        if self.profile.is_observer && self.peers.online(&voters) > 0 {
             return Ok(());
         }
         let name_of = |id: &ServerId| self.membership.name_of(*id).unwrap_or_default();

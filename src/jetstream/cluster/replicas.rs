@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::confirmation::Confirmation;
 use super::deletions::absent_since;
 use super::directory::{Directory, StreamName, StreamRecord};
 use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question};
@@ -70,6 +71,8 @@ pub(super) struct Replicas {
     /// Streams that no home is told of before the directory is current: they may have moved away since.
     deferred: BTreeSet<u64>,
     trust: Trust,
+    pub(super) confirmation: Confirmation,
+    pub(super) suspicion_end: Option<Tick>,
     /// Streams with greater numbers were assigned after all that this store may have had, and lost.
     pub(super) unseen_after: Option<u64>,
     /// Relocations that have ended here, until that is recorded, or their streams are led elsewhere.
@@ -106,7 +109,7 @@ impl Replicas {
     pub(super) fn follow(
         &mut self,
         context: &mut MetaContext<'_>,
-        (me, boot): (ServerId, u64),
+        &Peers { me, boot, .. }: &Peers,
         number: u64,
         old: Option<&StreamRecord>,
         new: Option<&StreamRecord>,
@@ -179,20 +182,20 @@ impl Replicas {
     }
 
     /// The directory is current for the first time since the start.
-    pub(super) fn trust_fully(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
+    pub(super) fn trust_fully(&mut self, context: &mut MetaContext<'_>, peers: &Peers, directory: &Directory) {
         tracing::info!("JetStream cluster metadata has caught up; /healthz tells when the streams have");
         self.unseen_after.get_or_insert(directory.last_number);
-        self.raise_trust(Trust::Full, context, me, directory);
+        self.raise_trust(Trust::Full, context, peers, directory);
         context.log.set_unconfirmed(context.now, false);
     }
 
     /// It is not going to be soon.
-    pub(super) fn cease_to_wait(&mut self, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
-        if !self.numbered(me.0, directory).is_empty() {
+    pub(super) fn cease_to_wait(&mut self, context: &mut MetaContext<'_>, peers: &Peers, directory: &Directory) {
+        if !self.numbered(peers.me, directory).is_empty() {
             context.log.set_unconfirmed(context.now, true);
         }
         if self.trust == Trust::Awaited {
-            self.raise_trust(Trust::Found, context, me, directory);
+            self.raise_trust(Trust::Found, context, peers, directory);
         }
     }
 
@@ -212,11 +215,11 @@ impl Replicas {
         }
     }
 
-    fn raise_trust(&mut self, trust: Trust, context: &mut MetaContext<'_>, me: (ServerId, u64), directory: &Directory) {
+    fn raise_trust(&mut self, trust: Trust, context: &mut MetaContext<'_>, peers: &Peers, directory: &Directory) {
         self.trust = trust;
         for number in self.deferred.clone() {
             let record = directory.record(number).map(Arc::as_ref);
-            self.follow(context, me, number, record, record);
+            self.follow(context, peers, number, record, record);
         }
     }
 

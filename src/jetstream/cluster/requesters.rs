@@ -43,7 +43,7 @@ impl Cluster {
         request: Fingerprint,
         described: Described,
     ) {
-        let Requesters { clients, audits } = &mut self.requesters;
+        let Requesters { clients, audits } = &mut self.requests.requesters;
         if described.audit.is_empty() {
             let account = context.server.accounts.get(described.account);
             let stream = account.and_then(|account| self.directory.find(&account.name, &described.stream));

@@ -140,10 +140,12 @@ impl Cluster {
         let Some(targets) = self.bridge_targets(context, source, &call, passed) else { return true };
         let requester = Requester::of(passed.account, passed.reply, &call);
         let answerer = targets.answerer.and_then(|id| self.peers.hello(id));
-        let is_behind = self.delayed.put_off.contains_key(&passed.account);
+        let is_behind = self.requests.delayed.put_off.contains_key(&passed.account);
         if answerer.is_some_and(|it| is_behind || is_loading(context, account) && !it.accounts.contains(&*account.name))
         {
-            self.delayed.push(context, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
+            self.requests
+                .delayed
+                .push(context, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
             return false;
         }
         let Err(error) = self.bridge(context, targets, &requester, passed) else { return true };
@@ -171,9 +173,9 @@ impl Cluster {
         let is_led_here = stream.is_some_and(|stream| self.replicas.leads(stream.number));
         let is_led_elsewhere = stream.is_some_and(|stream| self.peers.leaders(stream).any(|id| id != self.peers.me));
         if let Some(stream) = stream.filter(|_| !is_led_elsewhere) {
-            self.held_deletions.hold(stream.number, &call, passed.headers);
+            self.requests.held_deletions.hold(stream.number, &call, passed.headers);
         } else if let Call::RestoreStream(_) = call {
-            self.held_deletions.restore_begun(directory, &account.name);
+            self.requests.held_deletions.restore_begun(directory, &account.name);
         }
         // The only server of a stream keeps its requests while it makes it a replica, also in a cluster too old for pauses.
         let is_converted = |stream: &Assignment| {
@@ -182,7 +184,7 @@ impl Cluster {
         let is_forwarded =
             stream.is_some_and(|stream| self.handovers.is_planned(stream.number) || is_converted(stream));
         // A server of an edge may be the only one that has lost the hub, so it speaks for its own clients alone.
-        let answers = if self.is_observer && self.meta.id().is_some() && self.peers.voters().next().is_none() {
+        let answers = if self.profile.is_observer && self.meta.id().is_some() && self.peers.voters().next().is_none() {
             !context.server.fences.is_route(source)
         } else {
             self.answers_for_all(context)
@@ -209,8 +211,9 @@ impl Cluster {
             && self.leader.is_some()
             && is_loading(context, account)
             && self.peers.voters().any(|(_, it)| !it.accounts.contains(&*account.name));
-        let is_behind =
-            self.leader.is_some() && call.at_home_of().is_none() && self.delayed.put_off.contains_key(&passed.account);
+        let is_behind = self.leader.is_some()
+            && call.at_home_of().is_none()
+            && self.requests.delayed.put_off.contains_key(&passed.account);
         let is_early = awaits_offers || awaits_account || is_behind;
         let is_late = call.at_home_of().is_none() && call.is_change() && self.is_late(context, source);
         let is_ready = |leader: &Leader| !is_early && !self.succession.is_open(&leader.draft.directory, &self.peers);
@@ -221,7 +224,8 @@ impl Cluster {
             let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            self.delayed
+            self.requests
+                .delayed
                 .push(context, Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) });
         }
         is_taken
@@ -255,7 +259,7 @@ impl Cluster {
 
     /// Whether a request may have been sent before this server was elected in the meta group.
     pub(super) fn is_late(&self, context: &MetaContext<'_>, source: Source) -> bool {
-        context.server.fences.may_predate(source, || self.fence)
+        context.server.fences.may_predate(source, || self.requests.fence)
     }
 
     /// Whether this server answers what no stream's leader does.

@@ -20,7 +20,7 @@ const RESCUED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.META_RESCUE";
 impl Cluster {
     /// Each server answers, but for observers.
     pub(super) fn asked_to_rescue(&self, context: &mut MetaContext<'_>, requester: &Requester, body: &[u8]) {
-        if self.is_observer {
+        if self.profile.is_observer {
             return;
         }
         let mut answer = json!({"server": context.server.name, "server_id": context.server.id});

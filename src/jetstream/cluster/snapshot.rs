@@ -1,5 +1,7 @@
 //! What monitoring gets to know of the cluster.
 
+use std::cell::Cell;
+
 use super::directory::StreamName;
 use super::{Cluster, Membership, MetaContext};
 use crate::base::clock::Clock;
@@ -24,13 +26,21 @@ pub(crate) struct ClusterSnapshot {
     pub(crate) replicated: i64,
 }
 
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    /// Why this server cannot be current until its configuration changes.
+    pub(super) fault: Option<String>,
+    /// Monitoring has been told so. Accounts that are loaded after that are no reason to fail a probe.
+    was_current: Cell<bool>,
+}
+
 const UNCONNECTED: &str = "JetStream serves no replicated streams: its store is of a cluster, and the \
     configuration has no cluster block; add that again, or name the other servers as lost to $JS.API.META.RECOVER";
 
 impl Cluster {
     /// Why this server can never be current, if it cannot; or what its succession waits for.
     pub(in crate::jetstream) fn fault(&self) -> Option<&str> {
-        self.fault.as_deref().or(self.succession.obstacle())
+        self.health.fault.as_deref().or(self.succession.obstacle())
     }
 
     pub(super) fn find_fault(&self, context: &MetaContext<'_>) -> Option<String> {
@@ -61,13 +71,14 @@ impl Cluster {
         let is_member = self.directory.members().any(|(id, _)| *id == self.peers.me);
         let is_known = is_member && self.peers.meta_leaders().next().is_some();
         let is_applied = self.meta.status(now, log).is_some_and(|status| self.meta.applied() >= Some(status.commit));
-        let is_current = |of| if self.is_observer { log.groups.is_caught_up(of) } else { log.groups.is_current(of) };
+        let is_current =
+            |of| if self.profile.is_observer { log.groups.is_caught_up(of) } else { log.groups.is_current(of) };
         is_known && is_applied && self.meta.id().is_some_and(is_current)
     }
 
     pub(in crate::jetstream) fn snapshot(&self, now: &Clock, server: &Server, log: &SharedLog) -> ClusterSnapshot {
-        let is_current = self.is_current(now, log) && (self.was_current.get() || !server.accounts.is_loading());
-        self.was_current.set(is_current || self.was_current.get());
+        let is_current = self.is_current(now, log) && (self.health.was_current.get() || !server.accounts.is_loading());
+        self.health.was_current.set(is_current || self.health.was_current.get());
         let missing = self.replicas.missing.iter().filter_map(|number| Some(self.directory.record(*number)?.name()));
         ClusterSnapshot {
             membership: self.membership.clone(),

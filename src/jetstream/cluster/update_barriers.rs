@@ -82,8 +82,8 @@ impl Cluster {
     pub(in crate::jetstream) fn saw_update(&mut self, context: &mut MetaContext<'_>, update: Passed<'_>) {
         for update in fingerprints(context.server, update) {
             // It may wait for its turn at the meta leader first.
-            self.update_copies.seen.insert(context.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
-            while let Some(ask) = self.update_copies.awaited.take_latest(update) {
+            self.requests.update_copies.seen.insert(context.now.tick() + 3 * TIMEOUT_NS, update, 0, ());
+            while let Some(ask) = self.requests.update_copies.awaited.take_latest(update) {
                 self.asked(context, ask);
             }
         }
@@ -92,10 +92,10 @@ impl Cluster {
     /// Takes any question of the meta leader.
     pub(super) fn asked(&mut self, context: &mut MetaContext<'_>, (by, assignment, question): Ask) {
         match &question {
-            Question::Barrier { update, .. } if !update.iter().any(|it| self.update_copies.seen.has(*it)) => {
+            Question::Barrier { update, .. } if !update.iter().any(|it| self.requests.update_copies.seen.has(*it)) => {
                 let (deadline, bytes) = (context.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
                 for update in update {
-                    self.update_copies.awaited.insert(
+                    self.requests.update_copies.awaited.insert(
                         deadline,
                         *update,
                         bytes,
