@@ -109,7 +109,7 @@ use self::pending_requests::{Part, PendingRequests};
 use self::pulls::WaitingPulls;
 pub(super) use self::pulls::{PullChange, PullChanges, WaitingPull};
 pub(super) use self::replicas::is_question;
-use self::replicas::{Replicas, Trust};
+use self::replicas::{Asked, Replicas, Topic, Trust};
 use self::requesters::Requesters;
 use self::requests::Delayed;
 pub(crate) use self::snapshot::ClusterSnapshot;
@@ -574,7 +574,7 @@ impl Cluster {
             Message::Requester { request, client } => self.requests.requesters.learn(context, request, client),
             Message::LeftPulls(left) => self.pulls.take_left(context, &self.directory, &self.peers, from, left),
             Message::Ask { ticket, assignment, question } => {
-                self.asked(context, ((from, ticket), assignment, question));
+                self.asked(context, Asked { by: (from, ticket), assignment, question });
             }
             Message::Answered { ticket, answer, is_sent } => {
                 self.pending_requests.answered(context, &self.peers, (from, ticket), answer, is_sent);
@@ -684,6 +684,8 @@ impl Cluster {
 
     /// Takes what a shard of this server tells.
     pub(super) fn reported(&mut self, context: &mut MetaContext<'_>, report: HomeReport) {
+        let mut record =
+            |topic, number, message| self.replicas.report(&self.peers, topic, number, message, context.out);
         match report {
             HomeReport::Leads { number, is_leading } => {
                 self.replicas.set_leading(number, is_leading);
@@ -693,7 +695,9 @@ impl Cluster {
                 self.balance.plan_unserved(context.now);
             }
             HomeReport::RestoreEnded { number, is_complete } => {
-                self.replicas.restore_ended(&self.peers, &self.directory, number, is_complete, context.out);
+                if self.directory.assignment(number).is_some_and(|it| it.origin == Origin::Restoring) {
+                    record(Topic::Restore, number, Message::RestoreEnded { number, is_complete });
+                }
             }
             HomeReport::PlanHandover(number) => self.handovers.plan(number, Round::Pause),
             HomeReport::SyncShards(number) => self.handovers.plan(number, Round::Sync),
@@ -711,15 +715,15 @@ impl Cluster {
                 .into_iter()
                 .for_each(|it| self.requests.mirrors.set_stalled(it, is_stalled)),
             HomeReport::Opening(number) => self.peers.broadcast(&Message::Opening(number), context.out),
-            HomeReport::Relocated(arrival) => self.replicas.arrived(&self.peers, arrival, context.out),
+            HomeReport::Relocated(arrival) => record(Topic::Arrival, arrival.number, Message::Relocated(arrival)),
             HomeReport::Lagging(lag) => self.peers.tell_meta_leader(&Message::Lagging(lag), context.out),
             HomeReport::Inherited(number) => self.peers.tell_meta_leader(&Message::Inherited(number), context.out),
             HomeReport::LostUpdate(update) => {
                 if self.directory.version >= ClusterVersion::HISTORIES {
-                    self.replicas.lost_update(&self.peers, update, context.out);
+                    record(Topic::LostUpdate, update.number, Message::LostUpdate(update));
                 }
             }
-            HomeReport::Overtaken(overtaking) => self.replicas.overtaken(&self.peers, overtaking, context.out),
+            HomeReport::Overtaken(ahead) => record(Topic::Overtaking, ahead.number, Message::Overtaken(ahead)),
             HomeReport::Offer(offer) => self.replicas.offer(&self.peers, &self.directory, *offer, context.out),
             HomeReport::AllOffered => self.replicas.shards_to_offer = self.replicas.shards_to_offer.saturating_sub(1),
             HomeReport::Definitions(stream, request) => self.definitions.add(stream, request),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::confirmation::Confirmation;
 use super::deletions::absent_since;
 use super::directory::{Directory, StreamName, StreamRecord};
-use super::messages::{Arrival, LostUpdate, Message, Offer, Overtaking, Question};
+use super::messages::{Message, Offer, Question};
 use super::peers::Peers;
 use super::{Assignment, Fence, MetaContext, Origin, Overdue};
 use crate::base::clock::Tick;
@@ -29,15 +29,12 @@ const QUESTIONS_MAX: usize = 200_000;
 const FENCE_NS: i64 = 500_000_000;
 
 /// A question of the meta leader.
-#[derive(Debug)]
-struct Asked {
+#[derive(Clone, Debug)]
+pub(super) struct Asked {
     /// Who has asked, and under which ticket.
-    by: (ServerId, u64),
-    assignment: Box<Assignment>,
-    question: Question,
-    /// It waits for the routes to pass this, until then at most.
-    fence: Fence,
-    due: Tick,
+    pub(super) by: (ServerId, u64),
+    pub(super) assignment: Box<Assignment>,
+    pub(super) question: Question,
 }
 
 /// Whether the number of an audited request, or of a list, is that of another server's question.
@@ -59,6 +56,19 @@ pub(super) enum Trust {
     Full,
 }
 
+/// What the meta leader is to record of a stream here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topic {
+    /// The restore has ended. This holds until it is recorded, or the stream is led elsewhere.
+    Restore,
+    /// Likewise a relocation.
+    Arrival,
+    /// The group is ahead of its assignment. This holds until that changes.
+    Overtaking,
+    /// Likewise the configuration.
+    LostUpdate,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Replicas {
     /// The streams that homes answer for, and those for which that has changed since it was told.
@@ -75,23 +85,17 @@ pub(super) struct Replicas {
     pub(super) suspicion_end: Option<Tick>,
     /// Streams with greater numbers were assigned after all that this store may have had, and lost.
     pub(super) unseen_after: Option<u64>,
-    /// Relocations that have ended here, until that is recorded, or their streams are led elsewhere.
-    arrivals: BTreeMap<u64, Arrival>,
-    /// Groups that are ahead of their assignments, until those change.
-    overtakings: BTreeMap<u64, Overtaking>,
-    /// Likewise configurations.
-    lost_updates: BTreeMap<u64, Box<LostUpdate>>,
+    /// What is repeated to each new meta leader, with the numbers of the streams.
+    unrecorded: BTreeMap<(Topic, u64), Message>,
     /// Tombstones whose streams are gone here, and those of them that the meta leader has not been told of.
     withdrawn: BTreeSet<u64>,
     unconfirmed: Vec<u64>,
-    /// Streams whose restore has ended here, and whether it is complete; until that is recorded, or they are led elsewhere.
-    ended_restores: BTreeMap<u64, bool>,
     /// Streams from before the cluster that the meta leader has neither taken nor declined.
     offers: BTreeMap<StreamName, Offer>,
     /// Shards that have yet to tell which such streams they have. They do when the server has entered the cluster.
     pub(super) shards_to_offer: u16,
-    /// Questions that no home has yet, in order.
-    asked: VecDeque<Asked>,
+    /// Questions that no home has yet, in order. Each waits for the routes to pass a fence, until a deadline at most.
+    asked: VecDeque<(Fence, Tick, Asked)>,
     /// The last fence that was waited for in vain. Routes are not waited for again until they have passed it.
     overdue: Overdue,
     /// Who has asked those that homes have, and whether the home answers the client.
@@ -116,11 +120,11 @@ impl Replicas {
     ) {
         let is_named = |record: &&StreamRecord| record.servers().contains(&me);
         let was_deferred = self.deferred.remove(&number);
-        self.overtakings.remove(&number);
-        self.lost_updates.remove(&number);
+        self.unrecorded.remove(&(Topic::Overtaking, number));
+        self.unrecorded.remove(&(Topic::LostUpdate, number));
         let (old, is_found) = (old.filter(is_named), self.found.contains_key(&number));
         if new.and_then(StreamRecord::assignment).is_none_or(|assignment| assignment.relocation.is_none()) {
-            self.arrivals.remove(&number);
+            self.unrecorded.remove(&(Topic::Arrival, number));
         }
         if let Some(record) = new.filter(|new| !is_named(new) && (old.is_some() || is_found || was_deferred)) {
             self.missing.remove(&number);
@@ -140,7 +144,7 @@ impl Replicas {
                     self.offers.remove(&name);
                 }
                 if assignment.origin == Origin::Restored {
-                    self.ended_restores.remove(&number);
+                    self.unrecorded.remove(&(Topic::Restore, number));
                 }
                 let is_new = old.is_none() || was_deferred;
                 let is_unseen = self.unseen_after.is_some_and(|last| number > last)
@@ -209,7 +213,8 @@ impl Replicas {
     /// The directory was of another history. Its streams wait for the one that takes its place, as after damage.
     pub(super) fn distrust(&mut self, context: &mut MetaContext<'_>, me: ServerId, directory: &Directory) {
         (self.found, self.trust, self.unseen_after) = (self.numbered(me, directory), Trust::None, None);
-        (self.missing, self.deferred, self.withdrawn, self.unconfirmed, self.lost_updates) = Default::default();
+        (self.missing, self.deferred, self.withdrawn, self.unconfirmed) = Default::default();
+        self.unrecorded.retain(|(topic, _), _| *topic != Topic::LostUpdate);
         for (number, stream) in self.found.clone() {
             context.tell_home(stream, ReplicaCommand::Unlist { number });
         }
@@ -223,24 +228,14 @@ impl Replicas {
         }
     }
 
-    /// A group that is led here has the members that its relocation wants.
-    pub(super) fn arrived(&mut self, peers: &Peers, arrival: Arrival, out: &mut Outbox) {
-        self.arrivals.insert(arrival.number, arrival.clone());
-        peers.tell_meta_leader(&Message::Relocated(arrival), out);
-    }
-
-    pub(super) fn overtaken(&mut self, peers: &Peers, overtaking: Overtaking, out: &mut Outbox) {
-        peers.tell_meta_leader(&Message::Overtaken(overtaking.clone()), out);
-        self.overtakings.insert(overtaking.number, overtaking);
-    }
-
-    pub(super) fn lost_update(&mut self, peers: &Peers, update: Box<LostUpdate>, out: &mut Outbox) {
-        peers.tell_meta_leader(&Message::LostUpdate(update.clone()), out);
-        self.lost_updates.insert(update.number, update);
+    /// Tells the meta leader, and the next ones.
+    pub(super) fn report(&mut self, peers: &Peers, topic: Topic, number: u64, message: Message, out: &mut Outbox) {
+        peers.tell_meta_leader(&message, out);
+        self.unrecorded.insert((topic, number), message);
     }
 
     pub(super) fn has_overtakings(&self) -> bool {
-        !self.overtakings.is_empty()
+        self.unrecorded.range((Topic::Overtaking, 0)..=(Topic::Overtaking, u64::MAX)).next().is_some()
     }
 
     /// A home has flushed the deletion of a stream.
@@ -252,8 +247,8 @@ impl Replicas {
 
     pub(super) fn set_leading(&mut self, number: u64, is_leading: bool) {
         if !is_leading {
-            self.ended_restores.remove(&number);
-            self.arrivals.remove(&number);
+            self.unrecorded.remove(&(Topic::Restore, number));
+            self.unrecorded.remove(&(Topic::Arrival, number));
         }
         let has_changed = if is_leading { self.led.insert(number) } else { self.led.remove(&number) };
         if has_changed {
@@ -289,28 +284,8 @@ impl Replicas {
         if !self.withdrawn.is_empty() {
             peers.send(leader, &Message::Withdrawn(self.withdrawn.iter().copied().collect()), out);
         }
-        for (&number, &is_complete) in &self.ended_restores {
-            peers.send(leader, &Message::RestoreEnded { number, is_complete }, out);
-        }
-        self.arrivals.values().for_each(|arrival| peers.send(leader, &Message::Relocated(arrival.clone()), out));
-        self.overtakings.values().for_each(|it| peers.send(leader, &Message::Overtaken(it.clone()), out));
-        self.lost_updates.values().for_each(|it| peers.send(leader, &Message::LostUpdate(it.clone()), out));
+        self.unrecorded.values().for_each(|message| peers.send(leader, message, out));
         self.offers.values().for_each(|offer| peers.send(leader, &Message::Offer(Box::new(offer.clone())), out));
-    }
-
-    /// A home has completed the restore of a stream, or has given it up.
-    pub(super) fn restore_ended(
-        &mut self,
-        peers: &Peers,
-        directory: &Directory,
-        number: u64,
-        is_complete: bool,
-        out: &mut Outbox,
-    ) {
-        if directory.assignment(number).is_some_and(|assignment| assignment.origin == Origin::Restoring) {
-            self.ended_restores.insert(number, is_complete);
-            peers.tell_meta_leader(&Message::RestoreEnded { number, is_complete }, out);
-        }
     }
 
     /// A home has a stream from before the cluster.
@@ -340,16 +315,10 @@ impl Replicas {
 
     /// A client is answered when all routes have passed a new fence. Its subscription to the answer is known here by
     /// then, and its next request is not taken for one that is older than the stream.
-    pub(super) fn asked(
-        &mut self,
-        context: &mut MetaContext<'_>,
-        by: (ServerId, u64),
-        assignment: Box<Assignment>,
-        question: Question,
-    ) {
-        let has_no_client = matches!(question, Question::Describe | Question::Barrier { .. });
+    pub(super) fn asked(&mut self, context: &mut MetaContext<'_>, asked: Asked) {
+        let has_no_client = matches!(asked.question, Question::Describe | Question::Barrier { .. });
         let fence = if has_no_client { Fence::default() } else { context.server.fences.raise(context.out) };
-        self.asked.push_back(Asked { by, assignment, question, fence, due: context.now.tick() + FENCE_NS });
+        self.asked.push_back((fence, context.now.tick() + FENCE_NS, asked));
     }
 
     /// Passes the questions of the meta leader to the homes that lead their streams. The others are for other servers.
@@ -360,11 +329,11 @@ impl Replicas {
         directory: &Directory,
         interest: &mut dyn Interest,
     ) -> Option<Tick> {
-        while let Some(&Asked { fence, due, .. }) = self.asked.front() {
+        while let Some(&(fence, due, _)) = self.asked.front() {
             if !self.overdue.is_wait_over(context.server, None, context.now.tick(), fence, due) {
                 return Some(due);
             }
-            let asked = self.asked.pop_front()?;
+            let (.., asked) = self.asked.pop_front()?;
             let Assignment { account, config, number, .. } = &*asked.assignment;
             let is_held =
                 |it: &Assignment| it.number == *number && it.servers.contains(&ServerId::of(&context.server.name));
@@ -376,7 +345,7 @@ impl Replicas {
     }
 
     fn pass_question(&mut self, context: &mut MetaContext<'_>, interest: &mut dyn Interest, asked: Asked) {
-        let Asked { by, assignment, question, .. } = asked;
+        let Asked { by, assignment, question } = asked;
         let account = context.server.accounts.number_of(&assignment.account);
         let Some(account) = account.filter(|_| self.leads(assignment.number)) else { return };
         if self.questions.len() >= QUESTIONS_MAX {
@@ -414,10 +383,7 @@ impl Replicas {
         let Some(((to, ticket), is_sent)) = self.questions.remove(&number) else { return };
         // An empty answer is judged by whether this server still leads.
         self.tell(peers, out);
-        peers.send(
-            to,
-            &Message::Answered { ticket, answer: String::from_utf8_lossy(answer).into_owned(), is_sent },
-            out,
-        );
+        let answer = String::from_utf8_lossy(answer).into_owned();
+        peers.send(to, &Message::Answered { ticket, answer, is_sent }, out);
     }
 }

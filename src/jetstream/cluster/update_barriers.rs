@@ -7,24 +7,21 @@ use super::directory::successor;
 use super::expiring::Expiring;
 use super::messages::Question;
 use super::pending_requests::{PendingRequest, Purpose, unreachable};
+use super::replicas::Asked;
 use super::{Assignment, Cluster, Fingerprint, MetaContext};
 use crate::base::clock::Tick;
 use crate::base::cluster_version::ClusterVersion;
-use crate::base::server_id::ServerId;
 use crate::jetstream::catalog::Catalog;
 use crate::jetstream::relay::Passed;
 use crate::jetstream::update_barriers::{BarrierId, TIMEOUT_NS};
 use crate::jetstream::{Server, reply_address};
 use crate::shard::neighbours::replies::without_prefix;
 
-/// Who has asked under which ticket, about what.
-type Ask = ((ServerId, u64), Box<Assignment>, Question);
-
 /// The latest updates that have come here, and the barriers that have overtaken theirs.
 #[derive(Debug, Default)]
 pub(super) struct UpdateCopies {
     seen: Expiring<()>,
-    awaited: Expiring<Ask>,
+    awaited: Expiring<Asked>,
 }
 
 impl UpdateCopies {
@@ -90,20 +87,15 @@ impl Cluster {
     }
 
     /// Takes any question of the meta leader.
-    pub(super) fn asked(&mut self, context: &mut MetaContext<'_>, (by, assignment, question): Ask) {
-        match &question {
+    pub(super) fn asked(&mut self, context: &mut MetaContext<'_>, asked: Asked) {
+        match &asked.question {
             Question::Barrier { update, .. } if !update.iter().any(|it| self.requests.update_copies.seen.has(*it)) => {
                 let (deadline, bytes) = (context.now.tick() + TIMEOUT_NS, size_of::<Assignment>());
                 for update in update {
-                    self.requests.update_copies.awaited.insert(
-                        deadline,
-                        *update,
-                        bytes,
-                        (by, assignment.clone(), question.clone()),
-                    );
+                    self.requests.update_copies.awaited.insert(deadline, *update, bytes, asked.clone());
                 }
             }
-            _ => self.replicas.asked(context, by, assignment, question),
+            _ => self.replicas.asked(context, asked),
         }
     }
 }
