@@ -5,13 +5,14 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::Inheritance;
+use super::directory::StreamName;
 use crate::base::clock::Time;
 use crate::base::server_id::ServerId;
 use crate::jetstream::api::config::stream::{Placement, StreamConfig};
 use crate::storage::replication::{History, Members};
 
 /// A stream of the cluster, and the servers that hold it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::jetstream) struct Assignment {
     /// By name: a server holds its replica even if its configuration lacks the account.
     pub(in crate::jetstream) account: String,
@@ -63,29 +64,8 @@ pub(in crate::jetstream) struct Relocation {
 }
 
 impl Assignment {
-    /// Without a number yet.
-    pub(super) fn new(
-        account: String,
-        config: StreamConfig,
-        created: Time,
-        servers: Vec<ServerId>,
-        origin: Origin,
-    ) -> Self {
-        Self {
-            account,
-            config,
-            created,
-            number: 0,
-            revision: 0,
-            configured_at: None,
-            servers,
-            origin,
-            members_version: 0,
-            history: None,
-            relocation: None,
-            inheritance: None,
-            barrier_token: None,
-        }
+    pub(super) fn name(&self) -> StreamName {
+        (self.account.clone(), self.config.name.clone())
     }
 
     /// # Panics
@@ -147,9 +127,10 @@ impl Assignment {
 }
 
 /// Where the first messages of a stream come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::jetstream) enum Origin {
     /// It begins empty.
+    #[default]
     Created,
     /// A client sends a backup. The stream is deleted if that fails.
     Restoring,

@@ -317,13 +317,8 @@ impl Cluster {
             }
             _ => answer,
         };
-        self.peers.advance_queue(
-            to,
-            account.clone(),
-            Some(BridgeMessage::Answer { account, reply, answer }),
-            0,
-            context.out,
-        );
+        let answer = BridgeMessage::Answer { account: account.clone(), reply, answer };
+        self.peers.advance_queue(to, account, Some(answer), 0, context.out);
     }
 
     /// Has the resolver find accounts that an edge has loaded. Without a remote, nothing else would.

@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::jetstream::Server;
 use crate::jetstream::api::headers::with_field;
 use crate::jetstream::api::subjects::number;
-use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::Outbox;
 use crate::wire::headers::header_value;
 
 /// Its value is `cluster.domain.number`. The domain tells apart clusters that were cloned from the same volumes.
@@ -24,12 +22,6 @@ pub(in crate::jetstream) enum NumberChange {
     Last { cluster: Option<u32>, number: u64 },
     Stream { number: u64, is_assigned: bool },
     DirectoryReplaced,
-}
-
-impl NumberChange {
-    pub(super) fn broadcast(self, out: &mut Outbox) {
-        RelayMessage::Number(self).broadcast(out);
-    }
 }
 
 /// The numbers of the streams of a cluster.

@@ -137,7 +137,7 @@ impl StreamRecord {
 
     pub(super) fn name(&self) -> StreamName {
         match self {
-            Self::Assigned { assignment, .. } => (assignment.account.clone(), assignment.config.name.clone()),
+            Self::Assigned { assignment, .. } => assignment.name(),
             Self::Tombstone { account, name, .. } => (account.clone(), name.clone()),
         }
     }
@@ -188,7 +188,7 @@ impl Directory {
         }
         if let Some(assignment) = old.as_deref().and_then(StreamRecord::assignment) {
             self.count(assignment, -1);
-            let name = (assignment.account.clone(), assignment.config.name.clone());
+            let name = assignment.name();
             if self.numbers.get(&name) == Some(&number) {
                 self.numbers.remove(&name);
             }

@@ -51,12 +51,8 @@ impl Failovers {
             let Some(stream) = directory.assignment(*number) else { continue };
             let Some(account) = server.accounts.number_of(&stream.account) else { continue };
             for subject in api_subjects(server, &format!("CONSUMER.MSG.NEXT.{}", stream.config.name)) {
-                changes.push(LeaderChange {
-                    account,
-                    subject: String::from_utf8_lossy(&subject).into_owned(),
-                    leader,
-                    failed,
-                });
+                let subject = String::from_utf8_lossy(&subject).into_owned();
+                changes.push(LeaderChange { account, subject, leader, failed });
             }
         }
         // Only the leader in between knew what it had served of the requests to the one before.

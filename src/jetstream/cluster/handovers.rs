@@ -106,14 +106,8 @@ impl Handovers {
             let account = subjects.account;
             RelayMessage::Handover(number, HandoverNews::Pause(subjects)).broadcast(context.out);
             let timeout_ns = if requester.is_some() { HANDOVER_TIMEOUT_NS } else { ELECTION_TIMEOUT_NS };
-            Pause {
-                account,
-                shards: context.places.shards(),
-                requester,
-                is_planned: false,
-                fence: None,
-                deadline: context.now.tick() + timeout_ns,
-            }
+            let deadline = context.now.tick() + timeout_ns;
+            Pause { account, shards: context.places.shards(), requester, is_planned: false, fence: None, deadline }
         });
         (pause.requester, pause.is_planned, pause.fence) = (requester, requester.is_some(), None);
     }
@@ -207,18 +201,14 @@ impl Handovers {
         }
         let now = context.now.tick();
         for (number, round) in self.planned.drain(..) {
-            peers.broadcast(
-                &if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) },
-                context.out,
-            );
+            let message = if round == Round::Pause { Message::Pause(number) } else { Message::Sync(number) };
+            peers.broadcast(&message, context.out);
             // For its own streams a hub pauses its leafnodes itself.
             let is_needed = |id: &ServerId| !peers.is_observer(*id) || is_on_edge(directory, number);
             let awaited =
                 peers.hellos().map(|(id, _)| id).filter(|id| is_needed(id) && !self.silent.contains(id)).collect();
-            self.own.insert(
-                number,
-                Handover { round, awaited, fence: None, begun: now, deadline: now + ANSWER_TIMEOUT_NS },
-            );
+            let deadline = now + ANSWER_TIMEOUT_NS;
+            self.own.insert(number, Handover { round, awaited, fence: None, begun: now, deadline });
         }
         let (mut raised, mut ready) = (None, Vec::new());
         self.own.retain(|number, Handover { round, awaited, fence, deadline, .. }| {

@@ -22,7 +22,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::catalog::{Catalog, Command, Executive};
 use crate::jetstream::home::{Requester, post};
 use crate::shard::service::Outbox;
-use crate::storage::log::{Pending, StreamId, Urgency};
+use crate::storage::log::{Pending, StreamId};
 use crate::storage::replication::GroupId;
 use crate::storage::shared::MetaWriter;
 use crate::storage::store::Store;
@@ -127,37 +127,6 @@ impl Leader {
         requesters
             .chain(self.catalog.into_requesters())
             .for_each(|requester| context.refuse(&requester, &errors::UNAVAILABLE));
-    }
-
-    /// Takes a stream into the cluster that a server has from before.
-    pub(super) fn adopt(
-        &mut self,
-        context: &mut MetaContext<'_>,
-        peers: &Peers,
-        from: ServerId,
-        offer: Offer,
-    ) -> Result<(), ApiError> {
-        let (catalog, mut session) = self.split(context, peers);
-        let known = session.draft.directory.find(&offer.account, &offer.config.name);
-        if known.is_some_and(|known| offer.is_adopted_as(known, from)) {
-            return Ok(());
-        }
-        let Offer { account, config, created } = offer;
-        catalog.adopt(&account, config.clone())?;
-        session.assign(Assignment::new(account, config, created, vec![from], Origin::Adopted));
-        Ok(())
-    }
-
-    /// Deletes a stream whose restore has failed, unless a client has done that first.
-    pub(super) fn abandon(&mut self, context: &mut MetaContext<'_>, peers: &Peers, from: ServerId, number: u64) {
-        let (catalog, mut session) = self.split(context, peers);
-        let assignment = session.draft.directory.assignment(number);
-        // A leader that was frozen does not know that its successor has completed the restore.
-        let assignment = assignment.filter(|assignment| peers.leaders(assignment).all(|leader| leader == from));
-        if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restoring) {
-            catalog.forget(&assignment.account, &assignment.config.name);
-            session.delete(number);
-        }
     }
 }
 
@@ -313,6 +282,30 @@ impl Session<'_, '_> {
         }
     }
 
+    /// Takes a stream into the cluster that a server has from before.
+    pub(super) fn adopt(&mut self, catalog: &mut Catalog, from: ServerId, offer: Offer) -> Result<(), ApiError> {
+        let known = self.draft.directory.find(&offer.account, &offer.config.name);
+        if known.is_some_and(|known| offer.is_adopted_as(known, from)) {
+            return Ok(());
+        }
+        let Offer { account, config, created } = offer;
+        catalog.adopt(&account, config.clone())?;
+        let (servers, origin) = (vec![from], Origin::Adopted);
+        self.assign(Assignment { account, config, created, servers, origin, ..Assignment::default() });
+        Ok(())
+    }
+
+    /// Deletes a stream whose restore has failed, unless a client has done that first.
+    pub(super) fn abandon(&mut self, catalog: &mut Catalog, from: ServerId, number: u64) {
+        let assignment = self.draft.directory.assignment(number);
+        // A leader that was frozen does not know that its successor has completed the restore.
+        let assignment = assignment.filter(|it| self.peers.leaders(it).all(|leader| leader == from));
+        if let Some(assignment) = assignment.filter(|assignment| assignment.origin == Origin::Restoring) {
+            catalog.forget(&assignment.account, &assignment.config.name);
+            self.delete(number);
+        }
+    }
+
     /// Records that a stream has all of its backup, unless it was deleted first.
     pub(super) fn complete_restore(&mut self, number: u64) {
         if self.draft.directory.assignment(number).is_some_and(|it| it.origin == Origin::Restoring) {
@@ -407,7 +400,7 @@ impl Session<'_, '_> {
         let has_account = |id| self.peers.hello(id).is_none_or(|hello| hello.accounts.contains(&account));
         let servers = self.place(&config, site, &[], room, |it| config.replicas() > 1 || has_account(it.id));
         let servers = servers.or_else(|_| self.place(&config, site, &[], room, |_| true))?;
-        let number = self.assign(Assignment::new(account, config, created, servers, origin));
+        let number = self.assign(Assignment { account, config, created, servers, origin, ..Assignment::default() });
         self.draft.unborn.insert(number);
         let purpose =
             if origin == Origin::Restoring { Purpose::Restore(requester) } else { Purpose::Create(requester) };
@@ -492,7 +485,7 @@ impl<'b> Executive<'b> for Session<'_, 'b> {
             self.wait(Waiting::Answer(requester.clone(), payload.to_vec()));
         } else {
             let refusal = answers::failure(&requester.answer_type, &errors::TOO_MANY_REQUESTS);
-            post(self.context.out, requester.account, &requester.reply, 0, &refusal);
+            self.context.post(requester, &refusal);
         }
     }
 }

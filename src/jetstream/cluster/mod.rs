@@ -235,18 +235,23 @@ impl MetaContext<'_> {
 
     /// Asks the home of a stream that is led here to give it to another server.
     fn hand_over(&mut self, assignment: &Assignment, successor: ServerId) {
-        let stream = (assignment.account.clone(), assignment.config.name.clone());
-        self.tell_home(stream, ReplicaCommand::HandOver { number: assignment.number, successor });
+        self.tell_home(assignment.name(), ReplicaCommand::HandOver { number: assignment.number, successor });
     }
 
-    fn count(&self, requester: &Requester) {
+    fn post(&mut self, requester: &Requester, answer: &[u8]) {
+        post(self.out, requester.account, &requester.reply, 0, answer);
+    }
+
+    /// For a request that nobody has counted yet.
+    fn count_and_refuse(&mut self, requester: &Requester, error: &ApiError) {
         self.server.accounts.count_request(requester.account);
+        self.refuse(requester, error);
     }
 
     /// Answers at once.
     fn refuse(&mut self, requester: &Requester, error: &ApiError) {
         self.server.accounts.count_refusal(requester.account);
-        post(self.out, requester.account, &requester.reply, 0, &answers::failure(&requester.answer_type, error));
+        self.post(requester, &answers::failure(&requester.answer_type, error));
     }
 }
 
@@ -481,7 +486,7 @@ impl Cluster {
         );
         self.replicas.distrust(context, self.peers.me, &self.directory);
         let former = std::mem::take(&mut self.directory);
-        NumberChange::DirectoryReplaced.broadcast(context.out);
+        RelayMessage::Number(NumberChange::DirectoryReplaced).broadcast(context.out);
         for (_, record) in former.records() {
             alternates::follow(Some(record), None, context.out);
             self.requests.mirrors.touch(&former, record);
@@ -513,11 +518,8 @@ impl Cluster {
             }
             Message::Hello(hello) => self.greeted(context, from, *hello),
             Message::Accounts(switched) => {
-                self.load_accounts_of(
-                    context,
-                    from,
-                    switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name),
-                );
+                let gained = switched.iter().filter(|(_, is_on)| **is_on).map(|(name, _)| name);
+                self.load_accounts_of(context, from, gained);
                 self.peers.entry(from).hello.iter_mut().for_each(|it| switch_accounts(&mut it.accounts, &switched));
                 (self.needs_review, self.requests.delayed.may_go_on) = (true, true);
             }
@@ -589,7 +591,7 @@ impl Cluster {
                 self.if_leading(context, |session, _| session.complete_restore(number))
             }
             Message::RestoreEnded { number, is_complete: false } => {
-                self.leader.iter_mut().for_each(|it| it.abandon(context, &self.peers, from, number))
+                self.if_leading(context, |session, catalog| session.abandon(catalog, from, number))
             }
             Message::Pause(number) => self.handovers.pause(context, &self.directory, number, Some(from)),
             Message::Sync(number) => self.handovers.sync(context, &self.peers, number, from),
@@ -636,7 +638,8 @@ impl Cluster {
         let Some(leader) = self.leader.as_mut().filter(is_due) else { return };
         for (from, offer) in std::mem::take(&mut leader.offers) {
             let (account, name) = (offer.account.clone(), offer.config.name.clone());
-            if let Err(error) = leader.adopt(context, &self.peers, from, offer) {
+            let (catalog, mut session) = leader.split(context, &self.peers);
+            if let Err(error) = session.adopt(catalog, from, offer) {
                 let reason = error.description.into_owned();
                 self.peers.send(from, &Message::Declined { account, name, reason }, context.out);
             }
@@ -837,14 +840,12 @@ impl Cluster {
             self.requests.held_deletions.turn(context, &self.directory, &self.peers),
             self.requests.update_copies.expire(context.now.tick()),
             self.profile.reporter.turn(context, &self.peers),
+            self.balance.turn(context, &self.directory, &self.peers, &self.replicas),
+            self.founding.deadline(),
+            self.meta.calendar.deadline(context.now),
+            self.handovers.deadline(),
         ];
-        let balance = self.balance.turn(context, &self.directory, &self.peers, &self.replicas);
-        deadlines
-            .into_iter()
-            .chain([confirmation, succession, questions, balance, self.founding.deadline()])
-            .chain([self.meta.calendar.deadline(context.now), self.handovers.deadline(), suspicion, pulls, failovers])
-            .flatten()
-            .min()
+        deadlines.into_iter().chain([confirmation, suspicion, succession, questions, pulls, failovers]).flatten().min()
     }
 
     fn continue_handover(&self, context: &mut MetaContext<'_>, number: u64) {
@@ -889,8 +890,8 @@ impl Cluster {
         match key {
             Key::LastNumber => {
                 (self.directory.last_number, self.directory.has_had_streams) = (serde_json::from_slice(value)?, true);
-                NumberChange::Last { cluster: self.peers.cluster, number: self.directory.last_number }
-                    .broadcast(context.out);
+                let last = NumberChange::Last { cluster: self.peers.cluster, number: self.directory.last_number };
+                RelayMessage::Number(last).broadcast(context.out);
             }
             Key::Succession => self.directory.succession = serde_json::from_slice(value)?,
             Key::DefinitionsSize(number) => {
@@ -926,7 +927,8 @@ impl Cluster {
                 let assignment = new.as_deref().and_then(StreamRecord::assignment);
                 let former = old.as_deref().and_then(StreamRecord::assignment);
                 if former.is_some() != assignment.is_some() {
-                    NumberChange::Stream { number, is_assigned: assignment.is_some() }.broadcast(context.out);
+                    RelayMessage::Number(NumberChange::Stream { number, is_assigned: assignment.is_some() })
+                        .broadcast(context.out);
                 }
                 self.succession.follow(self.peers.me, number, assignment);
                 let is_own = |record: &Arc<StreamRecord>| record.servers().contains(&self.peers.me);
@@ -1028,10 +1030,9 @@ impl Cluster {
         let standing = self.founding.standing(&context.log.store).cloned();
         self.needs_review = standing.is_none();
         // Without a greeting the others do not take it for a member.
-        standing
-            .filter(|_| self.other_owner(context).is_none())
-            .into_iter()
-            .for_each(|standing| self.tell_peers(context, standing));
+        if let Some(standing) = standing.filter(|_| self.other_owner(context).is_none()) {
+            self.tell_peers(context, standing);
+        }
     }
 
     /// Tells the shards of the mode and of further names, if anything is new.
@@ -1136,7 +1137,9 @@ impl Cluster {
                 self.peers.send(to, &Message::Claims(self.requests.claims.all(context.now.tick())), context.out);
                 self.peers.send(to, &self.replicas.all_leads(), context.out);
                 self.pulls.brief(context.now.tick(), &self.directory, &self.peers, to, context.out);
-                self.peers.send(to, &usage::complete(&context.server.accounts), context.out);
+                let accounts = &context.server.accounts;
+                let usage = Message::Usage { held: accounts.held(), accounts: accounts.figures() };
+                self.peers.send(to, &usage, context.out);
             }
         }
         for leader in Vec::from_iter(self.peers.meta_leaders()) {

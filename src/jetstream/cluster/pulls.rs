@@ -144,10 +144,8 @@ impl WaitingPulls {
     /// A server has ceased to lead a stream, or is lost.
     pub(super) fn resigned(&mut self, now: Tick, leader: ServerId, number: u64) {
         if let Some((term, known)) = self.by_leader.remove(&(number, leader)) {
-            self.orphans.insert(
-                (number, term),
-                Orphans { leader, kept_until: now + ORPHANED_NS, is_late: false, pulls: known },
-            );
+            let orphans = Orphans { leader, kept_until: now + ORPHANED_NS, is_late: false, pulls: known };
+            self.orphans.insert((number, term), orphans);
             self.review_at = Some(now);
         }
     }

@@ -17,7 +17,7 @@ use crate::jetstream::api::document;
 use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::RecoverRequest;
 use crate::jetstream::catalog::{Catalog, Executive as _};
-use crate::jetstream::home::{Requester, post};
+use crate::jetstream::home::Requester;
 use crate::storage::branches::{Branch, reach};
 use crate::storage::replication::Members;
 
@@ -129,7 +129,7 @@ impl Cluster {
             }
             session.post(requester, &answer);
         } else {
-            post(context.out, requester.account, &requester.reply, 0, &answer);
+            context.post(requester, &answer);
             if request.force {
                 let verdict = Verdict { lost, voters, members_version: status.members_version + Members::LEAP };
                 self.peers.broadcast(&Message::Recover(verdict), context.out);
@@ -163,12 +163,8 @@ impl Cluster {
             voters.len()
         );
         if let Some(of) = self.meta.id() {
-            context.log.groups.learn_members(
-                context.now,
-                &mut context.log.store,
-                of,
-                Members::new(members_version, &voters, &[]),
-            );
+            let members = Members::new(members_version, &voters, &[]);
+            context.log.groups.learn_members(context.now, &mut context.log.store, of, members);
             if context.log.store.replica(of).is_some_and(|replica| !replica.is_leading()) {
                 self.cease_to_lead(context);
             }

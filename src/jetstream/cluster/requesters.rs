@@ -56,12 +56,8 @@ impl Cluster {
         } else if let Some(client) = clients.take_latest(request) {
             Described { client, ..described }.publish(context.server, context.out);
         } else {
-            audits.insert(
-                context.now.tick() + AUDIT_NS,
-                request,
-                described.audit.len() + described.client.len(),
-                described,
-            );
+            let bytes = described.audit.len() + described.client.len();
+            audits.insert(context.now.tick() + AUDIT_NS, request, bytes, described);
         }
     }
 }

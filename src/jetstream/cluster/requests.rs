@@ -76,17 +76,12 @@ impl Refusal {
     fn bytes(&self) -> usize {
         size_of::<Self>() + self.request.len()
     }
-
-    fn send(&self, context: &mut MetaContext<'_>) {
-        context.count(&self.requester);
-        context.refuse(&self.requester, &self.error);
-    }
 }
 
 impl Delayed {
     fn push(&mut self, context: &mut MetaContext<'_>, refusal: Refusal) {
         if self.bytes > DELAYED_BYTES_MAX {
-            return refusal.send(context);
+            return context.count_and_refuse(&refusal.requester, &refusal.error);
         }
         let due = context.now.tick() + if refusal.unheard.is_empty() { DELAY_NS } else { UNSURE_DELAY_NS };
         let due = if refusal.is_put_off { *self.put_off.entry(refusal.requester.account).or_insert(due) } else { due };
@@ -115,7 +110,7 @@ impl Delayed {
             if is_alone || refusal.is_put_off {
                 context.out.relay(Some(CATALOG), refusal.source, |bytes| bytes.extend_from_slice(&refusal.request));
             } else {
-                refusal.send(context);
+                context.count_and_refuse(&refusal.requester, &refusal.error);
             }
         }
         self.refusals.keys().next().map(|(due, _)| *due)
@@ -143,14 +138,12 @@ impl Cluster {
         let is_behind = self.requests.delayed.put_off.contains_key(&passed.account);
         if answerer.is_some_and(|it| is_behind || is_loading(context, account) && !it.accounts.contains(&*account.name))
         {
-            self.requests
-                .delayed
-                .push(context, Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) });
+            let refusal = Refusal { is_put_off: true, ..Refusal::new(requester, source, passed) };
+            self.requests.delayed.push(context, refusal);
             return false;
         }
         let Err(error) = self.bridge(context, targets, &requester, passed) else { return true };
-        context.count(&requester);
-        context.refuse(&requester, &error);
+        context.count_and_refuse(&requester, &error);
         false
     }
 
@@ -196,8 +189,7 @@ impl Cluster {
             .into_iter()
             .for_each(|request| request.claim(context.out));
         if let Some(error) = barred(context.server, &requester, passed.headers) {
-            context.count(&requester);
-            context.refuse(&requester, &error);
+            context.count_and_refuse(&requester, &error);
             return false;
         }
         let error = stream.and_then(|stream| unreachable(&self.peers, stream));
@@ -224,9 +216,8 @@ impl Cluster {
             let is_put_off = is_early && call.at_home_of().is_none() && !is_late;
             let is_unheard = |id: &ServerId| self.leader.is_none() && self.peers.hello(*id).is_none();
             let unheard = self.founding.others().iter().copied().filter(is_unheard).collect();
-            self.requests
-                .delayed
-                .push(context, Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) });
+            let refusal = Refusal { error, unheard, is_put_off, ..Refusal::new(requester, source, passed) };
+            self.requests.delayed.push(context, refusal);
         }
         is_taken
     }

@@ -37,7 +37,7 @@ impl Cluster {
             }
             Err(error) => answer["error"] = json!(error),
         }
-        post(context.out, requester.account, &requester.reply, 0, &answers::success(&requester.answer_type, &answer));
+        context.post(requester, &answers::success(&requester.answer_type, &answer));
     }
 
     /// Returns the quorum of before, and the one that is asked for.

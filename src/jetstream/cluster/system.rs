@@ -112,9 +112,7 @@ impl Cluster {
     pub(super) fn system_request(&mut self, context: &mut MetaContext<'_>, source: Source, passed: Passed<'_>) {
         let call = passed.subject.strip_prefix(API).unwrap_or_default();
         let known = REQUESTS.iter().find(|(_, pattern, _)| subject::matches(pattern.as_bytes(), call));
-        let Some((request, _, answer_type)) = known else {
-            return;
-        };
+        let Some((request, _, answer_type)) = known else { return };
         let requester = Requester::of_type(passed.account, passed.reply, answer_type);
         let outcome = match &self.leader {
             _ if matches!(request, Request::Recover) => self.asked_to_recover(context, &requester, passed.payload),
@@ -145,9 +143,7 @@ impl Cluster {
         let done = answers::success(&requester.answer_type, &Done { success: true });
         if matches!(request, Request::StepDown) {
             // At once: no confirmation of this leadership may come any more.
-            return self
-                .step_down(context, body)
-                .map(|()| post(context.out, requester.account, &requester.reply, 0, &done));
+            return self.step_down(context, body).map(|()| context.post(requester, &done));
         }
         let is_given_up = matches!(request, Request::RemoveServer) && self.give_up_node(context, body);
         let mut names = call.rsplit('.');

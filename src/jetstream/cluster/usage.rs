@@ -34,11 +34,6 @@ impl Reporter {
     }
 }
 
-/// All that this server has to report.
-pub(super) fn complete(accounts: &Accounts) -> Message {
-    Message::Usage { held: accounts.held(), accounts: accounts.figures() }
-}
-
 pub(super) fn reported(
     accounts: &Accounts,
     peers: &mut Peers,

@@ -243,10 +243,8 @@ impl Cluster {
         // The directory may have been replaced by that of another history.
         self.succession.inherited.retain(|number| self.directory.assignment(*number).is_some());
         for assignment in self.succession.inherited.iter().filter_map(|number| self.directory.assignment(*number)) {
-            context.command(
-                None,
-                Command::Assign { assignment: Box::new(assignment.clone()), birth: Birth::Late, requester: None },
-            );
+            let assignment = Box::new(assignment.clone());
+            context.command(None, Command::Assign { assignment, birth: Birth::Late, requester: None });
         }
     }
 
@@ -364,14 +362,19 @@ impl Session<'_, '_> {
             Some(_) => {}
         }
         let salt = copy.and_then(|(_, copy)| copy.salt).unwrap_or_else(|| fastrand::u64(..));
-        let mut assignment =
-            Assignment::new(account.clone(), config.clone(), identity.created, vec![heir], Origin::Adopted);
         let durables = consumers.iter().filter(|it| config.storage == StorageType::Memory && it.config.is_durable());
         let definitions = Vec::from_iter(durables.map(|InheritedConsumer { created, config, .. }| {
             (config.name.clone(), String::from_utf8(ConsumerRecord::new(&config.name, *created, config).encode()).ok())
         }));
-        assignment.inheritance = Some(Box::new(Inheritance { heir, salt, is_empty: copy.is_none(), consumers }));
-        let number = self.assign(assignment);
+        let number = self.assign(Assignment {
+            account: account.clone(),
+            config: config.clone(),
+            created: identity.created,
+            servers: vec![heir],
+            origin: Origin::Adopted,
+            inheritance: Some(Box::new(Inheritance { heir, salt, is_empty: copy.is_none(), consumers })),
+            ..Assignment::default()
+        });
         // In memory no flush of the heir keeps them.
         if !definitions.is_empty() {
             self.write_definitions(account.clone(), number, definitions);
