@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::Server;
 use super::api::answers;
-use super::catalog::{CATALOG, Catalog, Office};
+use super::catalog::{Catalog, Office};
 use super::home::post;
 use super::relay::{Passed, RelayMessage};
 use super::uncommitted::Change;
 use crate::auth::AccountNo;
-use crate::shard::service::{Outbox, Source};
+use crate::shard::service::Outbox;
 use crate::storage::log::Pending;
 use crate::storage::shared::SharedLog;
 
@@ -91,9 +91,7 @@ impl AccountPurges {
             pending.is_none() || log.proof.is_some_and(|proof| proof.covers(*pending))
         };
         for (number, _) in self.unflushed.extract_if(.., |(_, by_log)| by_log.iter().zip(logs).all(is_flushed)) {
-            out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| {
-                RelayMessage::Purged { number }.encode(bytes)
-            });
+            RelayMessage::Purged { number }.send_to_catalog(out);
         }
     }
 

@@ -458,14 +458,12 @@ pub(super) fn place_key(options: &Options, account: &str, stream: &[u8]) -> Plac
 pub(super) fn abandon(out: &mut Outbox, requester: &Requester, name: &str, creation: Creation) {
     let mut requester = requester.clone();
     requester.reply = Box::default();
-    let abandoned = RelayMessage::Abandoned(Box::new(Abandoned { requester, name: name.to_owned(), creation }));
-    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| abandoned.encode(bytes));
+    RelayMessage::Abandoned(Box::new(Abandoned { requester, name: name.to_owned(), creation })).send_to_catalog(out);
 }
 
 /// Sends a part of a list to the catalog.
 pub(super) fn described(out: &mut Outbox, gather: u64, index: u32, info: &[u8]) {
-    let part = RelayMessage::Described { gather, index, info };
-    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| part.encode(bytes));
+    RelayMessage::Described { gather, index, info }.send_to_catalog(out);
 }
 
 impl Catalog {

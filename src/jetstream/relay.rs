@@ -12,32 +12,19 @@ use crate::shard::service::{LeaderChange, Outbox, PausedSubjects, ReturnPath, So
 pub(crate) const KINDS: u8 = 64;
 const REQUEST: u8 = KINDS;
 const ACK: u8 = KINDS + 1;
-const COMMAND: u8 = KINDS + 2;
-const DESCRIBED: u8 = KINDS + 3;
-const CHANNEL: u8 = KINDS + 4;
-const ANSWERED: u8 = KINDS + 5;
-const ORPHAN: u8 = KINDS + 6;
-const FOR_ORIGIN: u8 = KINDS + 7;
-const PURGE_REQUEST: u8 = KINDS + 8;
-const PURGE: u8 = KINDS + 9;
-const PURGED: u8 = KINDS + 10;
-const COMMITTED: u8 = KINDS + 11;
-const ABANDONED: u8 = KINDS + 12;
-const UNLED: u8 = KINDS + 13;
-const HOME: u8 = KINDS + 14;
-const MEMBERSHIP: u8 = KINDS + 15;
-const FRAME: u8 = KINDS + 16;
-const MIRROR: u8 = KINDS + 17;
-const FENCE_RAISED: u8 = KINDS + 18;
-const ROUTE: u8 = KINDS + 19;
-const CLAIMS: u8 = KINDS + 20;
-const HANDOVER: u8 = KINDS + 21;
-const FOR_FOLLOWER: u8 = KINDS + 22;
-const RESUME_PULLS: u8 = KINDS + 23;
-const AUDIT: u8 = KINDS + 24;
-const FOR_OTHER_PARTS: u8 = KINDS + 25;
-const POSSIBLE_COPY: u8 = KINDS + 26;
-const NUMBER: u8 = KINDS + 27;
+const DESCRIBED: u8 = KINDS + 2;
+const ANSWERED: u8 = KINDS + 3;
+const ORPHAN: u8 = KINDS + 4;
+const FOR_ORIGIN: u8 = KINDS + 5;
+const PURGE_REQUEST: u8 = KINDS + 6;
+const PURGE: u8 = KINDS + 7;
+const UNLED: u8 = KINDS + 8;
+const FRAME: u8 = KINDS + 9;
+const FOR_FOLLOWER: u8 = KINDS + 10;
+const AUDIT: u8 = KINDS + 11;
+const FOR_OTHER_PARTS: u8 = KINDS + 12;
+const POSSIBLE_COPY: u8 = KINDS + 13;
+const JSON: u8 = KINDS + 14;
 
 /// What all shards hear of a group that changes its leader.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -68,18 +55,23 @@ pub(super) struct Passed<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// A message from one instance to another.
-#[derive(Debug)]
+/// A message from one instance to another. It travels as JSON, but for the variants that skip that and have a kind of their own.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
 pub(super) enum RelayMessage<'a> {
     /// To whoever answers it: a request.
+    #[serde(skip)]
     Request(Passed<'a>),
     /// To the catalog: a request for a message of a stream that is not there. A mirror may have it.
+    #[serde(skip)]
     Orphan(Passed<'a>),
     /// To the home of that mirror.
+    #[serde(skip)]
     ForOrigin { mirror: &'a str, passed: Passed<'a> },
     /// To the home of the stream with this number: a direct get that no leader answers.
+    #[serde(skip)]
     ForFollower { number: u64, passed: Passed<'a> },
     /// To a stream's home: an acknowledgement, or an answer to flow control.
+    #[serde(skip)]
     Ack(Passed<'a>),
     /// To a stream's home: what the catalog has decided, and the change that this is, if it is one.
     Command(Option<Change>, Box<Command>),
@@ -90,22 +82,30 @@ pub(super) enum RelayMessage<'a> {
     /// To the catalog: a channel of NATS Streaming has come or gone.
     Channel(Box<ChannelNews>),
     /// To whoever audits a request: the answer.
+    #[serde(skip)]
     Answered { number: u64, answer: &'a [u8] },
     /// To the same shard, or in a cluster to that of the catalog.
+    #[serde(skip)]
     Audit(Described),
     /// To the catalog: a request to purge an account.
+    #[serde(skip)]
     PurgeRequest(Passed<'a>),
     /// To all: delete the streams of that account.
+    #[serde(skip)]
     Purge { number: u64, account: &'a str },
     /// To the catalog: a shard has flushed that.
     Purged { number: u64 },
     /// To the catalog: a part of a list.
+    #[serde(skip)]
     Described { gather: u64, index: u32, info: &'a [u8] },
     /// To the catalog's shard, in a cluster: a request that no home of this server answers.
+    #[serde(skip)]
     Unled(Passed<'a>),
     /// To the catalog: a request that is not for this server, and may have to be bridged.
+    #[serde(skip)]
     ForOtherParts(Passed<'a>),
     /// A bridged request that may also arrive in its own account.
+    #[serde(skip)]
     PossibleCopy(Passed<'a>),
     /// To the catalog's shard, in a cluster.
     Home(HomeReport),
@@ -116,6 +116,7 @@ pub(super) enum RelayMessage<'a> {
     /// To all.
     Number(NumberChange),
     /// To the catalog's shard, or the home of a stream that is handed over: what a server has sent to its JetStream.
+    #[serde(skip)]
     Frame { from: ServerId, frame: &'a [u8] },
     /// To all: routes are to be sent a PING.
     FenceRaised,
@@ -155,6 +156,10 @@ impl<'a> RelayMessage<'a> {
         out.relay(None, Source::of_service(CATALOG), |bytes| self.encode(bytes));
     }
 
+    pub(super) fn send_to_catalog(&self, out: &mut Outbox) {
+        out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| self.encode(bytes));
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Request(passed) => passed.encode(REQUEST, out),
@@ -170,32 +175,19 @@ impl<'a> RelayMessage<'a> {
                 put_numbered(out, FOR_FOLLOWER, *number, b"");
                 passed.encode(REQUEST, out);
             }
-            Self::Committed(change) => put_json(out, COMMITTED, change),
-            Self::Command(change, command) => put_json(out, COMMAND, &(change, command)),
-            Self::Abandoned(abandoned) => put_json(out, ABANDONED, abandoned),
-            Self::Channel(news) => put_json(out, CHANNEL, news),
             Self::Answered { number, answer } => put_numbered(out, ANSWERED, *number, answer),
             Self::Frame { from, frame } => put_numbered(out, FRAME, from.get(), frame),
             Self::Audit(described) => put_json(out, AUDIT, described),
             Self::Unled(passed) => passed.encode(UNLED, out),
             Self::ForOtherParts(passed) => passed.encode(FOR_OTHER_PARTS, out),
             Self::PossibleCopy(passed) => passed.encode(POSSIBLE_COPY, out),
-            Self::Home(report) => put_json(out, HOME, report),
-            Self::FenceRaised => out.push(FENCE_RAISED),
-            Self::Route(progress) => put_json(out, ROUTE, progress),
-            Self::Claims(claims) => put_json(out, CLAIMS, claims),
-            Self::Handover(number, news) => put_json(out, HANDOVER, &(number, news)),
-            Self::ResumePulls(changes) => put_json(out, RESUME_PULLS, changes),
-            Self::Mirror(change) => put_json(out, MIRROR, change),
-            Self::Number(change) => put_json(out, NUMBER, change),
-            Self::Membership(membership) => put_json(out, MEMBERSHIP, membership),
             Self::PurgeRequest(passed) => passed.encode(PURGE_REQUEST, out),
             Self::Purge { number, account } => put_numbered(out, PURGE, *number, account.as_bytes()),
-            Self::Purged { number } => put_numbered(out, PURGED, *number, b""),
             Self::Described { gather, index, info } => {
                 put_numbered(out, DESCRIBED, *gather, &index.to_le_bytes());
                 out.extend_from_slice(info);
             }
+            _ => put_json(out, JSON, self),
         }
     }
 
@@ -217,13 +209,7 @@ impl<'a> RelayMessage<'a> {
                 let (number, passed) = numbered()?;
                 Self::ForFollower { number, passed: Passed::decode(passed.strip_prefix(&[REQUEST])?)? }
             }
-            COMMAND => {
-                let (change, command) = serde_json::from_slice(rest).ok()?;
-                Self::Command(change, command)
-            }
-            COMMITTED => Self::Committed(serde_json::from_slice(rest).ok()?),
-            ABANDONED => Self::Abandoned(serde_json::from_slice(rest).ok()?),
-            CHANNEL => Self::Channel(serde_json::from_slice(rest).ok()?),
+            JSON => serde_json::from_slice(rest).ok()?,
             ANSWERED => {
                 let (number, answer) = numbered()?;
                 Self::Answered { number, answer }
@@ -235,29 +221,17 @@ impl<'a> RelayMessage<'a> {
             AUDIT => {
                 let mut values = serde_json::Deserializer::from_slice(rest).into_iter();
                 let described = values.next()?.ok()?;
-                Self::Audit(Described {
-                    client: str::from_utf8(&rest[values.byte_offset()..]).ok()?.to_owned(),
-                    ..described
-                })
+                let client = str::from_utf8(&rest[values.byte_offset()..]).ok()?.to_owned();
+                Self::Audit(Described { client, ..described })
             }
             UNLED => Self::Unled(Passed::decode(rest)?),
             FOR_OTHER_PARTS => Self::ForOtherParts(Passed::decode(rest)?),
             POSSIBLE_COPY => Self::PossibleCopy(Passed::decode(rest)?),
-            HOME => Self::Home(serde_json::from_slice(rest).ok()?),
-            FENCE_RAISED => Self::FenceRaised,
-            ROUTE => Self::Route(serde_json::from_slice(rest).ok()?),
-            CLAIMS => Self::Claims(serde_json::from_slice(rest).ok()?),
-            HANDOVER => serde_json::from_slice(rest).map(|(number, news)| Self::Handover(number, news)).ok()?,
-            RESUME_PULLS => Self::ResumePulls(serde_json::from_slice(rest).ok()?),
-            MIRROR => Self::Mirror(serde_json::from_slice(rest).ok()?),
-            NUMBER => Self::Number(serde_json::from_slice(rest).ok()?),
-            MEMBERSHIP => Self::Membership(serde_json::from_slice(rest).ok()?),
             PURGE_REQUEST => Self::PurgeRequest(Passed::decode(rest)?),
             PURGE => {
                 let (number, account) = numbered()?;
                 Self::Purge { number, account: std::str::from_utf8(account).ok()? }
             }
-            PURGED => Self::Purged { number: numbered()?.0 },
             DESCRIBED => {
                 let (gather, rest) = numbered()?;
                 let (index, info) = rest.split_first_chunk()?;
@@ -303,15 +277,8 @@ impl<'a> Passed<'a> {
             Some(part)
         };
         let (subject, reply, path, cluster, headers) = (part()?, part()?, part()?, part()?, part()?);
-        Some(Self {
-            account: AccountNo(u32::from_le_bytes(*account)),
-            subject,
-            reply,
-            path,
-            cluster,
-            headers,
-            payload: rest,
-        })
+        let account = AccountNo(u32::from_le_bytes(*account));
+        Some(Self { account, subject, reply, path, cluster, headers, payload: rest })
     }
 }
 
@@ -337,6 +304,9 @@ mod tests {
         RelayMessage::Described { gather: 1 << 40, index: 3, info: b"{}" }.encode(&mut bytes);
         let heard = RelayMessage::decode(&bytes);
         assert!(matches!(heard, Some(RelayMessage::Described { gather, index: 3, info: b"{}" }) if gather == 1 << 40));
+        bytes.clear();
+        RelayMessage::Handover(7, HandoverNews::Sync).encode(&mut bytes);
+        assert!(matches!(RelayMessage::decode(&bytes), Some(RelayMessage::Handover(7, HandoverNews::Sync))));
         assert!(RelayMessage::decode(b"").is_none() && RelayMessage::decode(b"\x40\0").is_none());
     }
 }

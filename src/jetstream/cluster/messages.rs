@@ -16,10 +16,9 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::jetstream::accounts::Figures;
 use crate::jetstream::api::config::stream::StreamConfig;
-use crate::jetstream::catalog::CATALOG;
 use crate::jetstream::legacy::Legacy;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{FRAME_BYTES_MAX, Outbox, Source};
+use crate::shard::service::{FRAME_BYTES_MAX, Outbox};
 use crate::storage::replication::History;
 
 /// The first byte of a frame: this, which is above those of replication, and the two flags.
@@ -208,7 +207,7 @@ impl Message {
 
 /// Brings a frame to the catalog's shard.
 pub(in crate::jetstream) fn pass_on(from: ServerId, frame: &[u8], out: &mut Outbox) {
-    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| RelayMessage::Frame { from, frame }.encode(bytes));
+    RelayMessage::Frame { from, frame }.send_to_catalog(out);
 }
 
 /// The frames of one server's message that is not complete.

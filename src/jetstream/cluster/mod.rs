@@ -74,7 +74,6 @@ mod system;
 mod update_barriers;
 mod usage;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -120,7 +119,7 @@ use self::update_barriers::UpdateCopies;
 use self::usage::Reporter;
 use super::api::answers;
 use super::api::errors::ApiError;
-use super::catalog::{CATALOG, Catalog, Command, ReplicaCommand};
+use super::catalog::{Catalog, Command, ReplicaCommand};
 use super::home::{Requester, post};
 use super::records::KnownStream;
 use super::relay::{HandoverNews, Passed, RelayMessage};
@@ -133,7 +132,6 @@ use crate::config::jetstream::Options;
 use crate::shard;
 use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
 use crate::storage::log::StreamId;
-use crate::storage::replication::calendar::Calendar;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{MetaReplica, Places, SharedLog};
 
@@ -211,7 +209,7 @@ pub(super) fn report_usage(server: &Server, out: &mut Outbox) {
 }
 
 pub(super) fn report(out: &mut Outbox, report: HomeReport) {
-    out.relay(Some(CATALOG), Source::of_service(CATALOG), |bytes| RelayMessage::Home(report).encode(bytes));
+    RelayMessage::Home(report).send_to_catalog(out);
 }
 
 /// What the cluster needs to do its work.
