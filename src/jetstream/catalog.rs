@@ -16,7 +16,7 @@ use super::accounts::{Account, tier_name};
 use super::api::answers::{self, AccountInfo, ApiUsage, Page, StreamNames, TierInfo};
 use super::api::config::origins::shared_deliver_subjects;
 use super::api::config::stream::StreamConfig;
-use super::api::document;
+use super::api::document::{self, Document};
 use super::api::errors::{self, ApiError};
 use super::api::limits::{COMPARISONS_MAX, TOO_MANY_COMPARISONS};
 use super::api::requests::{PageRequest, RestoreRequest};
@@ -74,21 +74,11 @@ pub(super) struct Abandoned {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Command {
     /// There is a new stream.
-    Create {
-        requester: Requester,
-        config: StreamConfig,
-        creation: Creation,
-    },
+    Create { requester: Requester, config: StreamConfig, creation: Creation },
     /// There will be a new stream when its data has come.
-    Restore {
-        requester: Requester,
-        config: StreamConfig,
-        creation: Creation,
-    },
-    Update {
-        requester: Requester,
-        config: StreamConfig,
-    },
+    Restore { requester: Requester, config: StreamConfig, creation: Creation },
+    /// A stream has another configuration.
+    Update { requester: Requester, config: StreamConfig },
     /// An [update](super::update_barriers) waits for the consumers that were asked for before it.
     Barrier {
         id: BarrierId,
@@ -98,34 +88,16 @@ pub(super) enum Command {
         /// It came before the stream got its present leader.
         is_older: bool,
     },
-    Delete {
-        requester: Requester,
-        name: String,
-    },
+    /// The catalog has forgotten a stream.
+    Delete { requester: Requester, name: String },
     /// A channel of NATS Streaming is a stream from now on.
-    Adopt {
-        of: u64,
-        created: Time,
-        config: StreamConfig,
-    },
+    Adopt { of: u64, created: Time, config: StreamConfig },
     /// No other stream has these deliver subjects any more.
-    Unshare {
-        account: AccountNo,
-        name: String,
-        subjects: Vec<String>,
-    },
+    Unshare { account: AccountNo, name: String, subjects: Vec<String> },
     /// Somebody wants to create what there is already.
-    Show {
-        requester: Requester,
-        name: String,
-    },
+    Show { requester: Requester, name: String },
     /// Part of a list is wanted.
-    Describe {
-        account: AccountNo,
-        gather: u64,
-        index: u32,
-        name: String,
-    },
+    Describe { account: AccountNo, gather: u64, index: u32, name: String },
     /// In a cluster: this server is to have a replica like that. May come any number of times.
     Assign {
         assignment: Box<Assignment>,
@@ -135,11 +107,7 @@ pub(super) enum Command {
         requester: Option<Requester>,
     },
     /// In a cluster. It names the account, which may have no number on this server.
-    Replica {
-        account: String,
-        name: String,
-        command: ReplicaCommand,
-    },
+    Replica { account: String, name: String, command: ReplicaCommand },
 }
 
 /// What a home has to do with its copy of a cluster's stream.
@@ -230,6 +198,14 @@ impl Command {
         let source = Source::of_service(CATALOG);
         out.relay(Some(shard), source, |bytes| RelayMessage::Command(change, Box::new(self)).encode(bytes));
     }
+}
+
+/// A request for the catalog.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    account: &'a Account,
+    requester: &'a Requester,
+    body: &'a [u8],
 }
 
 /// A list whose parts are on their way.
@@ -491,24 +467,6 @@ impl Catalog {
         }
     }
 
-    /// What becomes of a request to create, change or delete a stream that is a channel, or has the name of one.
-    fn refuse_channel(
-        office: &dyn Executive<'_>,
-        account: &Account,
-        name: &str,
-        deletes: bool,
-    ) -> Result<(), ApiError> {
-        let Server { options, serves_streaming, .. } = office.server();
-        if !is_channel(options, &account.name, name) {
-            return Ok(());
-        }
-        match (deletes, serves_streaming) {
-            (true, false) => Ok(()),
-            (true, true) => Err(ApiError::stream_config("channels are deleted by NATS Streaming")),
-            (false, _) => Err(ApiError::stream_config("channels are made and configured by NATS Streaming")),
-        }
-    }
-
     pub(super) fn add(&mut self, account: &str, config: StreamConfig) {
         self.accounts.entry(account.to_owned()).or_default().insert(config);
     }
@@ -563,23 +521,25 @@ impl Catalog {
     ) {
         let Some(account) = office.server().accounts.get(requester.account).cloned() else { return };
         let Some(limits) = account.general_limits() else { return };
+        let request = Request { account: &account, requester: &requester, body };
         let outcome = match call {
-            Call::AccountInfo => {
-                self.account_info(office, &account, limits, &requester);
-                Ok(())
-            }
-            Call::CreateStream(name) => self.create(office, &account, &requester, name, body),
-            Call::UpdateStream(name) => self.update(office, &account, &requester, name, body),
-            Call::RestoreStream(name) => self.restore(office, &account, &requester, name, body),
-            Call::DeleteStream(name) => self.delete(office, &account, &requester, name, body),
-            Call::StreamNames => self.names(office, &account, &requester, body),
-            Call::StreamList => self.list(office, &account, &requester, body),
+            Call::AccountInfo => return self.account_info(office, request, limits),
+            Call::CreateStream(name) => self.create(office, request, name),
+            Call::UpdateStream(name) => self.update(office, request, name),
+            Call::RestoreStream(name) => self.restore(office, request, name),
+            Call::DeleteStream(name) => self.delete(office, request, name),
+            Call::StreamNames => self.names(office, request),
+            Call::StreamList => self.list(office, request),
             Call::Peers { .. } => Err(errors::CLUSTER_REQUIRED),
             _ => Ok(()),
         };
         if let Err(error) = outcome {
             office.refuse(&requester, &error);
         }
+    }
+
+    fn find(&self, account: &str, name: &str) -> Option<&StreamConfig> {
+        self.accounts.get(account)?.by_name.get(name)
     }
 
     fn of_account(&self, account: &Account) -> impl Iterator<Item = &StreamConfig> + Clone {
@@ -594,13 +554,8 @@ impl Catalog {
         (sum(true), sum(false))
     }
 
-    fn account_info(
-        &self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        limits: StorageLimits,
-        requester: &Requester,
-    ) {
+    fn account_info(&self, office: &mut dyn Executive<'_>, request: Request<'_>, limits: StorageLimits) {
+        let Request { account, requester, .. } = request;
         let (usage, none) = (&account.usage, AccountStreams::default());
         let streams = self.accounts.get(&*account.name).unwrap_or(&none);
         let info = |tier: Option<usize>, limits| {
@@ -637,15 +592,10 @@ impl Catalog {
         office.post(requester, &answer);
     }
 
-    fn read(office: &dyn Executive<'_>, body: &[u8]) -> Result<StreamConfig, ApiError> {
-        document::read(body, !office.server().options.is_lenient).map_err(ApiError::json)
-    }
-
     /// Whether the update with this body would give a stream interest retention.
     pub(super) fn gets_interest(&self, account: &str, name: &str, body: &[u8]) -> bool {
-        let known = self.accounts.get(account).and_then(|streams| streams.by_name.get(name));
         let config = document::read_only::<StreamConfig>(body, "retention");
-        known.zip(config).is_some_and(|(known, config)| config.gets_interest_after(known))
+        self.find(account, name).zip(config).is_some_and(|(known, config)| config.gets_interest_after(known))
     }
 
     /// Whether account and server have room for a stream, instead of `old` if that is given.
@@ -725,8 +675,7 @@ impl Catalog {
     /// A mirror can be read directly if its origin can.
     fn inherit(&self, account: &Account, config: &mut StreamConfig) {
         let origin = config.mirror.as_ref().filter(|mirror| mirror.external.is_none()).map(|mirror| &mirror.name);
-        let streams = self.accounts.get(&*account.name);
-        if let Some(origin) = origin.and_then(|name| streams?.by_name.get(name)) {
+        if let Some(origin) = origin.and_then(|name| self.find(&account.name, name)) {
             config.mirror_direct = origin.allow_direct;
         }
     }
@@ -747,15 +696,9 @@ impl Catalog {
         Ok(())
     }
 
-    fn create(
-        &mut self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        name: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        let config = Self::read(office, body)?;
+    fn create(&mut self, office: &mut dyn Executive<'_>, request: Request<'_>, name: &str) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
+        let config = read::<StreamConfig>(office, body)?;
         check_new_name(&config, name)?;
         if config.sealed {
             return Err(ApiError::stream_config("stream configuration for create can not be sealed"));
@@ -768,31 +711,23 @@ impl Catalog {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
         self.inherit(account, &mut config);
-        let known = self.accounts.get(&*account.name).and_then(|streams| streams.by_name.get(name));
-        if let Some(known) = known {
+        if let Some(known) = self.find(&account.name, name) {
             if !known.says_the_same(&config) {
                 return Err(errors::STREAM_NAME_IN_USE);
             }
             office.command(Command::Show { requester: requester.clone(), name: name.to_owned() });
             return Ok(());
         }
-        Self::refuse_channel(office, account, name, false)?;
+        refuse_channel(office.server(), account, name, false)?;
         self.check_room(office, account, &config, None)?;
         let requester = requester.clone();
         self.add_new(office, &account.name, config, |config, creation| Command::Create { requester, config, creation })
     }
 
     /// A stream is to be made from a snapshot.
-    fn restore(
-        &mut self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        name: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        let is_strict = !office.server().options.is_lenient;
-        let request: RestoreRequest = document::read(body, is_strict).map_err(ApiError::json)?;
+    fn restore(&mut self, office: &mut dyn Executive<'_>, request: Request<'_>, name: &str) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
+        let request: RestoreRequest = read(office, body)?;
         if document::is_empty(body) {
             return Err(errors::BAD_REQUEST);
         }
@@ -802,10 +737,10 @@ impl Catalog {
         }
         check_new_name(&config, name)?;
         let mut config = config.checked(office.server().options.duplicate_window)?;
-        if self.accounts.get(&*account.name).is_some_and(|streams| streams.by_name.contains_key(name)) {
+        if self.find(&account.name, name).is_some() {
             return Err(errors::NAME_IN_USE_FOR_RESTORE);
         }
-        Self::refuse_channel(office, account, name, false)?;
+        refuse_channel(office.server(), account, name, false)?;
         if config.num_replicas > 1 && !is_clustered(office) {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
@@ -815,21 +750,14 @@ impl Catalog {
         self.add_new(office, &account.name, config, |config, creation| Command::Restore { requester, config, creation })
     }
 
-    fn update(
-        &mut self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        name: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
-        let config = Self::read(office, body)?.checked(office.server().options.duplicate_window)?;
+    fn update(&mut self, office: &mut dyn Executive<'_>, request: Request<'_>, name: &str) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
+        let config = read::<StreamConfig>(office, body)?.checked(office.server().options.duplicate_window)?;
         if config.name != name {
             return Err(errors::STREAM_MISMATCH);
         }
-        Self::refuse_channel(office, account, name, false)?;
-        let known = self.accounts.get(&*account.name).and_then(|streams| streams.by_name.get(name));
-        let known = known.cloned().ok_or(errors::STREAM_NOT_FOUND)?;
+        refuse_channel(office.server(), account, name, false)?;
+        let known = self.find(&account.name, name).cloned().ok_or(errors::STREAM_NOT_FOUND)?;
         if config.num_replicas > 1 && !is_clustered(office) {
             return Err(errors::REPLICAS_NOT_SUPPORTED);
         }
@@ -857,18 +785,12 @@ impl Catalog {
         Ok(())
     }
 
-    fn delete(
-        &mut self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        name: &str,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
+    fn delete(&mut self, office: &mut dyn Executive<'_>, request: Request<'_>, name: &str) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
         if !document::is_empty(body) {
             return Err(errors::NOT_EMPTY);
         }
-        Self::refuse_channel(office, account, name, true)?;
+        refuse_channel(office.server(), account, name, true)?;
         let streams = self.accounts.get_mut(&*account.name).ok_or(errors::STREAM_NOT_FOUND)?;
         streams.delete(office, requester.clone(), name.to_owned())?;
         self.forget_if_empty(&account.name);
@@ -897,8 +819,7 @@ impl Catalog {
         body: &[u8],
         limit: usize,
     ) -> Result<(Page, Vec<String>), ApiError> {
-        let is_strict = !office.server().options.is_lenient;
-        let request: PageRequest = document::read(document::optional(body), is_strict).map_err(ApiError::json)?;
+        let request: PageRequest = read(office, document::optional(body))?;
         let is_wanted = |config: &&StreamConfig| {
             let filter = request.subject.as_bytes();
             let meets = |subject: &String| overlaps(subject.as_bytes(), filter);
@@ -910,13 +831,8 @@ impl Catalog {
         Ok((page, names))
     }
 
-    fn names(
-        &self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
+    fn names(&self, office: &mut dyn Executive<'_>, request: Request<'_>) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
         let (page, names) = self.wanted(office, account, body, NAMES_PER_PAGE)?;
         let streams = Some(names).filter(|names| !names.is_empty());
         let answer = answers::success(&requester.answer_type, &StreamNames { page, streams });
@@ -924,13 +840,8 @@ impl Catalog {
         Ok(())
     }
 
-    fn list(
-        &mut self,
-        office: &mut dyn Executive<'_>,
-        account: &Account,
-        requester: &Requester,
-        body: &[u8],
-    ) -> Result<(), ApiError> {
+    fn list(&mut self, office: &mut dyn Executive<'_>, request: Request<'_>) -> Result<(), ApiError> {
+        let Request { account, requester, body } = request;
         let (page, names) = self.wanted(office, account, body, STREAMS_PER_PAGE)?;
         let gather = self.next_gather;
         self.next_gather += 1;
@@ -970,6 +881,23 @@ impl Catalog {
         let answer = answers::success(&requester.answer_type, &StreamList { page, streams, missing });
         office.post(&requester, &answer);
     }
+}
+
+/// What becomes of a request to create, change or delete a stream that is a channel, or has the name of one.
+fn refuse_channel(server: &Server, account: &Account, name: &str, deletes: bool) -> Result<(), ApiError> {
+    let Server { options, serves_streaming, .. } = server;
+    if !is_channel(options, &account.name, name) {
+        return Ok(());
+    }
+    match (deletes, serves_streaming) {
+        (true, false) => Ok(()),
+        (true, true) => Err(ApiError::stream_config("channels are deleted by NATS Streaming")),
+        (false, _) => Err(ApiError::stream_config("channels are made and configured by NATS Streaming")),
+    }
+}
+
+fn read<T: Document>(office: &dyn Executive<'_>, body: &[u8]) -> Result<T, ApiError> {
+    document::read(body, !office.server().options.is_lenient).map_err(ApiError::json)
 }
 
 fn check_new_name(config: &StreamConfig, name: &str) -> Result<(), ApiError> {
