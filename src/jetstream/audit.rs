@@ -98,12 +98,14 @@ pub(super) struct Audits {
     last: u64,
 }
 
+/// The description of the client follows it.
 #[derive(Serialize)]
-pub(super) struct Audit<'a> {
-    pub(super) subject: &'a str,
+struct Audit<'a> {
+    server: &'a str,
+    subject: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) request: &'a str,
-    pub(super) response: &'a str,
+    request: &'a str,
+    response: &'a str,
 }
 
 impl Audits {
@@ -173,8 +175,8 @@ impl Audits {
             return;
         }
         let [subject, body] = [&request.subject, &request.body].map(|text| String::from_utf8_lossy(text));
-        let audit = Audit { subject: &subject, request: &body, response: &answer };
-        let audit = advisories::audit(now, server, &audit);
+        let audit = Audit { server: &server.name, subject: &subject, request: &body, response: &answer };
+        let audit = advisories::document(now, server, "advisory.v1.api_audit", audit);
         Described { audit, ..Described::new(request.account, request.fingerprint) }.complete(out, request.source);
     }
 }

@@ -12,7 +12,7 @@ use crate::jetstream::api::errors::{self, ApiError};
 use crate::jetstream::api::requests::RescueRequest;
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::api::{answers, document};
-use crate::jetstream::home::{Requester, post};
+use crate::jetstream::home::Requester;
 use crate::storage::replication::Members;
 
 const RESCUED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.META_RESCUE";
@@ -33,7 +33,7 @@ impl Cluster {
                 advisory["timestamp"] = json!(WireTime(Some(context.now.time())));
                 advisory["cluster"] = json!(self.membership.cluster_name);
                 context.server.options.domain.iter().for_each(|domain| advisory["domain"] = json!(domain));
-                system::publish(context, requester.account, RESCUED, &advisory);
+                system::publish(context, requester.account, RESCUED, &advisory.to_string());
             }
             Err(error) => answer["error"] = json!(error),
         }

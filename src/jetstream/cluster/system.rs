@@ -8,7 +8,7 @@ use crate::auth::AccountNo;
 use crate::base::server_id::ServerId;
 use crate::base::subject;
 use crate::jetstream::account_purge;
-use crate::jetstream::advisories::new_id;
+use crate::jetstream::advisories::{self, new_id};
 use crate::jetstream::api::answers::{self, Done};
 use crate::jetstream::api::config::stream::Placement;
 use crate::jetstream::api::document;
@@ -17,7 +17,7 @@ use crate::jetstream::api::requests::StepDownRequest;
 use crate::jetstream::api::subjects::{API, PeerAction};
 use crate::jetstream::api::time::WireTime;
 use crate::jetstream::catalog::Executive as _;
-use crate::jetstream::home::{Requester, post};
+use crate::jetstream::home::Requester;
 use crate::jetstream::listening::api_subjects;
 use crate::jetstream::relay::Passed;
 use crate::shard::service::{Letter, Source, Subscription};
@@ -50,14 +50,9 @@ const REMOVED: &[u8] = b"$JS.EVENT.ADVISORY.SERVER.REMOVED";
 
 #[derive(Serialize)]
 struct Elected<'a> {
-    r#type: &'static str,
-    id: String,
-    timestamp: WireTime,
     leader: String,
     replicas: Vec<serde_json::Value>,
     cluster: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    domain: Option<&'a str>,
 }
 
 /// Begins to listen, in the system account.
@@ -76,16 +71,10 @@ pub(super) fn announce(context: &mut MetaContext<'_>, account: AccountNo, me: Se
         let current = member.is_current || member.id == me;
         json!({ "name": name, "current": current, "active": active, "peer": member.id.to_string() })
     };
-    let elected = Elected {
-        r#type: "io.nats.jetstream.advisory.v1.domain_leader_elected",
-        id: new_id(),
-        timestamp: WireTime(Some(context.now.time())),
-        leader: me.to_string(),
-        replicas: status.members.iter().map(replica).collect(),
-        cluster: &membership.cluster_name,
-        domain: context.server.options.domain.as_deref(),
-    };
-    publish(context, account, ELECTED, &elected);
+    let replicas = status.members.iter().map(replica).collect();
+    let elected = Elected { leader: me.to_string(), replicas, cluster: &membership.cluster_name };
+    let advisory = advisories::document(context.now, context.server, "advisory.v1.domain_leader_elected", elected);
+    publish(context, account, ELECTED, &advisory);
 }
 
 /// Publishes that a server was removed from the cluster.
@@ -98,13 +87,12 @@ pub(super) fn announce_removal(context: &mut MetaContext<'_>, account: AccountNo
         "server_id": id.to_string(),
         "cluster": context.server.membership.cluster_of(id),
     });
-    publish(context, account, REMOVED, &removed);
+    publish(context, account, REMOVED, &removed.to_string());
 }
 
-pub(super) fn publish(context: &mut MetaContext<'_>, account: AccountNo, subject: &[u8], advisory: &impl Serialize) {
-    let payload = serde_json::to_vec(advisory).expect("plain strings and numbers always serialise");
+pub(super) fn publish(context: &mut MetaContext<'_>, account: AccountNo, subject: &[u8], payload: &str) {
     let letter = Letter { payload_bytes: payload.len(), ..Letter::publication(account, subject) };
-    context.out.post(&letter, |bytes| bytes.extend_from_slice(&payload));
+    context.out.post(&letter, |bytes| bytes.extend_from_slice(payload.as_bytes()));
 }
 
 impl Cluster {

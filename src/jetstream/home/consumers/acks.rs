@@ -5,7 +5,7 @@ use super::{ConsumerEntry, ConsumerHandler, Consumers};
 use crate::auth::AccountNo;
 use crate::base::clock::Time;
 use crate::config::values::duration;
-use crate::jetstream::advisories::{self, Issuer};
+use crate::jetstream::advisories::ConsumerEvent;
 use crate::jetstream::api::config::consumer::AckPolicy;
 use crate::jetstream::api::subjects::{AckNumbers, AckSubject};
 use crate::jetstream::home::Context;
@@ -124,18 +124,21 @@ impl ConsumerHandler<'_> {
         let consumer = context.store.consumer(key).filter(|_| is_measured);
         let open_for = consumer.and_then(|consumer| consumer.open_for(now, seq));
         let outcome = context.store.with_consumer(key, act).unwrap_or(Reply::Ignored);
-        if let Reply::Done(mut touched) = outcome {
+        if let Reply::Done(touched) = outcome {
             // The consumer keeps only the number of the first delivery.
-            touched.consumer_seq =
-                AckNumbers::parse(passed.subject, ack).map_or(touched.consumer_seq, |it| it.delivery);
-            let (stream, name) = (&entry.stream, &entry.name);
+            let consumer_seq = AckNumbers::parse(passed.subject, ack).map_or(touched.consumer_seq, |it| it.delivery);
+            let (stream_seq, deliveries) = (seq, touched.deliveries);
+            let mut post =
+                |event: ConsumerEvent<'_>| entry.advisory(context.now, context.server, event).post(context.out);
             match (verdict, open_for) {
                 (Verdict::Term(reason), _) => {
-                    let issuer = Issuer::new(context.now, context.server);
-                    advisories::terminated(issuer, context.out, (account, stream, name), seq, touched, reason);
+                    let reason = &String::from_utf8_lossy(reason);
+                    post(ConsumerEvent::Terminated { consumer_seq, stream_seq, deliveries, reason });
                 }
-                (Verdict::Nak(_), _) => advisories::refused(context, account, stream, name, seq, touched),
-                (_, Some(time)) => advisories::acknowledged(context, account, stream, name, seq, touched, time),
+                (Verdict::Nak(_), _) => post(ConsumerEvent::Refused { consumer_seq, stream_seq, deliveries }),
+                (_, Some(ack_time)) => {
+                    post(ConsumerEvent::Acknowledged { consumer_seq, stream_seq, ack_time, deliveries })
+                }
                 _ => {}
             }
         }

@@ -4,7 +4,7 @@ use super::Consumers;
 use super::pull::ended;
 use crate::base::clock::Clock;
 use crate::jetstream::Server;
-use crate::jetstream::advisories::{self, Issuer};
+use crate::jetstream::advisories::ConsumerEvent;
 use crate::jetstream::api::headers;
 use crate::jetstream::home::{Home, Timer};
 use crate::shard::service::{Interest, Letter, Outbox, OutboxPosition, Purpose};
@@ -130,7 +130,7 @@ impl Outlet<'_> {
             if is_new {
                 self.home.agenda.timers.insert((now + entry.config.priority_timeout, Timer::Pin(consumer)));
                 let account_name = self.home.streams.get(consumer.stream).map_or("", |stream| &*stream.account_name);
-                entry.tell_of_pin(Issuer::new(self.now, self.server), out, account_name);
+                entry.tell_of_pin(self.now, self.server, out, account_name);
             }
         }
         let (inbox, group): (&[u8], &[u8]) = match (to, &entry.push) {
@@ -193,7 +193,6 @@ impl Outlet<'_> {
     /// Something has happened to a consumer.
     pub(crate) fn event(&mut self, out: &mut Outbox, consumer: ConsumerKey, event: Event) {
         let Some(entry) = self.home.consumers.entries.get_mut(&consumer) else { return };
-        let issuer = Issuer::new(self.now, self.server);
         match event {
             Event::RequestEnded { request, reason, messages_left, bytes_left } => {
                 if let Some(inbox) = entry.requests.remove(&request.0) {
@@ -201,13 +200,13 @@ impl Outlet<'_> {
                 }
             }
             Event::MaxDeliveries { seq, deliveries, .. } => {
-                advisories::max_deliveries(issuer, out, entry.account, &entry.stream, &entry.name, seq, deliveries);
+                let event = ConsumerEvent::MaxDeliveries { stream_seq: seq, deliveries };
+                entry.advisory(self.now, self.server, event).post(out);
             }
             Event::Terminated { seq, consumer_seq, deliveries, by: TerminatedBy::Removal } => {
-                let touched = crate::storage::consumer::Touched { consumer_seq, deliveries };
-                let reason = b"Unacknowledged message was deleted";
-                let whose = (entry.account, &*entry.stream, &*entry.name);
-                advisories::terminated(issuer, out, whose, seq, touched, reason);
+                let reason = "Unacknowledged message was deleted";
+                let event = ConsumerEvent::Terminated { consumer_seq, stream_seq: seq, deliveries, reason };
+                entry.advisory(self.now, self.server, event).post(out);
             }
             Event::Inactive if self.server.options.is_importing => {}
             Event::Inactive => self.home.consumers.inactive.push(consumer),

@@ -42,6 +42,7 @@ use crate::base::clock::{Clock, Tick, Time};
 use crate::base::{version, work};
 use crate::jetstream::accounts::tier_name;
 use crate::jetstream::advisories;
+use crate::jetstream::advisories::{Advisory, ConsumerAction, ConsumerEvent};
 use crate::jetstream::api::answers::{ConsumerInfo, ConsumerList, ConsumerNames, Page, SequencePair};
 use crate::jetstream::api::config::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use crate::jetstream::api::config::consumer_rules::{ConsumerCeilings, SERVER_LEVEL, SERVER_VERSION};
@@ -224,6 +225,10 @@ impl ConsumerEntry {
             ledger_memory: MemoryCharge::default(),
             creation: None,
         })
+    }
+
+    fn advisory(&self, now: &Clock, server: &Server, event: ConsumerEvent<'_>) -> Advisory {
+        advisories::consumer(now, server, (self.account, &self.stream, &self.name), event)
     }
 
     fn charge(&mut self, context: &Context<'_>, key: ConsumerKey) {
@@ -576,7 +581,8 @@ impl ConsumerHandler<'_> {
         self.note_definition(context, key, true);
         let ConsumerEntry { account, stream, .. } = &*self.consumers.entries[&key];
         let pending = self.agenda.answers.consumer_changed(*account, stream, of, pending);
-        let advisory = advisories::consumer(context, *account, stream, name, "CREATED", "create");
+        let event = ConsumerEvent::Changed { action: ConsumerAction::Create };
+        let advisory = advisories::consumer(context.now, context.server, (*account, stream, name), event);
         self.agenda.answers.announce(context, of, pending, &advisory);
         if remaining(self.consumers.entries[&key].config.pause_until, created) > 0 {
             self.consumers.tell_pause(context, self.agenda, key);
@@ -808,7 +814,8 @@ impl ConsumerHandler<'_> {
         pending: Pending,
     ) -> Pending {
         let pending = self.agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, pending);
-        let advisory = advisories::consumer(context, entry.account, &entry.stream, &entry.name, "DELETED", "delete");
+        let event = ConsumerEvent::Changed { action: ConsumerAction::Delete };
+        let advisory = entry.advisory(context.now, context.server, event);
         self.agenda.answers.announce(context, key.stream, pending, &advisory);
         for inbox in requests.filter_map(|request| entry.requests.get(&request)) {
             let (letter, status) = (Letter::to(entry.account, &inbox.reply), b"NATS/1.0 409 Consumer Deleted\r\n\r\n");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{ConsumerEntry, ConsumerHandler, Consumers, admit_update, await_first_client};
 use crate::base::clock::{Tick, Time};
-use crate::jetstream::advisories;
+use crate::jetstream::advisories::ConsumerEvent;
 use crate::jetstream::api::answers::PauseAnswer;
 use crate::jetstream::api::errors;
 use crate::jetstream::api::requests::PauseRequest;
@@ -37,7 +37,8 @@ impl Consumers {
         let Some(entry) = self.entries.get(&key) else { return };
         let until = entry.config.pause_until;
         let is_paused = remaining(until, context.now.time()) > 0;
-        let advisory = advisories::pause(context, entry.account, &entry.stream, &entry.name, is_paused, until);
+        let event = ConsumerEvent::Pause { paused: is_paused, pause_until: until };
+        let advisory = entry.advisory(context.now, context.server, event);
         let pending =
             agenda.answers.consumer_changed(entry.account, &entry.stream, key.stream, context.store.consumer_made(key));
         agenda.answers.announce(context, key.stream, pending, &advisory);

@@ -2,7 +2,8 @@
 //! lets it go. The engine keeps to it; here the client gets its id.
 
 use crate::base::clock::{Clock, Tick, Time};
-use crate::jetstream::advisories::{self, Issuer};
+use crate::jetstream::Server;
+use crate::jetstream::advisories::ConsumerEvent;
 use crate::jetstream::api::answers::{GroupState, Nothing};
 use crate::jetstream::api::config::consumer::PriorityPolicy;
 use crate::jetstream::api::document;
@@ -38,9 +39,8 @@ impl ConsumerEntry {
         Some([GroupState { group, pinned_client_id: pin.map(|pin| pin.id.as_str()), pinned_ts }])
     }
 
-    fn group_of<'a>(&'a self, account_name: &'a str) -> advisories::GroupOf<'a> {
-        let group = self.config.priority_groups.first().map(String::as_str).unwrap_or_default();
-        advisories::GroupOf { account: self.account, account_name, stream: &self.stream, consumer: &self.name, group }
+    fn group(&self) -> &str {
+        self.config.priority_groups.first().map(String::as_str).unwrap_or_default()
     }
 
     /// The id of the client that gets all messages, if one does: from now on that of the request that is served.
@@ -62,9 +62,16 @@ impl ConsumerEntry {
     }
 
     /// Tells of the client that gets all messages from now on.
-    pub(in crate::jetstream::home) fn tell_of_pin(&self, issuer: Issuer<'_>, out: &mut Outbox, account_name: &str) {
+    pub(in crate::jetstream::home) fn tell_of_pin(
+        &self,
+        now: &Clock,
+        server: &Server,
+        out: &mut Outbox,
+        account: &str,
+    ) {
         if let Some(pin) = &self.pin {
-            advisories::pinned(issuer, out, &self.group_of(account_name), &pin.id);
+            let event = ConsumerEvent::Pinned { account, group: self.group(), pinned_id: &pin.id };
+            self.advisory(now, server, event).post(out);
         }
     }
 
@@ -96,8 +103,8 @@ impl ConsumerHandler<'_> {
         let Some(entry) = self.consumers.entries.get_mut(&key) else { return };
         entry.pin = None;
         let account_name = self.streams.get(key.stream).map_or("", |stream| &*stream.account_name);
-        let issuer = Issuer::new(context.now, context.server);
-        advisories::unpinned(issuer, context.out, &entry.group_of(account_name), reason);
+        let event = ConsumerEvent::Unpinned { account: account_name, group: entry.group(), reason };
+        entry.advisory(context.now, context.server, event).post(context.out);
         context.store.with_consumer(key, |consumer| consumer.unpin());
     }
 
