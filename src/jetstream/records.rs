@@ -51,7 +51,7 @@ pub(crate) struct StreamRecord<'a> {
 }
 
 /// The same, read.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct KnownStream {
     pub(crate) account: String,
     pub(crate) created: Time,

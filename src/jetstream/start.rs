@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use super::accounts::{Accounts, Ledger};
 use super::api::config::origins::shared_deliver_subjects;
-use super::api::config::stream::StreamConfig;
 use super::catalog::{CATALOG, Catalog};
 use super::cluster::{Cluster, FenceCount, Fences, Membership};
 use super::home::channel_config;
 use super::records::KnownStream;
 use super::twins::streams_of;
 use super::{JetStream, Server};
-use crate::base::clock::Time;
 use crate::base::subject::OverlapSet;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::config::jetstream::Options;
@@ -21,6 +19,7 @@ use crate::storage::shared::{PlaceKey, Places, SharedLog, split_twins_within_log
 use crate::streaming;
 
 /// A stream of before.
+#[derive(Clone)]
 pub(crate) struct Known {
     pub(crate) key: PlaceKey,
     pub(crate) log: LogId,
@@ -104,15 +103,6 @@ fn named(known: &[Known]) -> Named {
     named
 }
 
-/// A channel of NATS Streaming that is served as a stream.
-#[derive(Clone, Debug)]
-pub(super) struct KnownChannel {
-    log: LogId,
-    pub(super) of: StreamId,
-    pub(super) created: Time,
-    pub(super) config: StreamConfig,
-}
-
 /// Makes the instances, one after the other.
 pub(crate) struct Instances<'a> {
     options: Arc<Options>,
@@ -121,7 +111,8 @@ pub(crate) struct Instances<'a> {
     places: &'a Arc<Places>,
     known: Vec<Known>,
     named: Named,
-    channels: Vec<KnownChannel>,
+    /// Those of NATS Streaming that are served as streams.
+    channels: Vec<Known>,
     serves_streaming: bool,
     /// As the catalog's shard has found it, which is the first.
     membership: Membership,
@@ -130,11 +121,7 @@ pub(crate) struct Instances<'a> {
 impl<'a> Instances<'a> {
     /// `serves_streaming` if there are clients of NATS Streaming too.
     pub(crate) fn new(options: &Options, places: &'a Arc<Places>, known: Vec<Known>, serves_streaming: bool) -> Self {
-        let channels = known.iter().filter(|known| known.stream.is_channel).map(|known| {
-            let KnownStream { created, ref config, .. } = known.stream;
-            KnownChannel { log: known.log, of: known.of, created, config: config.clone() }
-        });
-        let channels = channels.collect();
+        let channels = known.iter().filter(|known| known.stream.is_channel).cloned().collect();
         Self {
             options: Arc::new(options.clone()),
             ledger: Ledger::default(),
@@ -170,15 +157,8 @@ impl<'a> Instances<'a> {
             stream_numbers: Default::default(),
             fences: Fences::new(self.fence_count.clone()),
         };
-        let is_here = |channel: &mut KnownChannel| logs.iter().any(|log| log.id == channel.log);
+        let is_here = |channel: &mut Known| logs.iter().any(|log| log.id == channel.log);
         let channels = self.channels.extract_if(.., is_here).collect::<Vec<_>>();
         JetStream::new(server, self.places.clone(), shard, logs, central, &self.named, &channels)
-    }
-}
-
-impl KnownChannel {
-    /// Whether it lies in this log.
-    pub(super) fn is_in(&self, log: LogId) -> bool {
-        self.log == log
     }
 }

@@ -47,18 +47,11 @@ impl fmt::Display for WrongStore {
 /// What all logs hold of the service.
 pub(crate) struct Recovered {
     options: Arc<Options>,
+    shared: Arc<SharedCounters>,
     homes: Vec<Home>,
     clients: Vec<ClientRecord>,
     /// In a cluster: this server, and its node until a shard has that.
     node: Option<(ServerId, Option<StreamingNode>)>,
-}
-
-/// Makes the instances, one after the other.
-pub(crate) struct Instances<'a> {
-    recovered: Recovered,
-    now: &'a Clock,
-    places: &'a Arc<Places>,
-    shared: Arc<SharedCounters>,
 }
 
 impl Recovered {
@@ -82,17 +75,13 @@ impl Recovered {
             channels => tracing::info!("STREAM: Recovered {channels} channel(s) and {} client(s)", clients.len()),
         }
         let node = options.clustering.as_ref().map(|clustering| {
-            set_twins_aside(
-                now,
-                logs,
-                |log| log.replicas().map(|(of, group)| (group, of, group)).collect(),
-                warn_of_twin,
-            );
+            let replicas = |log: &SharedLog| log.replicas().map(|(of, group)| (group, of, group)).collect();
+            set_twins_aside(now, logs, replicas, warn_of_twin);
             let identity = Identity::open(now, clustering, logs, &Vec::from_iter(homes.iter().map(Home::set)), added);
             tracing::info!("STREAM: Cluster Node ID : {}", identity.name);
             (ServerId::of(&identity.name), Some(StreamingNode::new(now, options, identity, Found::in_logs(logs))))
         });
-        Ok(Self { options: Arc::new(options.clone()), homes, clients, node })
+        Ok(Self { options: Arc::new(options.clone()), shared: Arc::default(), homes, clients, node })
     }
 
     /// The channels that are neither set aside nor passed over, and the logs that have them.
@@ -103,8 +92,23 @@ impl Recovered {
         })
     }
 
-    pub(crate) fn instances<'a>(self, now: &'a Clock, places: &'a Arc<Places>) -> Instances<'a> {
-        Instances { recovered: self, now, places, shared: Arc::default() }
+    /// The instance of a shard, with its logs.
+    pub(crate) fn instance(
+        &mut self,
+        now: &Clock,
+        places: &Arc<Places>,
+        shard: u16,
+        logs: &mut [SharedLog],
+    ) -> Streaming {
+        let Self { options, shared, homes, clients, node } = self;
+        let is_here = |home: &mut Home| logs.iter().any(|log| log.id == home.log());
+        let of_shard = homes.extract_if(.., is_here).collect();
+        let mut instance = Streaming::new(options.clone(), shared.clone(), places.clone(), shard, of_shard);
+        match node {
+            Some((me, node)) => instance.join(Clustered::new(shard, *me, node.take_if(|_| shard == NODE_SHARD), logs)),
+            None => instance.resume(now, clients, logs),
+        }
+        instance
     }
 }
 
@@ -128,20 +132,4 @@ fn warn_of_twin(SharedLog { id: LogId(log), store, .. }: &SharedLog, of: StreamI
         "STREAM: a second copy of {name} is kept and not served; \
          to read it, stop the server and run: leat store dump DIR {of} --log {log}"
     );
-}
-
-impl Instances<'_> {
-    /// The instance of a shard, with its logs.
-    pub(crate) fn next(&mut self, shard: u16, logs: &mut [SharedLog]) -> Streaming {
-        let Recovered { options, homes, clients, node } = &mut self.recovered;
-        let is_here = |home: &mut Home| logs.iter().any(|log| log.id == home.log());
-        let of_shard = homes.extract_if(.., is_here).collect();
-        let (options, shared, places) = (options.clone(), self.shared.clone(), self.places.clone());
-        let mut instance = Streaming::new(options, shared, places, shard, of_shard);
-        match node {
-            Some((me, node)) => instance.join(Clustered::new(shard, *me, node.take_if(|_| shard == NODE_SHARD), logs)),
-            None => instance.resume(self.now, clients, logs),
-        }
-        instance
-    }
 }

@@ -12,7 +12,8 @@ use super::{Context, Home, StreamEntry};
 use crate::auth::AccountNo;
 use crate::config::DEFAULT_ACCOUNT;
 use crate::jetstream::cluster::{CONFIRMATION_TIMEOUT_NS, Mode};
-use crate::jetstream::start::KnownChannel;
+use crate::jetstream::records::KnownStream;
+use crate::jetstream::start::Known;
 use crate::jetstream::twins::streams_of;
 use crate::storage::consumer::RequestId;
 use crate::storage::log::{LogId, Pending, StreamId};
@@ -27,7 +28,7 @@ impl Home {
         store: &Store,
         domain: Option<&str>,
         named: impl Fn(StreamId) -> Option<HashSet<String>>,
-        channels: impl Iterator<Item = &'a KnownChannel>,
+        channels: impl Iterator<Item = &'a Known>,
     ) -> Self {
         let (replicas, known) = streams_of(store).partition::<Vec<_>, _>(|(of, _)| store.replica(*of).is_some());
         let (unfinished, known) = known.into_iter().partition::<Vec<_>, _>(|(_, known)| known.is_restoring);
@@ -44,7 +45,7 @@ impl Home {
             Some((of, entry))
         });
         let channels = channels.map(|channel| {
-            let KnownChannel { of, created, config, .. } = channel;
+            let Known { of, stream: KnownStream { created, config, .. }, .. } = channel;
             let mut entry = StreamEntry::new(None, DEFAULT_ACCOUNT.into(), config.clone(), *created, domain);
             entry.is_channel = true;
             (*of, entry)

@@ -13,7 +13,7 @@ use super::listening::{BUCKETS, KINDS, OF_LEADER, REQUESTS, Scope};
 use super::relay::{Passed, RelayMessage};
 use super::report::{JetStreamSnapshot, JetStreamWant};
 use super::request_queue::RequestQueue;
-use super::start::{KnownChannel, Named, known_streams};
+use super::start::{Known, Named, known_streams};
 use super::uncommitted::{Change, Uncommitted};
 use super::update_barriers;
 use crate::auth::{AccountMap, AccountNo};
@@ -162,11 +162,11 @@ impl JetStream {
         logs: &[SharedLog],
         central: Option<(Catalog, Cluster)>,
         named: &Named,
-        channels: &[KnownChannel],
+        channels: &[Known],
     ) -> Self {
         let domain = server.options.domain.as_deref();
         let home = |(place, log): (usize, &SharedLog)| {
-            let channels = channels.iter().filter(|channel| channel.is_in(log.id));
+            let channels = channels.iter().filter(|channel| channel.log == log.id);
             let tag = STREAMS | (place as u64) << LOG_BITS;
             Home::open(log.id, tag, &log.store, domain, |of| named.get(&(log.id, of)).cloned(), channels)
         };

@@ -119,17 +119,7 @@ impl Protocols<'_> {
             },
         }
     }
-}
 
-/// The variable of the environment with the key of nats-streaming-server.
-pub(crate) const KEY_OF_STREAMING: &str = "NATS_STREAMING_ENCRYPTION_KEY";
-
-/// A key that the environment has under this name.
-pub(crate) fn key_in_environment(name: &str) -> Option<Secret> {
-    std::env::var(name).ok().filter(|key| !key.is_empty()).map(Secret::new)
-}
-
-impl Protocols<'_> {
     /// The keys of the store, which all protocols share.
     pub(crate) fn keys(&self) -> Result<Keys, CannotStart> {
         let of_environment = key_in_environment(KEY_OF_STREAMING);
@@ -144,6 +134,14 @@ impl Protocols<'_> {
         let previous = self.jetstream.and_then(|options| options.previous_key.clone());
         Ok(Keys { key: of_streaming.or(of_jetstream), previous })
     }
+}
+
+/// The variable of the environment with the key of nats-streaming-server.
+pub(crate) const KEY_OF_STREAMING: &str = "NATS_STREAMING_ENCRYPTION_KEY";
+
+/// A key that the environment has under this name.
+pub(crate) fn key_in_environment(name: &str) -> Option<Secret> {
+    std::env::var(name).ok().filter(|key| !key.is_empty()).map(Secret::new)
 }
 
 /// An instance for each of `shards` shards.
@@ -249,7 +247,7 @@ pub(crate) fn assemble(
     // Also without NATS Streaming: JetStream may serve the channels.
     streaming::pass_over_twins(&mut logs);
     let recovered = protocols.streaming.map(|options| streaming::Recovered::new(now, options, &mut logs, added));
-    let recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
+    let mut recovered = recovered.transpose().map_err(CannotStart::WrongStore)?;
     if let Some(options) = protocols.jetstream {
         jetstream::choose_among_twins(now, options, &mut logs);
     }
@@ -263,13 +261,12 @@ pub(crate) fn assemble(
     for log in logs {
         of_shards[usize::from(places.shard_of(log.id))].push(log);
     }
-    let mut streaming = recovered.map(|recovered| recovered.instances(now, &places));
     let serves_streaming = protocols.streaming.is_some();
     let mut jetstream =
         protocols.jetstream.map(|options| jetstream::Instances::new(options, &places, streams, serves_streaming));
     let instances = of_shards.into_iter().zip(0..).map(|(mut logs, shard)| {
         let ids = logs.iter().map(|log| log.id).collect();
-        let streaming = streaming.as_mut().map(|streaming| streaming.next(shard, &mut logs));
+        let streaming = recovered.as_mut().map(|recovered| recovered.instance(now, &places, shard, &mut logs));
         let jetstream = jetstream.as_mut().map(|jetstream| jetstream.next(shard, &logs));
         (Box::new(Persistence::new(logs, places.clone(), streaming, jetstream)) as Box<dyn Service + Send>, ids)
     });
