@@ -59,7 +59,7 @@ enum Timer {
 }
 
 /// All clients of the service, their heartbeats, and requests that wait for the answer to one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ClientManager {
     shards: u16,
     clients: HashMap<u64, Client>,
@@ -71,10 +71,6 @@ pub(super) struct ClientManager {
     /// Instances that have come to the end of a client, by shard and number.
     closing: HashMap<(u16, u64), u16>,
     next: u64,
-}
-
-fn tell(out: &mut Outbox, relay: &RelayMessage<'_>) {
-    out.relay(None, FROM_SERVICE, |bytes| relay.encode(bytes));
 }
 
 /// The answer to a client that is known now.
@@ -103,16 +99,7 @@ fn refuse(out: &mut Outbox, reply: &[u8], error: &str) {
 impl ClientManager {
     /// The clients of before.
     pub(super) fn new(now: &Clock, options: &Options, shards: u16, records: Vec<ClientRecord>) -> Self {
-        let mut clients = Self {
-            shards,
-            clients: HashMap::new(),
-            by_id: HashMap::new(),
-            asked: HashMap::new(),
-            checked: BTreeSet::new(),
-            timers: BTreeSet::new(),
-            closing: HashMap::new(),
-            next: now.time().unsigned_abs() >> 10,
-        };
+        let mut clients = Self { shards, next: now.time().unsigned_abs() >> 10, ..Self::default() };
         for record in records {
             clients.add(now.tick(), options, record);
         }
@@ -188,7 +175,7 @@ impl ClientManager {
             hb_inbox: request.heartbeat_inbox.clone(),
             conn_id: request.conn_id.to_vec(),
         };
-        tell(context.out, &RelayMessage::Up(record.clone()));
+        RelayMessage::Up(record.clone()).broadcast(context.out);
         let pending = home.put(context, home.clients_set(), &client_key(&record.id), &record.encode_to_vec());
         tracing::debug!("STREAM: [Client:{}] Connected (Inbox={})", record.id, record.hb_inbox);
         self.add(context.now.tick(), context.options, record);
@@ -203,7 +190,7 @@ impl ClientManager {
             self.asked.remove(&beat);
         }
         self.by_id.remove(&client.record.id);
-        tell(context.out, &RelayMessage::Down { id: &client.record.id });
+        RelayMessage::Down { id: &client.record.id }.broadcast(context.out);
         home.unset(context, home.clients_set(), &client_key(&client.record.id))
     }
 
@@ -236,7 +223,7 @@ impl ClientManager {
             Some(Asked::Heartbeat { client: number }) => {
                 let Some(client) = self.clients.get_mut(&number) else { return };
                 if client.failures > 0 {
-                    tell(context.out, &RelayMessage::Silent { id: &client.record.id, is_silent: false });
+                    RelayMessage::Silent { id: &client.record.id, is_silent: false }.broadcast(context.out);
                 }
                 (client.failures, client.beat) = (0, None);
                 self.next_beat(context.now.tick(), nanos(context.options.hb_interval), number);
@@ -294,7 +281,7 @@ impl ClientManager {
             return;
         }
         if client.failures == 1 {
-            tell(context.out, &RelayMessage::Silent { id: &client.record.id, is_silent: true });
+            RelayMessage::Silent { id: &client.record.id, is_silent: true }.broadcast(context.out);
         }
         self.next_beat(context.now.tick(), nanos(context.options.hb_interval), number);
     }

@@ -2,9 +2,11 @@
 
 use prost::Message as _;
 
+use super::clients::FROM_SERVICE;
 use super::cluster::Notice;
 use super::records::ClientRecord;
 use crate::base::server_id::ServerId;
+use crate::shard::service::Outbox;
 use crate::storage::log::LogId;
 
 /// A message from one instance to another, or to all. Fields named `request` are payloads as clients have sent them.
@@ -75,6 +77,11 @@ const FRAME_TO: u8 = 16;
 const FRAME_FROM: u8 = 17;
 
 impl<'a> RelayMessage<'a> {
+    /// Sends it to all instances, in the name of the service.
+    pub(super) fn broadcast(&self, out: &mut Outbox) {
+        out.relay(None, FROM_SERVICE, |bytes| self.encode(bytes));
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let mut pair = |kind: u8, first: &[u8], second: &[u8]| {
             out.push(kind);
@@ -88,8 +95,8 @@ impl<'a> RelayMessage<'a> {
             Self::Unsubscribe { reply, request } => pair(UNSUBSCRIBE, reply, request),
             Self::CloseSubscription { reply, request } => pair(CLOSE_SUBSCRIPTION, reply, request),
             Self::Connect { reply, request } => pair(CONNECT, reply, request),
-            Self::Closing(closing) => closing.encode(CLOSING, out),
-            Self::Closed(closing) => closing.encode(CLOSED, out),
+            Self::Closing(closing) => pair(CLOSING, closing.reply, &closing.encode()),
+            Self::Closed(closing) => pair(CLOSED, closing.reply, &closing.encode()),
             Self::Up(record) => pair(UP, b"", &record.encode_to_vec()),
             Self::Down { id } => pair(DOWN, b"", id.as_bytes()),
             Self::Silent { id, is_silent: true } => pair(SILENT, b"", id.as_bytes()),
@@ -141,13 +148,9 @@ impl<'a> RelayMessage<'a> {
 }
 
 impl<'a> Closing<'a> {
-    fn encode(&self, kind: u8, out: &mut Vec<u8>) {
-        out.push(kind);
-        out.extend_from_slice(&(self.reply.len() as u32).to_le_bytes());
-        out.extend_from_slice(self.reply);
-        out.extend_from_slice(&self.shard.to_le_bytes());
-        out.extend_from_slice(&self.number.to_le_bytes());
-        out.extend_from_slice(self.id.as_bytes());
+    /// All but the reply subject.
+    fn encode(&self) -> Vec<u8> {
+        [&self.shard.to_le_bytes()[..], &self.number.to_le_bytes(), self.id.as_bytes()].concat()
     }
 
     fn decode(reply: &'a [u8], rest: &'a [u8]) -> Option<Self> {

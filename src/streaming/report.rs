@@ -1,11 +1,11 @@
 //! What an operator reads of the settings at the start, in the reference's words.
 
-use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use crate::base::subject;
 use crate::config::streaming::{ChannelLimits, Options, StoreLimits, StoreType};
+use crate::config::values::duration;
 
 /// The subjects of the service, for those who debug.
 pub(crate) fn subjects(options: &Options) -> [String; 6] {
@@ -98,23 +98,7 @@ fn count(limit: u64) -> String {
 }
 
 fn time(limit: Duration) -> String {
-    if limit.is_zero() {
-        return unlimited();
-    }
-    if limit < Duration::from_secs(1) {
-        return format!("{limit:?}");
-    }
-    let (seconds, fraction) = (limit.as_secs(), limit.subsec_nanos());
-    let mut text = String::new();
-    if seconds >= 3600 {
-        let _ = write!(text, "{}h", seconds / 3600);
-    }
-    if seconds >= 60 {
-        let _ = write!(text, "{}m", seconds / 60 % 60);
-    }
-    let fraction = if fraction == 0 { String::new() } else { format!(".{fraction:09}") };
-    let _ = write!(text, "{}{}s", seconds % 60, fraction.trim_end_matches('0'));
-    text
+    if limit.is_zero() { unlimited() } else { duration::format(limit) }
 }
 
 /// A number of bytes in the largest unit of which it has one.

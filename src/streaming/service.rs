@@ -12,7 +12,7 @@ use super::clients::{ClientManager, FROM_SERVICE};
 use super::cluster;
 use super::early_requests::{EarlyRequests, Request};
 use super::home;
-use super::home::{Home, HomeContext, SharedCounters, Text, Traffic, respond};
+use super::home::{Home, HomeContext, SharedCounters, Text, respond};
 use super::partition;
 use super::protocol::errors;
 use super::protocol::pb::{CloseRequest, CloseResponse, Ping, PingResponse, SubscriptionRequest, UnsubscribeRequest};
@@ -21,7 +21,7 @@ use super::reach::Reach;
 use super::records::ClientRecord;
 use super::registry::Registry;
 use super::relay::{Closing, RelayMessage};
-use super::snapshot::{StreamingClient, StreamingSnapshot};
+use super::snapshot::{StreamingClient, StreamingSnapshot, Traffic};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::base::subject::channel::channel_name_is_valid;
@@ -90,16 +90,6 @@ macro_rules! context {
 mod clustered;
 
 pub(super) use clustered::Clustered;
-
-/// The home of a log's channels, and the log, if they are of this shard.
-#[inline]
-fn at_home<'a>(
-    homes: &'a mut [Home],
-    logs: &'a mut [SharedLog],
-    log: LogId,
-) -> Option<(&'a mut Home, &'a mut SharedLog)> {
-    homes.iter_mut().zip(logs).find(|(home, _)| home.log() == log)
-}
 
 impl Streaming {
     pub(super) fn new(
@@ -208,7 +198,7 @@ impl Streaming {
             RelayMessage::FrameFrom { peer, log, frame } => self.take_frame(now, logs, (peer, log), frame, out),
             RelayMessage::FrameTo { peer, session, frame } => {
                 self.with_node((now, logs), out, |node, context| {
-                    node.send(source.shard, (peer, session), frame, context.out)
+                    node.links.send(source.shard, (peer, session), frame, context.out)
                 });
             }
             RelayMessage::Publish { .. }
@@ -320,7 +310,7 @@ impl Streaming {
         (reply, request, message): (&[u8], &[u8], &PubMsg<'_>),
         out: &mut Outbox,
     ) {
-        let Some((home, log)) = at_home(&mut self.homes, logs, log) else { return };
+        let Some((home, log)) = self.homes.iter_mut().zip(logs).find(|(home, _)| home.log() == log) else { return };
         if home.publish(context!(self, now, log, out), source, reply, message).is_err() {
             return self.await_channel(now, source, (message.channel, &RelayMessage::Publish { reply, request }), out);
         }
@@ -457,13 +447,10 @@ impl Streaming {
             Some(clustered) => clustered.node.iter().flat_map(|node| node.subscriptions(&self.options)).collect(),
             None => self.request_subscriptions(),
         };
-        let acks = self.homes.iter().zip(ACKS..);
-        let of_home =
-            |home: &Home, tag| Subscription { account, pattern: home.ack_pattern(), tag, of_own_shard: false };
-        all.extend(acks.map(|(home, tag)| of_home(home, tag)));
+        let acks = |pattern, tag| Subscription { account, pattern, tag, of_own_shard: false };
+        all.extend(self.homes.iter().zip(ACKS..).map(|(home, tag)| acks(home.ack_pattern(), tag)));
         for (home, tag) in self.homes.iter().zip(ACKS..) {
-            let foreign = home.foreign_acks().map(|inbox| inbox.as_bytes().to_vec());
-            all.extend(foreign.map(|pattern| Subscription { account, pattern, tag, of_own_shard: false }));
+            all.extend(home.foreign_acks().map(|inbox| acks(inbox.as_bytes().to_vec(), tag)));
         }
         all
     }
@@ -625,7 +612,7 @@ impl Streaming {
 
     pub(crate) fn snapshot(&self, now: &Clock, logs: &[SharedLog]) -> StreamingSnapshot {
         let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
-        let clients = match (&self.clients, node.and_then(cluster::StreamingNode::replica)) {
+        let clients = match (&self.clients, node.and_then(|node| node.meta.id())) {
             (Some(clients), _) => clients.records().cloned().collect(),
             (None, Some(of)) => home::client_records(logs[0].store.committed_values(of)),
             (None, None) => Vec::new(),
@@ -637,10 +624,7 @@ impl Streaming {
         let requests = self.clients.iter().flat_map(|_| self.request_subscriptions());
         StreamingSnapshot {
             request_subjects: requests.map(|request| String::from_utf8_lossy(&request.pattern).into_owned()).collect(),
-            in_msgs: self.traffic.in_msgs,
-            in_bytes: self.traffic.in_bytes,
-            out_msgs: self.traffic.out_msgs,
-            out_bytes: self.traffic.out_bytes,
+            traffic: self.traffic,
             clients: clients.into_iter().map(|it| StreamingClient { id: it.id, hb_inbox: it.hb_inbox }).collect(),
             channels: channels.collect(),
             node: node.map(|node| node.snapshot(now, &logs[0])),

@@ -3,14 +3,7 @@
 /// One shard's part of the NATS Streaming service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamingSnapshot {
-    /// Messages received from publishers since start.
-    pub(crate) in_msgs: u64,
-    /// Bytes of the requests with them.
-    pub(crate) in_bytes: u64,
-    /// Messages sent to subscribers since start.
-    pub(crate) out_msgs: u64,
-    /// Bytes of the deliveries with them.
-    pub(crate) out_bytes: u64,
+    pub(crate) traffic: Traffic,
     /// The subjects on which the service takes requests; reported by one of the shards only.
     pub(crate) request_subjects: Vec<String>,
     /// All clients of the service; told by one of the shards only, in no order.
@@ -19,6 +12,19 @@ pub(crate) struct StreamingSnapshot {
     pub(crate) channels: Vec<ChannelSnapshot>,
     /// In a cluster; told by one of the shards only.
     pub(crate) node: Option<NodeSnapshot>,
+}
+
+/// Counters of a shard's part of the service.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    /// Messages received from publishers since start.
+    pub(crate) in_msgs: u64,
+    /// Bytes of the requests with them.
+    pub(crate) in_bytes: u64,
+    /// Messages sent to subscribers since start.
+    pub(crate) out_msgs: u64,
+    /// Bytes of the deliveries with them.
+    pub(crate) out_bytes: u64,
 }
 
 /// This server in a cluster.

@@ -10,7 +10,7 @@ use crate::config::streaming::{ChannelOverride, Options};
 use crate::monitor::fake::{FakeServer, facts, shard};
 use crate::monitor::{Facts, ServiceReport};
 use crate::shard::snapshot::{ServiceSnapshot, ShardSnapshot};
-use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot};
+use crate::streaming::snapshot::{ChannelSnapshot, StreamingClient, StreamingSnapshot, SubscriptionSnapshot, Traffic};
 
 fn subscription(client_id: &str, number: u32) -> SubscriptionSnapshot {
     SubscriptionSnapshot {
@@ -41,10 +41,7 @@ fn shards() -> Vec<ShardSnapshot> {
     let client = |id: &str| StreamingClient { id: id.into(), hb_inbox: format!("_INBOX.hb.{id}") };
     let part = |clients, channels| {
         let streaming = StreamingSnapshot {
-            in_msgs: 1,
-            in_bytes: 20,
-            out_msgs: 300,
-            out_bytes: 4000,
+            traffic: Traffic { in_msgs: 1, in_bytes: 20, out_msgs: 300, out_bytes: 4000 },
             clients,
             channels,
             ..Default::default()

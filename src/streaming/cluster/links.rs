@@ -118,7 +118,7 @@ fn post(subject: &[u8], parts: [&[u8]; 2], out: &mut Outbox) {
 
 /// The links of this node.
 #[derive(Debug)]
-pub(super) struct Links {
+pub(in crate::streaming) struct Links {
     boot: u64,
     links: BTreeMap<ServerId, Link>,
     /// Counts the epochs of all links, so that no frame of a shard leaves in a later one than it was made for.
@@ -234,7 +234,8 @@ impl Links {
     }
 
     /// Sends the frame of a shard.
-    pub(super) fn send(&mut self, shard: u16, (peer, session): (ServerId, u64), frame: &[u8], out: &mut Outbox) {
+    pub(in crate::streaming) fn send(&mut self, shard: u16, to: (ServerId, u64), frame: &[u8], out: &mut Outbox) {
+        let (peer, session) = to;
         let Some(link) = self.links.get_mut(&peer).filter(|link| link.epoch.session == session) else { return };
         let mut parts = frame.chunks(PART_BYTES).peekable();
         while let Some(part) = parts.next() {

@@ -8,12 +8,11 @@ use super::leader::Leader;
 use super::links::{Hello, Links, hello_subject, link_subject};
 use super::{Context, HELLO, LINK, Notice};
 use crate::auth::AccountNo;
-use crate::base::clock::{Clock, Steering, Tick, Time};
+use crate::base::clock::{Clock, Steering, Tick};
 use crate::base::server_id::ServerId;
 use crate::config::streaming::{Clustering, Options, is_node_id};
-use crate::shard::service::{Interest, Outbox, Purpose, ServiceMessage, Subscription};
-use crate::storage::log::{Pending, StreamId};
-use crate::storage::replication::calendar::Calendar;
+use crate::shard::service::{Interest, Purpose, ServiceMessage, Subscription};
+use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, Role};
 use crate::storage::shared::{MetaReplica, SharedLog, meta};
 use crate::streaming::snapshot::NodeSnapshot;
@@ -46,7 +45,7 @@ pub(in crate::streaming) struct StreamingNode {
     /// When the last hello was sent, and the next is due.
     said: Tick,
     say_at: Tick,
-    links: Links,
+    pub(in crate::streaming) links: Links,
     /// As the shards were last told.
     steering: Option<Steering>,
     /// A hello has come that founding or the leader has to look at.
@@ -58,7 +57,7 @@ pub(in crate::streaming) struct StreamingNode {
     /// Likewise the last process whose version is too early.
     outdated: Option<u64>,
     /// Of the service group. No hello is said before its creation is flushed.
-    meta: MetaReplica,
+    pub(in crate::streaming) meta: MetaReplica,
     /// What is committed, as far as it has been read.
     nodes: Nodes,
     /// The names of the channels in the directory, by their numbers.
@@ -120,11 +119,6 @@ impl StreamingNode {
             .map(|(tag, pattern)| Subscription { account: AccountNo::DEFAULT, pattern, tag, of_own_shard: false })
     }
 
-    /// The replica of the service group.
-    pub(in crate::streaming) fn replica(&self) -> Option<StreamId> {
-        self.meta.id()
-    }
-
     /// Whether this is the node that clients are to reach.
     pub(in crate::streaming) fn serves(&self) -> bool {
         self.leader.is_some()
@@ -135,13 +129,9 @@ impl StreamingNode {
         match (&self.halt, self.meta.id()) {
             (Some(halt), _) => Some(halt.reason.clone()),
             (None, None) => Some("this node of NATS Streaming is in no cluster yet".to_owned()),
-            (None, Some(_)) if self.meta.is_current(log) && !self.goes_on(log) => None,
+            (None, Some(_)) if self.meta.is_current(log) && !self.meta.has_changes(log) => None,
             (None, Some(_)) => Some("this node of NATS Streaming has no leader, or has not caught up".to_owned()),
         }
-    }
-
-    pub(in crate::streaming) fn warning(&self) -> Option<String> {
-        self.meta.calendar.warning()
     }
 
     pub(in crate::streaming) fn snapshot(&self, now: &Clock, log: &SharedLog) -> NodeSnapshot {
@@ -252,11 +242,6 @@ impl StreamingNode {
         self.halt = Some(Halt { reason, until });
         self.links.close_all(context.out);
         self.retire(context);
-    }
-
-    /// Sends the frame of a shard.
-    pub(in crate::streaming) fn send(&mut self, shard: u16, to: (ServerId, u64), frame: &[u8], out: &mut Outbox) {
-        self.links.send(shard, to, frame, out);
     }
 
     /// Takes what has happened to the replica of the service group.
@@ -433,11 +418,6 @@ impl StreamingNode {
         self.meta.join(context.now, context.log, (group, &meta), &servers, birth);
         self.unconfirmed.retain(|(number, _)| *number > group.number);
         self.say_at = context.now.tick();
-    }
-
-    /// Whether the service group has committed what the shards were not told yet.
-    pub(in crate::streaming) fn goes_on(&self, log: &SharedLog) -> bool {
-        self.meta.has_changes(log)
     }
 
     fn follow_directory(&mut self, context: &mut Context<'_>) {

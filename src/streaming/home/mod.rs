@@ -35,6 +35,7 @@ use super::protocol::errors;
 use super::protocol::wire::text_bytes;
 use super::records::{GroupRecord, MemberRecord, member_key, replicated_member_key};
 use super::registry::Registry;
+use super::snapshot::Traffic;
 use crate::base::clock::{Clock, Tick};
 use crate::base::compact::Interner;
 use crate::base::subject;
@@ -62,15 +63,6 @@ use replicated::Replicated;
 pub(super) use replicated::cluster_ack_prefix;
 use subscribe::StartSearch;
 pub(super) use subscribe::{check, refuse as refuse_subscription};
-
-/// Counters of a shard's part of the service.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Traffic {
-    pub(super) in_msgs: u64,
-    pub(super) in_bytes: u64,
-    pub(super) out_msgs: u64,
-    pub(super) out_bytes: u64,
-}
 
 /// Counters that all instances of the service share. They are touched when a channel is created or deleted.
 #[derive(Debug, Default)]

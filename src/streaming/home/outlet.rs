@@ -29,9 +29,7 @@ impl Outlet<'_> {
         let (client, subid) = (&member.record.client_id, member.record.number);
         tracing::trace!("STREAM: [Client:{client}] {action} msg to subid={subid}, subject={channel}, seq={seq}");
     }
-}
 
-impl Outlet<'_> {
     /// Sends a message to a subscriber.
     pub(crate) fn deliver(
         &mut self,

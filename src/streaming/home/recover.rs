@@ -29,21 +29,17 @@ pub(super) fn channel_meta(name: &str, created: Time, is_unfinished: bool) -> Ve
 /// The channel whose stream has this meta; `None` if it is no channel's, or not all of it has come.
 #[must_use]
 pub(crate) fn channel_of(meta: &[u8]) -> Option<String> {
-    let record = ChannelRecord::decode(meta.strip_prefix(CHANNEL)?).ok()?;
-    Some(record.name).filter(|_| !record.is_unfinished)
+    channel_record(meta).filter(|record| !record.is_unfinished).map(|record| record.name)
 }
 
-/// Whether a stream is a channel that was being imported.
-fn is_unfinished(meta: &[u8]) -> bool {
-    let record = meta.strip_prefix(CHANNEL).and_then(|record| ChannelRecord::decode(record).ok());
-    record.is_some_and(|record| record.is_unfinished)
+fn channel_record(meta: &[u8]) -> Option<ChannelRecord> {
+    ChannelRecord::decode(meta.strip_prefix(CHANNEL)?).ok()
 }
 
 /// When a channel was made, by the meta of its stream; zero if that was not noted.
 #[must_use]
 pub(crate) fn created_at(meta: &[u8]) -> Time {
-    let record = meta.strip_prefix(CHANNEL).and_then(|record| ChannelRecord::decode(record).ok());
-    record.map_or(0, |record| record.created)
+    channel_record(meta).map_or(0, |record| record.created)
 }
 
 /// The clients among the values of a set.
@@ -79,30 +75,18 @@ impl Home {
             let (_, value) = store.values(set).find(|(key, _)| *key == IDENTITY)?;
             Some((set, ServiceIdentity::decode(value).ok()?))
         });
-        let (set, ack_tag) = match own {
+        let wanted = options.cluster_id.clone();
+        let (set, ack_tag, must_record) = match own {
             // It has come from a server whose name was lost.
-            Some((set, identity)) if identity.cluster_id.is_empty() => {
-                let identity = ServiceIdentity { cluster_id: options.cluster_id.clone(), ..identity };
-                let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::storage::log::Urgency::Now);
-                (set, identity.ack_tag)
-            }
-            Some((_, identity)) if identity.cluster_id != options.cluster_id => {
-                return Err(WrongStore::OtherCluster {
-                    wanted: options.cluster_id.clone(),
-                    found: identity.cluster_id,
-                });
-            }
-            Some((set, identity)) => (set, identity.ack_tag),
-            None => {
-                let set = store.create_set();
-                let ack_tag = new_tag();
-                let identity = ServiceIdentity { cluster_id: options.cluster_id.clone(), ack_tag: ack_tag.clone() };
-                if !is_memory {
-                    let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::storage::log::Urgency::Now);
-                }
-                (set, ack_tag)
-            }
+            Some((set, identity)) if identity.cluster_id.is_empty() => (set, identity.ack_tag, true),
+            Some((set, identity)) if identity.cluster_id == wanted => (set, identity.ack_tag, false),
+            Some((_, identity)) => return Err(WrongStore::OtherCluster { wanted, found: identity.cluster_id }),
+            None => (store.create_set(), new_tag(), !is_memory),
         };
+        if must_record {
+            let identity = ServiceIdentity { cluster_id: wanted, ack_tag: ack_tag.clone() };
+            let _ = store.put(now, set, IDENTITY, &identity.encode_to_vec(), crate::storage::log::Urgency::Now);
+        }
         let mut home = Self {
             log,
             set,
@@ -130,7 +114,7 @@ impl Home {
             replicated: options.clustering.as_ref().map(|_| Replicated::new(options)),
         };
         for stream in store.streams().collect::<Vec<StreamId>>() {
-            if store.stream_meta(stream).is_some_and(is_unfinished) {
+            if store.stream_meta(stream).and_then(channel_record).is_some_and(|record| record.is_unfinished) {
                 // The record that is lost may be the one that has completed the import.
                 if store.stream(stream).is_some_and(|stream| !stream.config().is_fallback) {
                     let _ = store.delete_stream(now, stream, &mut Quiet);

@@ -19,7 +19,7 @@ use crate::storage::stream;
 use crate::streaming::records::{CLOSED, MemberRecord, member_key, replicated_member_key};
 
 /// What only a home in a cluster has.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Replicated {
     /// What the subjects for acknowledgements begin with, on all nodes and shards.
     pub(super) ack_prefix: String,
@@ -33,13 +33,7 @@ pub(super) struct Replicated {
 
 impl Replicated {
     pub(super) fn new(options: &Options) -> Box<Self> {
-        Box::new(Self {
-            ack_prefix: cluster_ack_prefix(options),
-            clients: None,
-            channels: BTreeMap::new(),
-            groups: BTreeSet::new(),
-            crowded: BTreeSet::new(),
-        })
+        Box::new(Self { ack_prefix: cluster_ack_prefix(options), ..Self::default() })
     }
 }
 

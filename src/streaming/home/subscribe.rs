@@ -148,16 +148,13 @@ impl Home {
             self.add_member(context, key, &request, reply, Pending::NONE, None);
             return Ok(());
         }
-        let origin = match start_of(context.store, stream, &request, context.now) {
-            Start::At(seq) => seq,
+        match start_of(context.store, stream, &request, context.now) {
+            Start::At(origin) => self.create_group(context, channel, what, &request, reply, origin),
             Start::Since(time) => {
-                let search = StartSearch { channel, stream, what, request, reply: reply.into(), time };
-                self.searches.push(search);
+                self.searches.push(StartSearch { channel, stream, what, request, reply: reply.into(), time });
                 self.search_on(context);
-                return Ok(());
             }
-        };
-        self.create_group(context, channel, what, &request, reply, origin);
+        }
         Ok(())
     }
 
@@ -254,13 +251,9 @@ impl Home {
         let begins = Begins(origin.map(|origin| (request, origin)));
         log_lines::subscription(change, &channel.name, &group.what, &record, &begins);
         channel.online += 1;
-        let mut unset = None;
         if let Some(offline) = group.offline.take() {
             channel.offline -= 1;
-            unset = Some(offline.number);
-        }
-        if let Some(offline) = unset {
-            self.unset_member(context, key, offline);
+            self.unset_member(context, key, offline.number);
         }
         self.of_client.entry(record.client_id.as_str().into()).or_default().push(number);
         self.members.insert(number, Member { group: key, record: Box::new(record), joined: None });

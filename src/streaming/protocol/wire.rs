@@ -154,9 +154,6 @@ impl<'a> MsgProto<'a> {
         }
         Some(message)
     }
-}
-
-impl MsgProto<'_> {
     /// Its encoded size.
     #[inline]
     pub(crate) fn encoded_bytes(&self) -> usize {

@@ -10,7 +10,7 @@ use crate::shard::service::{Due, Interest, Outbox, Source, Subscription};
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, SharedLog};
-use crate::streaming::clients::{ClientManager, FROM_SERVICE};
+use crate::streaming::clients::ClientManager;
 use crate::streaming::cluster::{Context, NODE_SHARD, Notice, Replicas, ShardLinks, StreamingNode};
 use crate::streaming::early_requests::{EarlyRequests, Request};
 use crate::streaming::home::{self, HomeContext};
@@ -61,7 +61,7 @@ impl Streaming {
 
     /// What the operator should mend, although the node is healthy.
     pub(crate) fn warning(&self) -> Option<String> {
-        self.clustered.as_deref()?.node.as_ref()?.warning()
+        self.clustered.as_deref()?.node.as_ref()?.meta.calendar.warning()
     }
 
     /// Lets the node work, if it is of this shard, and has the service begin or end as it says.
@@ -74,13 +74,11 @@ impl Streaming {
         let node = self.clustered.as_mut()?.node.as_mut()?;
         let context = &mut Context { now, options: &self.options, places: &self.places, log: &mut logs[0], out };
         let result = work(node, context);
-        match node.replica().filter(|_| node.serves()) {
+        match node.meta.id().filter(|_| node.serves()) {
             Some(of) if self.clients.is_none() => {
                 self.homes[0].keep_clients_in(of);
                 let records = self.homes[0].clients(&logs[0].store);
-                for record in &records {
-                    out.relay(None, FROM_SERVICE, |bytes| RelayMessage::Up(record.clone()).encode(bytes));
-                }
+                records.iter().for_each(|record| RelayMessage::Up(record.clone()).broadcast(out));
                 self.clients = Some(ClientManager::new(now, &self.options, self.places.shards(), records));
                 Notice::Serve.send(None, out);
                 tracing::info!("STREAM: finished leader promotion actions");
@@ -253,7 +251,7 @@ impl Streaming {
             if matches!(event, Event::Follows(_)) {
                 self.homes[place].abandon(of);
             }
-            if place == 0 && self.clustered().node.as_ref().is_some_and(|node| node.replica() == Some(of)) {
+            if place == 0 && self.clustered().node.as_ref().is_some_and(|node| node.meta.id() == Some(of)) {
                 self.with_node((now, logs), out, |node, context| node.group_event(context, event));
                 continue;
             }
@@ -323,7 +321,7 @@ impl Streaming {
             self.take_events(now, logs, place, out);
         }
         let node = self.clustered.as_ref().and_then(|clustered| clustered.node.as_ref());
-        due.again |= node.is_some_and(|node| node.goes_on(&logs[0]));
+        due.again |= node.is_some_and(|node| node.meta.has_changes(&logs[0]));
     }
 
     /// The replicas of a log that the directory has.
