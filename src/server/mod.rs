@@ -69,8 +69,7 @@ const FAULTS_TIME: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<ServerState>,
-    orders: Arc<[Sender<Order>]>,
-    bells: Arc<[Doorbell]>,
+    shards: MonitorHandle,
     handshakes: Option<Handshakes>,
     upgrades: Option<Upgrades>,
     /// Some shards have a service inside, or will have.
@@ -125,12 +124,10 @@ impl Server {
     fn work_by(&mut self, options: &Options, access: AccessTable) -> usize {
         self.access = Arc::new(access);
         let config = Arc::new(self.config(options));
-        let (answer, answers) = bounded(self.orders.len());
         let opening = self.handshakes.clone().zip(opening(options));
-        self.order_all(|| Order::Reload(config.clone(), opening.clone(), answer.clone()));
-        drop(answer);
-        let mut left = gather(&answers, self.orders.len(), answer_deadline());
-        if left.len() < self.orders.len() {
+        let mut left =
+            self.shards.ask_all(|answer| Order::Reload(config.clone(), opening.clone(), answer), answer_deadline());
+        if left.len() < self.shards.orders.len() {
             tracing::warn!("some shards are busy and will apply the new configuration a little later");
         }
         if let Some(outer) = &self.outer {
@@ -139,7 +136,7 @@ impl Server {
         self.topology.reload(self.settings(options));
         let count: usize = left.iter().map(|(_, count)| count).sum();
         let excess = count.saturating_sub(options.max_connections);
-        let mut quotas = vec![0; self.orders.len()];
+        let mut quotas = vec![0; self.shards.orders.len()];
         for _ in 0..excess {
             if let Some((fullest, count)) = left.iter_mut().max_by_key(|(_, count)| *count) {
                 *count -= 1;
@@ -147,14 +144,14 @@ impl Server {
             }
         }
         let mut quotas = quotas.into_iter();
-        self.order_all(|| Order::FinishReload(quotas.next().unwrap_or(0)));
+        self.shards.order_all(|| Order::FinishReload(quotas.next().unwrap_or(0)));
         excess
     }
 
     /// A handle that asks shards for monitoring values from any thread.
     #[must_use]
     pub fn monitor(&self) -> MonitorHandle {
-        MonitorHandle { orders: self.orders.clone(), bells: self.bells.clone() }
+        self.shards.clone()
     }
 
     /// The TLS of clients, if they have any by these options.
@@ -181,7 +178,7 @@ impl Server {
             match self.handshakes.as_ref().and_then(Handshakes::context) {
                 Some(current) => current.replace(context),
                 None => {
-                    let threads = Handshakes::start(Some(context), &self.orders, &self.bells);
+                    let threads = Handshakes::start(Some(context), &self.shards.orders, &self.shards.bells);
                     self.handshakes = Some(threads.map_err(StartError::Handshakes)?);
                 }
             }
@@ -196,31 +193,25 @@ impl Server {
 
     /// Accepts no more clients.
     pub(crate) fn stop_listening(&self) {
-        let (done, all) = bounded(self.orders.len());
-        self.order_all(|| Order::StopListening(done.clone()));
-        drop(done);
-        gather(&all, self.orders.len(), answer_deadline());
+        self.shards.ask_all(Order::StopListening, answer_deadline());
     }
 
     /// Tells clients that the server is about to go (lame duck).
     pub(crate) fn announce_lame_duck(&self) {
         self.topology.announce_lame_duck();
         self.shared.lame_duck.store(true, std::sync::atomic::Ordering::Relaxed);
-        self.order_all(|| Order::AnnounceLameDuck);
+        self.shards.order_all(|| Order::AnnounceLameDuck);
     }
 
     /// Has services give their work to other servers, and waits for that for at most `time`.
     pub(crate) fn hand_over(&self, time: Duration) {
-        self.order_all(|| Order::HandOver);
+        self.shards.order_all(|| Order::HandOver);
         self.repeat_order(Order::CountHandovers, Instant::now() + time, || true);
     }
 
     /// Closes up to `count` connections of the shard that has most.
     pub(crate) fn close_some(&self, count: usize) {
-        let shard = self.shared.fullest_shard();
-        if self.orders[shard].send(Order::CloseSome(count)).is_ok() {
-            self.bells[shard].ring();
-        }
+        self.shards.order(self.shared.fullest_shard(), Order::CloseSome(count));
     }
 
     /// Reads what clients have sent, delivers it, has it answered by services, and closes connections as their output
@@ -234,10 +225,7 @@ impl Server {
         let deadline = read_deadline + time / 2;
         // What one shard has read may be for the service of another one.
         for _ in 0..=usize::from(self.has_services) {
-            let (done, all) = bounded(self.orders.len());
-            self.order_all(|| Order::DrainInput(done.clone()));
-            drop(done);
-            gather(&all, self.orders.len(), read_deadline);
+            self.shards.ask_all(Order::DrainInput, read_deadline);
         }
         self.repeat_order(Order::CloseIdle, deadline, || self.shared.connections() == 0);
     }
@@ -245,10 +233,7 @@ impl Server {
     /// Gives all shards an order again and again, until they answer that nothing is left and the rest `is_done` too.
     fn repeat_order(&self, order: fn(Sender<usize>) -> Order, deadline: Instant, is_done: impl Fn() -> bool) {
         loop {
-            let (answer, answers) = bounded(self.orders.len());
-            self.order_all(|| order(answer.clone()));
-            drop(answer);
-            let left: usize = gather(&answers, self.orders.len(), answer_deadline()).into_iter().sum();
+            let left: usize = self.shards.ask_all(order, answer_deadline()).into_iter().sum();
             if (left == 0 && is_done()) || Instant::now() >= deadline {
                 return;
             }
@@ -264,7 +249,7 @@ impl Server {
             outer.stop();
         }
         self.repeat_order(Order::LeaveNeighbours, Instant::now() + LEAVE_TIME, || true);
-        self.order_all(|| Order::Stop);
+        self.shards.order_all(|| Order::Stop);
         for thread in self.threads.drain(..) {
             match thread.join() {
                 Ok(Ok(())) => {}
@@ -286,21 +271,8 @@ impl Server {
     }
 
     fn config(&self, options: &Options) -> Config {
-        let config = Config::new(options, self.orders.len(), self.access.clone(), self.info.clone());
+        let config = Config::new(options, self.shards.orders.len(), self.access.clone(), self.info.clone());
         Config { websocket_info: self.websocket_info.clone(), budget: self.budget.clone(), ..config }
-    }
-
-    fn order_all(&self, mut order: impl FnMut() -> Order) {
-        order_all(&self.orders, &self.bells, &mut order);
-    }
-}
-
-fn order_all(orders: &[Sender<Order>], bells: &[Doorbell], order: &mut dyn FnMut() -> Order) {
-    for (sender, bell) in orders.iter().zip(bells) {
-        // A shard that has ended takes no orders, and needs none.
-        if sender.send(order()).is_ok() {
-            bell.ring();
-        }
     }
 }
 
@@ -313,12 +285,7 @@ fn answer_deadline() -> Instant {
     Instant::now() + ANSWER_TIME
 }
 
-/// Up to `count` answers; shards that do not answer until `deadline` are left out.
-fn gather<T>(answers: &Receiver<T>, count: usize, deadline: Instant) -> Vec<T> {
-    (0..count).map_while(|_| answers.recv_deadline(deadline).ok()).collect()
-}
-
-/// Asks shards for monitoring values.
+/// Gives shards orders, and asks them for monitoring values.
 #[derive(Clone, Debug)]
 pub struct MonitorHandle {
     orders: Arc<[Sender<Order>]>,
@@ -340,12 +307,28 @@ impl MonitorHandle {
     }
 
     fn snapshots_until(&self, want: Want, deadline: Instant) -> Vec<ShardSnapshot> {
-        let (answer, answers) = bounded(self.orders.len());
-        order_all(&self.orders, &self.bells, &mut || Order::Snapshot(want.clone(), answer.clone()));
-        drop(answer);
-        let mut all = gather(&answers, self.orders.len(), deadline);
+        let mut all = self.ask_all(|answer| Order::Snapshot(want.clone(), answer), deadline);
         all.sort_by_key(|snapshot| snapshot.shard);
         all
+    }
+
+    fn order(&self, shard: usize, order: Order) {
+        // A shard that has ended takes no orders, and needs none.
+        if self.orders[shard].send(order).is_ok() {
+            self.bells[shard].ring();
+        }
+    }
+
+    fn order_all(&self, mut order: impl FnMut() -> Order) {
+        (0..self.orders.len()).for_each(|shard| self.order(shard, order()));
+    }
+
+    /// The answers to an order; shards that do not answer until `deadline` are left out.
+    fn ask_all<T>(&self, order: impl Fn(Sender<T>) -> Order, deadline: Instant) -> Vec<T> {
+        let (answer, answers) = bounded(self.orders.len());
+        self.order_all(|| order(answer.clone()));
+        drop(answer);
+        (0..self.orders.len()).map_while(|_| answers.recv_deadline(deadline).ok()).collect()
     }
 }
 

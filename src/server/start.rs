@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use glommio::{LocalExecutorBuilder, Placement};
 
-use super::{Server, advertised, first_address, load_tls, notice, opening};
+use super::{MonitorHandle, Server, advertised, first_address, load_tls, notice, opening};
 use crate::auth::AccessTable;
 use crate::auth::callout::request::ServerKeys;
 use crate::base::clock::{self, Moment};
@@ -179,8 +179,7 @@ impl Server {
         let all_shards = Shards { state: shared.clone(), orders: orders.clone(), bells: bells.clone() };
         let mut server = Self {
             shared,
-            orders,
-            bells,
+            shards: MonitorHandle { orders, bells },
             handshakes,
             upgrades,
             has_services,
@@ -217,7 +216,7 @@ impl Server {
     /// # Errors
     /// When the thread for other servers cannot be started.
     pub fn open(&mut self) -> Result<(), StartError> {
-        self.order_all(|| Order::StartAccepting);
+        self.shards.order_all(|| Order::StartAccepting);
         self.topology.start().map_err(StartError::Thread)
     }
 
@@ -232,14 +231,14 @@ impl Server {
         let shards = parts.len();
         let epoch = clock::beginning();
         let config = self.config(options);
-        let logins = Logins::start(&self.orders, &self.bells).map_err(StartError::Thread)?;
+        let logins = Logins::start(&self.shards.orders, &self.shards.bells).map_err(StartError::Thread)?;
         let links = siblings::mesh(shards, options.ring_slots, options.ring_bytes);
         let (started, all_started) = bounded(shards);
         for ((parts, links), cpu) in parts.into_iter().zip(links).zip(&options.cores) {
             let id = self.threads.len();
             let ShardParts { orders, listeners, websocket, service } = parts;
             let (shared, config, cpu) = (self.shared.clone(), config.clone(), *cpu);
-            let (all_orders, bells, logins) = (self.orders.clone(), self.bells.clone(), logins.clone());
+            let (all_orders, bells, logins) = (self.shards.orders.clone(), self.shards.bells.clone(), logins.clone());
             let spin = Duration::from_micros(options.spin_us);
             let opening = self.handshakes.clone().zip(opening(options));
             let websocket = websocket.zip(self.upgrades.clone());

@@ -24,9 +24,7 @@ pub(super) struct Steering {
 
 impl Broker for Steering {
     fn give(&self, shard: usize, task: Task) {
-        if self.shards.orders[shard].send(Order::System(task)).is_ok() {
-            self.wake(shard);
-        }
+        self.shards.order(shard, Order::System(task));
     }
 
     fn wake(&self, shard: usize) {
