@@ -282,16 +282,12 @@ impl Server {
                 }
                 result
             };
-            match std::thread::Builder::new().name(format!("leat-shard-{id}")).spawn(run) {
-                Ok(thread) => self.threads.push(thread),
-                Err(error) => return Err(StartError::Executor(error.to_string())),
-            }
+            let thread = std::thread::Builder::new().name(format!("leat-shard-{id}")).spawn(run);
+            self.threads.push(thread.map_err(|error| StartError::Executor(error.to_string()))?);
         }
         drop(started);
         for _ in 0..shards {
-            if let Err(error) = all_started.recv().unwrap_or_else(|_| Err("its thread ended".to_owned())) {
-                return Err(StartError::Executor(error));
-            }
+            all_started.recv().unwrap_or_else(|_| Err("its thread ended".to_owned())).map_err(StartError::Executor)?;
         }
         Ok(())
     }

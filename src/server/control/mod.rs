@@ -58,6 +58,8 @@ const HANDOVER_TIME: Duration = Duration::from_secs(10);
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Signals that wait for the control thread; more of one kind merge.
 const EVENTS_QUEUED: usize = 16;
+/// Calendar time is looked at this often, since the clock can be set.
+const CLOCK_TRUST: Duration = Duration::from_secs(60);
 
 /// Reads the configuration again: the options, and what is to be said about them.
 pub(crate) type ReadAgain<'a> = &'a dyn Fn() -> Result<(Options, Vec<String>), String>;
@@ -66,6 +68,14 @@ pub(crate) type ReadAgain<'a> = &'a dyn Fn() -> Result<(Options, Vec<String>), S
 pub(crate) type Import = Box<dyn FnOnce() -> Result<(), String>>;
 /// Finds the import that a start needs, or why the start is refused.
 pub(crate) type PlanImport = fn(&Options) -> Result<Option<Import>, String>;
+
+/// What the executable provides for as long as the server runs.
+#[derive(Clone, Copy)]
+struct Launcher<'a> {
+    logging: &'a Logging,
+    read_again: ReadAgain<'a>,
+    plan_import: PlanImport,
+}
 
 /// Runs a server until a signal ends it. `prepared` is what [`host::prepare`] found. The error is one line for standard
 /// error; it has been logged as fatal.
@@ -82,7 +92,7 @@ pub(crate) fn run(
 ) -> Result<(), String> {
     let (sender, events) = bounded(EVENTS_QUEUED);
     let outcome = match start(options, prepared, warnings, plan_import, sender, events.clone()) {
-        Ok(running) => running.wait(logging, read_again, plan_import),
+        Ok(running) => running.wait(Launcher { logging, read_again, plan_import }),
         Err(reason) if predecessor::is_cancelled() => {
             // The signal has been announced, and may still be on its way.
             if let Some(event) = events.iter().find(|event| event.is_last()) {
@@ -349,34 +359,30 @@ struct Running {
 
 impl Running {
     /// Acts on signals until one of them ends the server, or a standby fails to take over.
-    fn wait(mut self, logging: &Logging, read_again: ReadAgain<'_>, plan_import: PlanImport) -> Result<(), String> {
-        let mut outcome = Ok(());
-        loop {
-            let event = match self.next_event(logging, read_again, plan_import) {
+    fn wait(mut self, launcher: Launcher<'_>) -> Result<(), String> {
+        let outcome = loop {
+            let event = match self.next_event(launcher) {
                 Ok(Some(event)) => event,
-                Ok(None) => break,
+                Ok(None) => break Ok(()),
                 // The signal that has ended the takeover is on its way.
                 Err(_) if predecessor::is_cancelled() => continue,
-                Err(error) => {
-                    outcome = Err(error);
-                    break;
-                }
+                Err(error) => break Err(error),
             };
             tracing::info!("Trapped {:?} signal", event.signal_name());
             if event.is_last() {
                 self.role.stop_waiting();
             }
             match event {
-                ControlEvent::Reopen => logging.reopen(),
-                ControlEvent::Reload => _ = self.reload(logging, read_again, plan_import),
-                ControlEvent::Stop | ControlEvent::Drain => break,
+                ControlEvent::Reopen => launcher.logging.reopen(),
+                ControlEvent::Reload => _ = self.reload(launcher),
+                ControlEvent::Stop | ControlEvent::Drain => break Ok(()),
                 ControlEvent::LameDuck => {
                     self.system.announce(Announcement::LameDuck);
-                    self.run_as_lame_duck(logging);
-                    break;
+                    self.run_as_lame_duck(launcher.logging);
+                    break Ok(());
                 }
             }
-        }
+        };
         // Whoever asks for a reload from now on finds nobody there.
         self.reloads = never();
         tracing::info!("Initiating Shutdown...");
@@ -393,20 +399,10 @@ impl Running {
         tracing::info!("Server Exiting..");
         outcome
     }
-}
 
-/// Calendar time is looked at this often, since the clock can be set.
-const CLOCK_TRUST: Duration = Duration::from_secs(60);
-
-impl Running {
     /// The next signal; `None` at the end. Meanwhile accounts come and go as their tokens say, the system account
     /// gets the reloads that it asks for, and a standby takes over.
-    fn next_event(
-        &mut self,
-        logging: &Logging,
-        read_again: ReadAgain<'_>,
-        plan_import: PlanImport,
-    ) -> Result<Option<ControlEvent>, String> {
+    fn next_event(&mut self, launcher: Launcher<'_>) -> Result<Option<ControlEvent>, String> {
         loop {
             let left = self.follow_calendar();
             select! {
@@ -414,10 +410,10 @@ impl Running {
                 recv(self.server.ocsp.revocations()) -> reason => return Err(reason.map_err(|error| error.to_string())?),
                 recv(self.role.takeover()) -> lease => {
                     self.role.stop_waiting();
-                    self.take_over(lease.map_err(|error| error.to_string())??, plan_import)?;
+                    self.take_over(lease.map_err(|error| error.to_string())??, launcher.plan_import)?;
                 }
                 recv(self.reloads) -> request => match request {
-                    Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(logging, read_again, plan_import)),
+                    Ok(ReloadRequest::Configuration(outcome)) => _ = outcome.send(self.reload(launcher)),
                     Ok(ReloadRequest::Accounts(tokens, done)) => self.set_accounts(tokens, &done),
                     Err(_) => self.reloads = never(),
                 },

@@ -8,23 +8,18 @@ use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{bounded, never, select};
 
-use super::{DRAIN_TIME, HANDOVER_TIME, InForce, PlanImport, ReadAgain, ReloadRequest, Running};
+use super::{DRAIN_TIME, HANDOVER_TIME, InForce, Launcher, PlanImport, ReloadRequest, Running};
 use crate::config::{self, Options};
 use crate::host;
-use crate::host::logging::{LogConfig, Logging};
+use crate::host::logging::LogConfig;
 use crate::io::driver::ServicePlan;
 use crate::monitor::system::Announcement;
 use crate::server::start::start_services;
 
 impl Running {
     /// Reads the configuration again and applies what has changed. The error says why nothing has.
-    pub(crate) fn reload(
-        &mut self,
-        logging: &Logging,
-        read_again: ReadAgain<'_>,
-        plan_import: PlanImport,
-    ) -> Result<(), String> {
-        let outcome = self.read_and_apply(logging, read_again, plan_import);
+    pub(super) fn reload(&mut self, launcher: Launcher<'_>) -> Result<(), String> {
+        let outcome = self.read_and_apply(launcher);
         match &outcome {
             Ok(()) => tracing::info!("Reloaded server configuration ({})", self.options.config_digest),
             Err(reason) => tracing::error!("Failed to reload server configuration: {reason}"),
@@ -32,12 +27,7 @@ impl Running {
         outcome
     }
 
-    fn read_and_apply(
-        &mut self,
-        logging: &Logging,
-        read_again: ReadAgain<'_>,
-        plan_import: PlanImport,
-    ) -> Result<(), String> {
+    fn read_and_apply(&mut self, Launcher { logging, read_again, plan_import }: Launcher<'_>) -> Result<(), String> {
         if self.options.config_file.is_none() {
             return Err("can only reload config when a file is provided using -c or --config".to_owned());
         }
