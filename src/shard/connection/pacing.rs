@@ -12,7 +12,7 @@ use crate::base::subject::has_wildcard;
 use crate::shard::Local;
 use crate::shard::links::masks::ShardMask;
 use crate::shard::service::signals::{Signal, Signals};
-use crate::shard::service::{Purpose, Source};
+use crate::shard::service::{LagState, Purpose, Source};
 use crate::shard::slots::ConnSlot;
 use crate::shard::snapshot::ConnKind;
 
@@ -54,9 +54,9 @@ impl Conn {
         if told != self.lag.told {
             let goal = self.written + self.out.pending().saturating_sub(pace_bytes / 2) as u64;
             self.lag = Lag { told, ever_told: self.lag.ever_told.with(origin.shard), goal };
-            signals.push((origin.shard, Signal::Behind(self.cid)));
+            signals.push((origin.shard, Signal::Lag(self.cid, LagState::Behind)));
         }
-        let signal = (origin.shard, Signal::Receives { cid: self.cid, flow: origin.cid });
+        let signal = (origin.shard, Signal::Lag(self.cid, LagState::Receives(origin.cid)));
         if paces_flow && signals.last() != Some(&signal) {
             signals.push(signal);
         }
@@ -70,10 +70,10 @@ impl Local {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         if conn.closing.is_some() {
             let told = std::mem::take(&mut conn.lag).ever_told;
-            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Closed(conn.cid))));
+            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Lag(conn.cid, LagState::Closed))));
         } else if conn.lag.told != ShardMask::default() && conn.written >= conn.lag.goal {
             let told = std::mem::take(&mut conn.lag.told);
-            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::CaughtUp(conn.cid))));
+            self.due.signals.extend(told.iter().map(|shard| (shard, Signal::Lag(conn.cid, LagState::CaughtUp))));
         }
     }
 }

@@ -8,6 +8,7 @@ use super::timers::Timer;
 use crate::shard::Local;
 use crate::shard::links::masks::{SiblingMask, SiblingPos};
 use crate::shard::service::Purpose;
+use crate::shard::service::intake::Note;
 use crate::shard::slots::ConnSlot;
 
 /// Most a publisher waits at stall gates for one read of its socket.
@@ -150,7 +151,7 @@ impl Local {
         if Purpose::of(slot).is_some() {
             // The server publishes events also where no service would ever empty the intake.
             if self.intake.has_service {
-                self.intake.push_stall(cid);
+                self.intake.push_note(Note::Stall { flow: cid });
             }
         } else if let Some(conn) = self.conns.get_mut(slot)
             && conn.cid == cid

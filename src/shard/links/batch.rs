@@ -20,7 +20,7 @@
 //! is `u32` length and name, and so is the destination of a message for subscribers of another subject than its own; an answer to another account has no groups, but may have one entry that says who gives it.
 //! The groups of a message from another server are followed by a trailer (`neighbours/rerouting.rs`). The body is not here if it is shared.
 //!
-//! A signal is laid out like a stall: kind 6, its own kind in byte 1, and its connection as the origin.
+//! A signal is laid out like a stall without an origin: kind 6, then its place among the signals of the batch as `u64`.
 //!
 //! The items of a traced message stand between two marks, laid out like stalls without an origin: kind 8, whose first
 //! length is the place of the trace among those of the batch, and kind 9.
@@ -57,6 +57,7 @@ pub(crate) struct Batch {
     blocks: Vec<Bytes>,
     block_bytes: usize,
     scopes: Vec<Scope>,
+    signals: Vec<Signal>,
     /// Of the pull requests in it that have come through imports, by account and reply subject.
     pub(crate) return_paths: Vec<((AccountNo, Vec<u8>), ReturnPath)>,
     /// Account and origin of the last message.
@@ -174,8 +175,8 @@ pub(crate) enum BatchItem<'a> {
     Refusal { share: Share },
     /// A text from the sender's service to the one here, caused by a message from `origin`.
     Relay { origin: Origin, said: &'a [u8] },
-    /// What follows is traced, in this [scope](Batch::scope).
-    TraceBegins { scope: usize },
+    /// What follows is traced, in this scope.
+    TraceBegins(&'a Scope),
     /// What follows is not.
     TraceEnds,
 }
@@ -290,11 +291,12 @@ impl Batch {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         if self.bytes.capacity() > BUFFER_BYTES_KEPT {
-            self.bytes = Vec::new();
+            (self.bytes, self.signals) = Default::default();
         }
         self.blocks.clear();
         self.block_bytes = 0;
         self.scopes.clear();
+        self.signals.clear();
         self.return_paths.clear();
         self.last = None;
     }
@@ -338,22 +340,9 @@ impl Batch {
             && queues.clone().next().is_none()
         {
             let [subject, reply, header, argument, body] = lengths.map(|len| (len as u16).to_le_bytes());
-            let short = [
-                3,
-                bits,
-                subject[0],
-                subject[1],
-                reply[0],
-                reply[1],
-                header[0],
-                header[1],
-                argument[0],
-                argument[1],
-                body[0],
-                body[1],
-            ];
+            let short = [[3, bits], subject, reply, header, argument, body];
             self.bytes.reserve(SHORT_HEADER_BYTES + message.subject.len() + tail.len());
-            self.bytes.extend_from_slice(&short);
+            self.bytes.extend_from_slice(short.as_flattened());
             self.bytes.extend_from_slice(message.subject);
             self.bytes.extend_from_slice(tail);
             return;
@@ -427,9 +416,9 @@ impl Batch {
     }
 
     pub(crate) fn push_signal(&mut self, signal: Signal) {
-        let (kind, conn, cid, flow) = signal.encode();
-        Header::without_account(6, kind, Origin { shard: 0, conn, cid }).write(&mut self.bytes);
-        self.bytes.extend_from_slice(&flow.to_le_bytes());
+        Header::without_account(6, 0, Origin::of_service(0)).write(&mut self.bytes);
+        self.bytes.extend_from_slice(&(self.signals.len() as u64).to_le_bytes());
+        self.signals.push(signal);
     }
 
     /// Adds that a request found no taker here, which may have others elsewhere.
@@ -461,13 +450,9 @@ impl Batch {
         self.scopes.push(scope);
     }
 
-    pub(crate) fn scope(&self, place: usize) -> Scope {
-        self.scopes[place].clone()
-    }
-
     /// The items in order.
     pub(crate) fn items(&self) -> Items<'_> {
-        Items { bytes: &self.bytes, blocks: self.blocks.iter(), last: None }
+        Items { bytes: &self.bytes, blocks: self.blocks.iter(), batch: self, last: None }
     }
 }
 
@@ -478,6 +463,7 @@ const BUFFER_BYTES_KEPT: usize = 256 << 10;
 pub(crate) struct Items<'a> {
     bytes: &'a [u8],
     blocks: std::slice::Iter<'a, Bytes>,
+    batch: &'a Batch,
     last: Option<(AccountNo, Origin)>,
 }
 
@@ -559,14 +545,14 @@ impl<'a> Iterator for Items<'a> {
             },
             2 => BatchItem::Stall { origin, millis: header.flags },
             5 => BatchItem::Relay { origin, said: self.take_body(header.flags, body_bytes) },
-            6 => BatchItem::Signal(Signal::decode(header.flags, origin.conn, origin.cid, number(self.take(8)))),
+            6 => BatchItem::Signal(self.batch.signals[number(self.take(8)) as usize]),
             7 => {
                 let (tails, commands) =
                     (self.take(argument_bytes).as_chunks().0, self.take_body(header.flags, body_bytes));
                 let burst = Burst { commands, subject_bytes, tails, payload_bytes: header_bytes };
                 BatchItem::Burst { account, origin, burst }
             }
-            8 => BatchItem::TraceBegins { scope: subject_bytes },
+            8 => BatchItem::TraceBegins(&self.batch.scopes[subject_bytes]),
             9 => BatchItem::TraceEnds,
             _ => BatchItem::Refusal { share: Share::read(self.take(SHARE_BYTES)) },
         })

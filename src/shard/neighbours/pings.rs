@@ -8,6 +8,7 @@ use super::forwarded_pulls::ForwardedPulls;
 use super::handover::Role;
 use crate::shard::io::Io;
 use crate::shard::service::RouteEvent;
+use crate::shard::service::intake::Note;
 use crate::shard::slots::ConnSlot;
 use crate::shard::{Local, Shard};
 
@@ -83,7 +84,7 @@ impl Local {
     /// Tells the service, if there is one and this is a route.
     pub(super) fn report_route(&mut self, slot: ConnSlot, event: RouteEvent) {
         if self.intake.has_service && brings_copies(self.neighbour(slot).role()) {
-            self.intake.push_route(self.conns[slot].cid, event);
+            self.intake.push_note(Note::Route { cid: self.conns[slot].cid, event });
         }
     }
 }

@@ -35,7 +35,7 @@ impl Shard {
                         self.router.remove_finished(&mut self.local);
                     }
                 }
-                BatchItem::TraceBegins { scope } => self.router.enter_trace(&mut self.local, batch.scope(scope)),
+                BatchItem::TraceBegins(scope) => self.router.enter_trace(&mut self.local, scope.clone()),
                 BatchItem::TraceEnds => self.end_trace(io),
                 BatchItem::Refusal { share } => self.router.refused(&mut self.local, share),
                 BatchItem::Stall { origin, millis } => self.local.stall(origin.conn, origin.cid, millis),

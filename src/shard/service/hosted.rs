@@ -15,7 +15,7 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 
 use self::removal::Holds;
-use super::intake::{ServiceInput, Waiting};
+use super::intake::Waiting;
 use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
@@ -32,10 +32,9 @@ use crate::shard::links::batch::INLINE_BODY_MAX;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::links::siblings::Siblings;
 use crate::shard::neighbours::descriptor::Provenance;
-use crate::shard::neighbours::replies::Replies;
 use crate::shard::peers::Peers;
 use crate::shard::routing::accounts::Accounts;
-use crate::shard::routing::crossing::{ANSWER_PREFIX, Awaited};
+use crate::shard::routing::crossing::ANSWER_PREFIX;
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::snapshot::{Opaque, ServiceSnapshot};
@@ -86,23 +85,6 @@ struct Hosted {
 }
 
 impl Hosted {
-    /// Tells it everything that has come, unless it is being stopped.
-    fn hear(&mut self, awaited: &Awaited, replies: &Replies) {
-        let (service, outbox, now) = (&mut self.service, &mut self.outbox, &self.clock);
-        for item in self.mail.items(awaited, replies).filter(|_| !self.is_stopping) {
-            match item {
-                ServiceInput::Message(mail) => service.message(now, &mail, outbox),
-                ServiceInput::Relay { from, source, said } => service.relayed(now, from, source, said, outbox),
-                ServiceInput::Stall { flow } => service.stalled(now, flow),
-                ServiceInput::Turn => {}
-                ServiceInput::Lag { cid, lag } => service.set_lag(cid, lag),
-                ServiceInput::Route { cid, event } => service.route_changed(cid, event, outbox),
-            }
-        }
-        self.mail.clear();
-        self.is_due = true;
-    }
-
     fn read_clocks<I: Io>(&mut self, io: &mut I) {
         let now = Tick::from_nanos(io.now());
         self.clock.set(now, io.calendar());
@@ -359,7 +341,11 @@ impl Shard {
     /// Tells the service what waits. Nothing leaves before all that follows from it is in the open batches.
     fn tell<I: Io>(&mut self, io: &mut I, hosted: &mut Hosted) {
         self.local.intake.swap(&mut hosted.mail);
-        hosted.hear(&self.router.awaited, &self.router.neighbours.replies);
+        if !hosted.is_stopping {
+            hosted.mail.tell(&mut *hosted.service, &hosted.clock, &self.router, &mut hosted.outbox);
+        }
+        hosted.mail.clear();
+        hosted.is_due = true;
         let withheld = std::mem::replace(&mut self.router.withholds, true);
         self.carry_out(io, hosted);
         self.router.withholds = withheld;

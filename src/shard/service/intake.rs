@@ -7,11 +7,11 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 
 use super::purpose::orders_publishes;
-use super::{LagState, RouteEvent, ServiceMessage, ShownSubject, Source, Subscription};
+use super::{LagState, Outbox, RouteEvent, Service, ServiceMessage, ShownSubject, Source, Subscription};
 use crate::auth::AccountNo;
+use crate::base::clock::Clock;
 use crate::base::parts::append_parts;
-use crate::shard::neighbours::replies::Replies;
-use crate::shard::routing::crossing::Awaited;
+use crate::shard::Router;
 use crate::shard::slots::SubSlot;
 use crate::wire::message::{Message, Tail};
 
@@ -60,20 +60,19 @@ struct IntakeEntry {
 enum Kind {
     Message { account: AccountNo, tag: u64, subject_bytes: u32, shown_bytes: u32, reply_bytes: u32, header_bytes: u32 },
     Relay { from: u16 },
-    Stall { flow: u64 },
-    Lag { cid: u64, lag: LagState },
-    Route { cid: u64, event: RouteEvent },
-    Turn,
+    Note(Note),
 }
 
-/// One of the things that wait.
-#[derive(Debug)]
-pub(crate) enum ServiceInput<'a> {
-    Message(ServiceMessage<'a>),
-    Relay { from: u16, source: Source, said: &'a [u8] },
+/// What the shard itself has to tell the service.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Note {
+    /// It is to send less in this flow.
     Stall { flow: u64 },
+    /// A connection has fallen behind, has caught up, or has gone.
     Lag { cid: u64, lag: LagState },
+    /// Something has happened to a route.
     Route { cid: u64, event: RouteEvent },
+    /// Brings it a turn, although there is nothing to tell.
     Turn,
 }
 
@@ -128,27 +127,8 @@ impl Intake {
         self.waiting.entries.push(IntakeEntry { source, kind: Kind::Relay { from }, bytes: said.len() });
     }
 
-    /// Takes the request that the service send less in this flow.
-    pub(crate) fn push_stall(&mut self, flow: u64) {
-        let source = Source::of_service(0);
-        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Stall { flow }, bytes: 0 });
-    }
-
-    /// Takes note that a connection has fallen behind, has caught up, or has gone.
-    pub(crate) fn push_lag(&mut self, cid: u64, lag: LagState) {
-        let source = Source::of_service(0);
-        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Lag { cid, lag }, bytes: 0 });
-    }
-
-    /// Takes note of what has happened to a route.
-    pub(crate) fn push_route(&mut self, cid: u64, event: RouteEvent) {
-        let source = Source::of_service(0);
-        self.waiting.entries.push(IntakeEntry { source, kind: Kind::Route { cid, event }, bytes: 0 });
-    }
-
-    /// Brings the service a turn, although there is nothing to tell it.
-    pub(crate) fn push_turn(&mut self) {
-        self.waiting.entries.push(IntakeEntry { source: Source::of_service(0), kind: Kind::Turn, bytes: 0 });
+    pub(crate) fn push_note(&mut self, note: Note) {
+        self.waiting.entries.push(IntakeEntry { source: Source::of_service(0), kind: Kind::Note(note), bytes: 0 });
     }
 
     /// Bytes of all that has come, without blocks.
@@ -179,49 +159,49 @@ impl Intake {
 }
 
 impl Waiting {
-    /// All of it, in order.
-    pub(crate) fn items<'a>(
-        &'a self,
-        awaited: &'a Awaited,
-        replies: &'a Replies,
-    ) -> impl Iterator<Item = ServiceInput<'a>> {
+    /// Tells a service all of it, in order.
+    pub(super) fn tell(&self, service: &mut dyn Service, now: &Clock, router: &Router, out: &mut Outbox) {
+        let (awaited, replies) = (Some(&router.awaited), Some(&router.neighbours.replies));
         let (mut rest, mut blocks) = (&self.bytes[..], self.blocks.iter());
         let mut part = move |bytes| {
             let (part, after) = rest.split_at(bytes);
             rest = after;
             part
         };
-        self.entries.iter().map(move |&IntakeEntry { source, ref kind, bytes }| match *kind {
-            Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
-                let [subject, shown, reply] =
-                    [subject_bytes, shown_bytes, reply_bytes].map(|bytes| part(bytes as usize));
-                let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
-                let content = if bytes == IN_BLOCK {
-                    let body = blocks.next().expect("a block was kept with the entry");
-                    &body[..body.len() - 2]
-                } else {
-                    part(header_bytes as usize + bytes)
-                };
-                let (headers, payload) = content.split_at(header_bytes as usize);
-                ServiceInput::Message(ServiceMessage {
-                    account,
-                    tag,
-                    source,
-                    subject,
-                    shown,
-                    reply,
-                    headers,
-                    payload,
-                    awaited: Some(awaited),
-                    replies: Some(replies),
-                })
+        for &IntakeEntry { source, ref kind, bytes } in &self.entries {
+            match *kind {
+                Kind::Message { account, tag, subject_bytes, shown_bytes, reply_bytes, header_bytes } => {
+                    let [subject, shown, reply] =
+                        [subject_bytes, shown_bytes, reply_bytes].map(|bytes| part(bytes as usize));
+                    let shown = (!shown.is_empty()).then_some(ShownSubject(shown));
+                    let content = if bytes == IN_BLOCK {
+                        let body = blocks.next().expect("a block was kept with the entry");
+                        &body[..body.len() - 2]
+                    } else {
+                        part(header_bytes as usize + bytes)
+                    };
+                    let (headers, payload) = content.split_at(header_bytes as usize);
+                    let mail = ServiceMessage {
+                        account,
+                        tag,
+                        source,
+                        subject,
+                        shown,
+                        reply,
+                        headers,
+                        payload,
+                        awaited,
+                        replies,
+                    };
+                    service.message(now, &mail, out);
+                }
+                Kind::Relay { from } => service.relayed(now, from, source, part(bytes), out),
+                Kind::Note(Note::Stall { flow }) => service.stalled(now, flow),
+                Kind::Note(Note::Lag { cid, lag }) => service.set_lag(cid, lag),
+                Kind::Note(Note::Route { cid, event }) => service.route_changed(cid, event, out),
+                Kind::Note(Note::Turn) => {}
             }
-            Kind::Relay { from } => ServiceInput::Relay { from, source, said: part(bytes) },
-            Kind::Stall { flow } => ServiceInput::Stall { flow },
-            Kind::Route { cid, event } => ServiceInput::Route { cid, event },
-            Kind::Turn => ServiceInput::Turn,
-            Kind::Lag { cid, lag } => ServiceInput::Lag { cid, lag },
-        })
+        }
     }
 
     /// Empties it and keeps its buffers, unless they have grown out of proportion.

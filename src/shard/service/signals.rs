@@ -2,6 +2,7 @@
 
 use super::LagState;
 use super::hosted::ServiceHost;
+use super::intake::Note;
 use crate::shard::Local;
 use crate::shard::connection::stops::Stop;
 use crate::shard::links::siblings::Siblings;
@@ -10,14 +11,8 @@ use crate::shard::slots::ConnSlot;
 /// What one shard tells another, or itself. Connections are named by their ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Signal {
-    /// To a service: keep back what this connection has asked for (`shard/connection/pacing.rs`).
-    Behind(u64),
-    /// To a service: this connection, which is behind, gets the messages of this flow.
-    Receives { cid: u64, flow: u64 },
-    /// To a service: go on with what was kept back.
-    CaughtUp(u64),
-    /// To a service: forget it.
-    Closed(u64),
+    /// To a service: how this connection keeps up with its replies (`shard/connection/pacing.rs`).
+    Lag(u64, LagState),
     /// To the shard of a connection: do not read it (`backpressure.rs`).
     Suspend(ConnSlot, u64),
     /// Undoes one [`Signal::Suspend`].
@@ -30,36 +25,6 @@ pub(crate) enum Signal {
 
 /// Signals that are yet to be sent, in order, each with its shard.
 pub(crate) type Signals = Vec<(u16, Signal)>;
-
-impl Signal {
-    /// Its kind, the slot and the id of its connection, and its flow, as a batch has them.
-    pub(crate) fn encode(self) -> (u8, ConnSlot, u64, u64) {
-        match self {
-            Self::Behind(cid) => (0, ConnSlot::SERVICE, cid, 0),
-            Self::CaughtUp(cid) => (1, ConnSlot::SERVICE, cid, 0),
-            Self::Suspend(slot, cid) => (2, slot, cid, 0),
-            Self::Resume(slot, cid) => (3, slot, cid, 0),
-            Self::Pressure => (4, ConnSlot::SERVICE, 0, 0),
-            Self::Closed(cid) => (5, ConnSlot::SERVICE, cid, 0),
-            Self::Receives { cid, flow } => (6, ConnSlot::SERVICE, cid, flow),
-            Self::Removed => (7, ConnSlot::SERVICE, 0, 0),
-        }
-    }
-
-    pub(crate) fn decode(kind: u8, slot: ConnSlot, cid: u64, flow: u64) -> Self {
-        match kind {
-            0 => Self::Behind(cid),
-            1 => Self::CaughtUp(cid),
-            2 => Self::Suspend(slot, cid),
-            3 => Self::Resume(slot, cid),
-            4 => Self::Pressure,
-            5 => Self::Closed(cid),
-            6 => Self::Receives { cid, flow },
-            7 => Self::Removed,
-            _ => unreachable!("no signal is of kind {kind}"),
-        }
-    }
-}
 
 impl ServiceHost {
     /// Sends the signals that have gathered.
@@ -95,11 +60,8 @@ impl ServiceHost {
             Signal::Removed => self.count_removal(local),
             // The system account replies too, and is not paced.
             _ if !local.intake.has_service => {}
-            Signal::Behind(cid) => local.intake.push_lag(cid, LagState::Behind),
-            Signal::Receives { cid, flow } => local.intake.push_lag(cid, LagState::Receives(flow)),
-            Signal::CaughtUp(cid) => local.intake.push_lag(cid, LagState::CaughtUp),
-            Signal::Closed(cid) => local.intake.push_lag(cid, LagState::Closed),
-            Signal::Pressure => local.intake.push_turn(),
+            Signal::Lag(cid, lag) => local.intake.push_note(Note::Lag { cid, lag }),
+            Signal::Pressure => local.intake.push_note(Note::Turn),
         }
     }
 }
