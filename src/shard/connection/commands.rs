@@ -10,8 +10,8 @@ use crate::base::subject;
 use crate::shard::io::Io;
 use crate::shard::neighbours::delivery::GROUPS_ONLY;
 use crate::shard::routing::latency::is_measured;
-use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::TraceOptions;
+use crate::shard::routing::traced::{TraceRequest, Verdict};
 use crate::shard::slots::{ConnSlot, SubSlot};
 use crate::shard::{Config, Local, Router, Shard};
 use crate::wire::connect;
@@ -124,14 +124,10 @@ impl Shard {
         block: Option<&Bytes>,
         options: TraceOptions<'_>,
     ) {
-        let sender = (slot, self.local.conns[slot].account);
-        match self.router.begin_trace(
-            &mut self.local,
-            sender,
-            options,
-            publish.subject,
-            (publish.body, publish.header_bytes),
-        ) {
+        let Publish { subject, body, header_bytes, .. } = *publish;
+        let account = self.local.conns[slot].account;
+        let request = TraceRequest { account, options, subject, body, header_bytes, size: publish.size() };
+        match self.router.begin_trace(&mut self.local, slot, request) {
             Verdict::Traced => {
                 self.publish_permitted(io, slot, publish, block);
                 self.end_trace(io);

@@ -18,8 +18,8 @@ use crate::shard::routing::accounts::Accounts;
 use crate::shard::routing::crossing::{ANSWER_PREFIX, Owned};
 use crate::shard::routing::deliver::{Publisher, Transit};
 use crate::shard::routing::system_requests::{is_of_system_user, is_system_only};
-use crate::shard::routing::traced::Verdict;
 use crate::shard::routing::traced::headers::{TraceOptions, without_destination};
+use crate::shard::routing::traced::{TraceRequest, Verdict};
 use crate::shard::service::Purpose;
 use crate::shard::service::purpose::depends_on_cluster;
 use crate::shard::slots::ConnSlot;
@@ -185,17 +185,13 @@ impl Shard {
         let Some(options) = options.filter(|_| self.local.neighbour(slot).purpose_heard.is_none()) else {
             return self.publish_of_neighbour(io, slot, account, message, provenance);
         };
+        let (subject, body, header_bytes) = (message.destination(), message.body(), message.header_bytes);
         let verdict = if is_delivery {
-            let (body, header_bytes) = without_destination(message.body(), message.header_bytes);
+            let (body, header_bytes) = without_destination(body, header_bytes);
             Verdict::Untraced(body, header_bytes)
         } else {
-            self.router.begin_trace(
-                &mut self.local,
-                (slot, account),
-                options,
-                message.destination(),
-                (message.body(), message.header_bytes),
-            )
+            let request = TraceRequest { account, options, subject, body, header_bytes, size: message.size() };
+            self.router.begin_trace(&mut self.local, slot, request)
         };
         match verdict {
             Verdict::Traced => {
@@ -204,13 +200,8 @@ impl Shard {
             }
             Verdict::Untraced(body, header_bytes) => {
                 let untraced = Owned::with_body(body, header_bytes, message.reply());
-                self.publish_of_neighbour(
-                    io,
-                    slot,
-                    account,
-                    &untraced.message(message.subject, message.to),
-                    provenance,
-                );
+                let untraced = untraced.message(message.subject, message.to);
+                self.publish_of_neighbour(io, slot, account, &untraced, provenance);
             }
             Verdict::Dropped => {}
         }
@@ -253,10 +244,8 @@ impl Shard {
         } else if let Some(mapped) = mapped {
             let provenance =
                 Provenance { queues: provenance.queues.filter(|queues| !queues.is_empty()), ..*provenance };
-            self.publish_from(
-                io,
-                Transit { message: &message.redirected(&mapped), provenance: &provenance, ..transit },
-            );
+            let message = &message.redirected(&mapped);
+            self.publish_from(io, Transit { message, provenance: &provenance, ..transit });
         } else {
             self.publish_from(io, transit);
         }

@@ -10,18 +10,16 @@ use super::descriptor::{Address, NeighbourDescriptor, Provenance, Side, Stake};
 use super::log_oversized;
 use super::received_interest::is_optimistic;
 use super::rerouting::is_refuser;
-use crate::auth::AccountNo;
 use crate::shard::links::batch::{MessageFlags, QueueNames};
 use crate::shard::links::masks::SiblingPos;
 use crate::shard::routing::account::remote::RemoteInterest;
-use crate::shard::routing::deliver::{Publisher, Transit, without_headers};
+use crate::shard::routing::deliver::{Transit, without_headers};
 use crate::shard::routing::traced::Departure;
 use crate::shard::rules::{Rule, broken};
 use crate::shard::service::purpose::{Purpose, is_pull, may_leave};
 use crate::shard::snapshot::Flow;
 use crate::shard::{Local, Router};
 use crate::wire::cluster::{Envelope, LINE_BYTES_MAX};
-use crate::wire::message::Message;
 
 /// A connection to another server is cut off where so many times `max_pending` wait for it.
 pub(crate) const PENDING_FACTOR: usize = 4;
@@ -113,7 +111,7 @@ impl Router {
                 itineraries[place].1.extend_from_slice(&queues);
             } else {
                 let envelope = Envelope { origin, reply_prefix, queues: &queues };
-                self.write_to_neighbour(local, descriptor.address, account, publisher, envelope, message);
+                self.write_to_neighbour(local, descriptor.address, transit, envelope);
             }
             queues.clear();
         }
@@ -126,33 +124,19 @@ impl Router {
     }
 
     /// A message that another shard has for neighbours of this one.
-    pub(crate) fn follow_itinerary(
-        &mut self,
-        local: &mut Local,
-        account: AccountNo,
-        publisher: &Publisher,
-        mut names: QueueNames<'_>,
-        message: &Message<'_>,
-    ) {
+    pub(crate) fn follow_itinerary(&mut self, local: &mut Local, transit: Transit<'_>, mut names: QueueNames<'_>) {
         let (origin, reply_prefix) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
         let mut names = names.peekable();
         while let Some(address) = names.next().and_then(Address::read) {
             let queues: Names<'_> =
                 std::iter::from_fn(|| names.next_if(|name| Address::read(name).is_none())).collect();
             let envelope = Envelope { origin, reply_prefix, queues: &queues };
-            self.write_to_neighbour(local, address, account, publisher, envelope, message);
+            self.write_to_neighbour(local, address, transit, envelope);
         }
     }
 
-    fn write_to_neighbour(
-        &mut self,
-        local: &mut Local,
-        address: Address,
-        account: AccountNo,
-        publisher: &Publisher,
-        envelope: Envelope<'_>,
-        message: &Message<'_>,
-    ) {
+    fn write_to_neighbour(&mut self, local: &mut Local, to: Address, transit: Transit<'_>, envelope: Envelope<'_>) {
+        let Transit { account, publisher, message, .. } = transit;
         // An answer must find the subscription that waits for it.
         if !broken(Rule::RequestBeforeInterest) {
             self.neighbours.tell_news(local, &mut self.accounts, account);
@@ -160,8 +144,8 @@ impl Router {
         let may_need_prefix = self.config.gateway.is_some() && message.reply_bytes != 0 && message.to.is_empty();
         let prefix =
             if may_need_prefix { self.neighbours.replies.prefix_for(&self.config, account, message) } else { None };
-        let (slot, name) = (address.slot(), self.accounts[account].name.as_bytes());
-        let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == address.id() && conn.closing.is_none());
+        let (slot, name) = (to.slot(), self.accounts[account].name.as_bytes());
+        let conn = local.conns.get_mut(slot).filter(|conn| conn.cid == to.id() && conn.closing.is_none());
         // An account has no name on a shard that is yet to get the configuration with it.
         let Some(conn) = conn.filter(|_| !name.is_empty()) else { return };
         let Some(neighbour) = conn.neighbour.as_deref_mut() else { return };
@@ -179,7 +163,7 @@ impl Router {
         let line_bytes = envelope.line_bytes_max(name, message);
         if line_bytes > LINE_BYTES_MAX {
             for queues in &split_queues(envelope.queues, line_bytes, message.destination()) {
-                self.write_to_neighbour(local, address, account, publisher, Envelope { queues, ..envelope }, message);
+                self.write_to_neighbour(local, to, transit, Envelope { queues, ..envelope });
             }
             return;
         }

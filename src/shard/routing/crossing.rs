@@ -98,6 +98,16 @@ struct PendingRequest {
     timeout_ns: u64,
 }
 
+impl PendingRequest {
+    #[inline]
+    fn new(now: u64, asking: AccountNo, reply: &[u8], service: &ServiceCrossing) -> Self {
+        let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
+        let (answering, response, expires) = (service.to, service.response, now.saturating_add(timeout_ns));
+        let service = Asked { exported: service.exported.clone(), share: service.share, sent: None };
+        Self { answering, asking, reply: reply.into(), response, service, expires, timeout_ns }
+    }
+}
+
 /// The service that a request was for.
 #[derive(Clone, Debug, Default)]
 struct Asked {
@@ -291,10 +301,10 @@ fn is_zero(number: &u64) -> bool {
 /// On whose behalf a service is asked.
 #[derive(Clone, Copy)]
 enum Caller<'a> {
-    /// A client of the account that imports the service, and the way that its request counts as having come.
-    Client(&'a Provenance<'a>),
+    /// A client of the account that imports the service.
+    Client,
     /// Somebody whose request another service has passed on.
-    Passed(&'a RequestInfo, &'a Provenance<'a>),
+    Passed(&'a RequestInfo),
     /// Whoever answers a request to `service` of account `of`: where the answer is wanted there is a service again.
     Answer { by: Answerer<'a>, of: AccountNo, service: &'a Asked },
 }
@@ -371,7 +381,7 @@ type Legs = SmallVec<[Leg; 2]>;
 impl Shard {
     /// Sends a message to everybody who wants it, in whichever account.
     pub(crate) fn publish_across<I: Io>(&mut self, io: &mut I, transit: Transit<'_>, status: Status) -> Spread {
-        let Transit { account, publisher, message, provenance } = transit;
+        let Transit { account, message, provenance, .. } = transit;
         let block;
         let mut message = *message;
         if let Tail::Joined(_) = message.tail
@@ -400,8 +410,8 @@ impl Shard {
         for leg in legs.iter_mut().filter(|_| provenance.is_for_groups_only) {
             leg.destinations = Rc::new(leg.destinations.groups_only());
         }
-        let mut spread =
-            self.router.publish_on(&mut self.local, Transit { message: &message, ..transit }, &legs, status);
+        let transit = Transit { message: &message, ..transit };
+        let mut spread = self.router.publish_on(&mut self.local, transit, &legs, status);
         if !matches!(provenance.from, Side::Route | Side::Gateway) && !provenance.is_for_groups_only {
             // A hub gives each server of the cluster its own copy, which goes neither to the others nor up again.
             let provenance = match *provenance {
@@ -410,18 +420,11 @@ impl Shard {
                 }
                 _ => Provenance::OWN,
             };
-            spread += self.router.ask_services(
-                &mut self.local,
-                account,
-                publisher,
-                &message,
-                status,
-                (Caller::Client(&provenance), Chain::new(&RefCell::default())),
-            );
+            let (request, passes) = (Transit { provenance: &provenance, ..transit }, RefCell::default());
+            spread += self.router.ask_services(&mut self.local, request, status, Caller::Client, Chain::new(&passes));
         }
         if message.destination().starts_with(ANSWER_PREFIX) {
-            spread.taken +=
-                self.router.answer_by(&mut self.local, Answerer::Here(account), account, publisher, &message, 0);
+            spread.taken += self.router.answer(&mut self.local, Answerer::Here(account), transit, 0);
         }
         // Not earlier: whoever gets the message must not be able to speak of it before it is on its way to all others.
         self.commit_large(io, self.router.siblings.all());
@@ -550,16 +553,16 @@ impl Router {
         assigned
     }
 
-    /// Hands a request to the services that `account` imports under its subject.
+    /// Hands a request to the services that its account imports under its subject.
     fn ask_services(
         &mut self,
         local: &mut Local,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
+        transit: Transit<'_>,
         status: Status,
-        (caller, chain): (Caller<'_>, Chain<'_>),
+        caller: Caller<'_>,
+        chain: Chain<'_>,
     ) -> Spread {
+        let Transit { account, publisher, message, .. } = transit;
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let mut spread = Spread::default();
@@ -569,14 +572,7 @@ impl Router {
             let (mut reached, mut repeats) = (HashSet::new(), 0..REPEATS_MAX);
             imported.retain(|service| reached.insert(service.to) || repeats.next().is_some());
         }
-        let built_in = imported
-            .is_empty()
-            .then(|| self.built_in_service(local, account, publisher, message.destination(), caller))
-            .flatten();
-        let provenance = match caller {
-            Caller::Client(provenance) | Caller::Passed(_, provenance) => provenance,
-            Caller::Answer { .. } => &Provenance::OWN,
-        };
+        let built_in = if imported.is_empty() { self.built_in_service(local, transit, caller) } else { None };
         for service in imported.iter().copied().chain(&built_in).filter(|service| chain.may_go_on(service.to)) {
             let requester = match caller {
                 // It would ask itself.
@@ -595,14 +591,14 @@ impl Router {
                         Err(_) => RequestInfo { acc: access.account(of).name.to_string(), ..RequestInfo::default() },
                     }
                 }
-                Caller::Passed(first, _) => {
+                Caller::Passed(first) => {
                     // Where only a later service may see who asks, it is told the server.
                     let server = service.share.then(|| self.config.info.server_name.clone());
                     let server = server.or_else(|| first.server.clone());
                     let cluster = local.cluster.name.clone().filter(|_| server.is_some());
                     RequestInfo { svc: Some(facts.name.to_string()), server, cluster, ..first.clone() }
                 }
-                Caller::Client(_) => {
+                Caller::Client => {
                     let reply =
                         str::from_utf8(message.reply()).ok().filter(|it| it.as_bytes().ends_with(FAST_BATCH_SUFFIX));
                     RequestInfo {
@@ -620,7 +616,7 @@ impl Router {
             if is_denied || chain.services().any(|passed| passed == (service.to, &subject[..])) {
                 continue;
             }
-            let (id, mut reply) = self.await_answer(local.now, account, service, message.reply());
+            let (id, mut reply) = self.await_answer(local.now, transit, service);
             if subject.starts_with(b"$JS.")
                 && subject != message.destination()
                 && let Some(request) = self.awaited.by_id.get_mut(&id)
@@ -636,11 +632,10 @@ impl Router {
             let request = request.message(message.subject, message.to).redirected(&subject);
             let route = |router: &mut Self, local: &mut Local, request: &Message<'_>| {
                 router.send_return_path(service.to, request);
-                let transit = Transit { account: service.to, publisher, message: request, provenance };
+                let transit = Transit { account: service.to, message: request, ..transit };
                 let mut asked = router.publish_in(local, transit, status);
-                let caller = Caller::Passed(&requester, provenance);
                 let chain = Chain { last: Some((service.to, &subject, &chain)), ..chain };
-                asked += router.ask_services(local, service.to, publisher, request, status, (caller, chain));
+                asked += router.ask_services(local, transit, status, Caller::Passed(&requester), chain);
                 asked
             };
             let asked = if local.tracer.is_on() {
@@ -670,35 +665,24 @@ impl Router {
         }
     }
 
-    fn built_in_service(
-        &mut self,
-        local: &Local,
-        account: AccountNo,
-        publisher: &Publisher,
-        subject: &[u8],
-        caller: Caller<'_>,
-    ) -> Option<ServiceCrossing> {
+    fn built_in_service(&mut self, local: &Local, request: Transit<'_>, caller: Caller<'_>) -> Option<ServiceCrossing> {
+        let (account, subject) = (request.account, request.message.destination());
         let service =
             self.config.may_be_built_in(subject).then(|| self.config.access.system_service(account, subject))??;
         let is_served = if subject.starts_with(JETSTREAM_REQUESTS) {
             self.accounts[service.to].destinations(subject).remote.is_some()
         } else {
             // The other end of a leafnode connection has a system account of its own.
-            let conn = publisher.here.and_then(|slot| local.conns.get(slot));
-            matches!(caller, Caller::Client(_)) && conn.is_some_and(|conn| conn.neighbour.is_none())
+            let conn = request.publisher.here.and_then(|slot| local.conns.get(slot));
+            matches!(caller, Caller::Client) && conn.is_some_and(|conn| conn.neighbour.is_none())
         };
         is_served.then_some(service)
     }
 
     /// The reply subject for a request that is passed on, if it has one. That of a consumer's message stays, here and
     /// in answers: clients read it, and use it more than once.
-    fn await_answer(
-        &mut self,
-        now: u64,
-        asking: AccountNo,
-        service: &ServiceCrossing,
-        reply: &[u8],
-    ) -> (u64, Option<Vec<u8>>) {
+    fn await_answer(&mut self, now: u64, request: Transit<'_>, service: &ServiceCrossing) -> (u64, Option<Vec<u8>>) {
+        let (asking, reply) = (request.account, request.message.reply());
         let id = self.request_id(asking, reply);
         if reply.is_empty() {
             return (id, None);
@@ -706,7 +690,7 @@ impl Router {
         if reply.starts_with(ACKS) {
             return (id, Some(reply.to_vec()));
         }
-        (id, Some(self.await_answers(now, id, (asking, reply), service, service.response)))
+        (id, Some(self.awaited.add(id, now, PendingRequest::new(now, asking, reply, service))))
     }
 
     /// The subject in the account of a service from which events of other servers get back to the `destination` of a
@@ -724,23 +708,8 @@ impl Router {
             traces.pop_front().and_then(|oldest| by_id.remove(&oldest));
         }
         traces.push_back(id);
-        self.await_answers(now, id, (asking, destination), service, ResponseType::Stream)
-    }
-
-    #[inline]
-    fn await_answers(
-        &mut self,
-        now: u64,
-        id: u64,
-        (asking, reply): (AccountNo, &[u8]),
-        service: &ServiceCrossing,
-        response: ResponseType,
-    ) -> Vec<u8> {
-        let timeout_ns = u64::try_from(service.response_time.as_nanos()).unwrap_or(u64::MAX);
-        let (answering, expires) = (service.to, now.saturating_add(timeout_ns));
-        let service = Asked { exported: service.exported.clone(), share: service.share, sent: None };
-        let request = PendingRequest { answering, asking, reply: reply.into(), response, service, expires, timeout_ns };
-        self.awaited.add(id, now, request)
+        let request = PendingRequest::new(now, asking, destination, service);
+        self.awaited.add(id, now, PendingRequest { response: ResponseType::Stream, ..request })
     }
 
     /// A number for a request of account `asking`. It is odd if the answer leads on to a service, which is told who has
@@ -756,16 +725,9 @@ impl Router {
         self.rng.u64(1..1 << 62) << 2 | u64::from(leads_on)
     }
 
-    /// A message published in `account` to a reply subject of some shard: passes it on to who waits for it.
-    pub(super) fn answer_by(
-        &mut self,
-        local: &mut Local,
-        by: Answerer<'_>,
-        account: AccountNo,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        depth: usize,
-    ) -> usize {
+    /// A message published to a reply subject of some shard: passes it on to who waits for it.
+    pub(super) fn answer(&mut self, local: &mut Local, by: Answerer<'_>, transit: Transit<'_>, depth: usize) -> usize {
+        let Transit { account, publisher, message, .. } = transit;
         // A leafnode may name one pending request as the reply subject of the next, and so build a chain of any length.
         if depth >= CHAIN_MAX {
             return 0;
@@ -779,7 +741,7 @@ impl Router {
         if local.tracer.is_on() {
             // The account that asks has not shared its inbox, nor who listens there.
             return self.leave_trace(local, message, |router, local, message| {
-                router.answer_by(local, by, account, publisher, message, depth)
+                router.answer(local, by, Transit { message, ..transit }, depth)
             });
         }
         let is_measured = is_measured(message.destination());
@@ -849,22 +811,17 @@ impl Router {
         let conn = purpose.unwrap_or(Purpose::Publication).slot();
         let unauthorised = &Publisher { origin: Source { shard: self.siblings.shard(), conn, cid: 0 }, ..*publisher };
         let publisher = if ApiSubject::of(&reply) == Some(ApiSubject::Request) { unauthorised } else { publisher };
-        let mut spread = self.publish_in(local, Transit::own(asking, publisher, &answer), Status::Unwanted);
+        let onward = Transit::own(asking, publisher, &answer);
+        let mut spread = self.publish_in(local, onward, Status::Unwanted);
         if answer.destination().starts_with(ANSWER_PREFIX) {
             // A service may have named the subject for events as the reply subject of a request of its own.
             if self.awaited.address(&reply).is_none_or(|(_, next)| next & FOR_EVENTS <= id & FOR_EVENTS) {
-                spread.taken += self.answer_by(local, by, asking, publisher, &answer, depth + 1);
+                spread.taken += self.answer(local, by, onward, depth + 1);
             }
         } else {
             let caller = Caller::Answer { by, of: account, service: &service };
-            spread += self.ask_services(
-                local,
-                asking,
-                unauthorised,
-                &answer,
-                Status::Unwanted,
-                (caller, Chain::new(&RefCell::default())),
-            );
+            let request = Transit { publisher: unauthorised, ..onward };
+            spread += self.ask_services(local, request, Status::Unwanted, caller, Chain::new(&RefCell::default()));
         }
         self.after_deliveries(local);
         spread.taken + spread.sent

@@ -101,7 +101,7 @@ pub(crate) struct Transit<'a> {
 }
 
 impl<'a> Transit<'a> {
-    /// Of a message that was published on this server.
+    /// Of a message that was published on this server, or whose ring item has its provenance.
     #[inline(always)]
     pub(crate) fn own(account: AccountNo, publisher: &'a Publisher, message: &'a Message<'a>) -> Self {
         Self { account, publisher, message, provenance: &Provenance::OWN }
@@ -303,14 +303,8 @@ impl Shard {
     }
 
     /// Delivers to one member of one queue group, and to nobody else. `false` if nobody takes the message.
-    pub(crate) fn publish_to_group<I: Io>(
-        &mut self,
-        io: &mut I,
-        queue: &QueueMembers,
-        publisher: &Publisher,
-        message: &Message<'_>,
-        account: AccountNo,
-    ) -> bool {
+    pub(crate) fn publish_to_group<I: Io>(&mut self, io: &mut I, transit: Transit<'_>, queue: &QueueMembers) -> bool {
+        let Transit { account, publisher, message, .. } = transit;
         let (pos, trail) = match self.router.choose_member(&mut self.local, queue, publisher, message) {
             Choice::Local => return true,
             Choice::Nobody => return false,
@@ -318,13 +312,8 @@ impl Shard {
             Choice::SiblingInstead(pos) => (pos, Trail::default().refused_by(self.router.siblings.shard())),
         };
         let flags = MessageFlags { trail, ..MessageFlags::default() };
-        self.router.siblings.open(pos).push_message(
-            account,
-            publisher.origin,
-            flags,
-            std::iter::once(&*queue.name),
-            message,
-        );
+        let names = std::iter::once(&*queue.name);
+        self.router.siblings.open(pos).push_message(account, publisher.origin, flags, names, message);
         self.commit_large(io, pos.into());
         true
     }

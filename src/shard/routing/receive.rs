@@ -70,12 +70,13 @@ impl Shard {
     ) {
         let here = (origin.shard == self.router.siblings.shard()).then_some(origin.conn);
         let publisher = Publisher { origin, here, echo: here.is_none_or(|slot| self.local.echoes(slot, origin.cid)) };
+        let transit = || Transit::own(account, &publisher, message);
         if flags.remote {
-            return self.router.follow_itinerary(&mut self.local, account, &publisher, queues, message);
+            return self.router.follow_itinerary(&mut self.local, transit(), queues);
         }
         if flags.answer {
             let by = Answerer::Elsewhere(queues.next().unwrap_or_default());
-            self.router.answer_by(&mut self.local, by, account, &publisher, message, 0);
+            self.router.answer(&mut self.local, by, transit(), 0);
             self.commit_large(io, self.router.siblings.all());
             return;
         }
@@ -85,9 +86,9 @@ impl Shard {
             taken += self.local.deliver_to_all(&destinations.plain, message, &publisher);
         }
         if !queues.is_empty() {
-            self.receive_for_groups(io, (account, &destinations), &publisher, (flags, queues), message, taken);
+            self.receive_for_groups(io, transit(), &destinations, flags, queues, taken);
         } else if taken == 0 {
-            self.router.refuse(&mut self.local, flags.no_takers, account, origin, message);
+            self.router.refuse(&mut self.local, transit(), flags.no_takers);
         }
         if !self.local.due.finished.is_empty() {
             self.router.remove_finished(&mut self.local);
@@ -102,20 +103,19 @@ impl Shard {
     fn receive_for_groups<I: Io>(
         &mut self,
         io: &mut I,
-        (account, destinations): (AccountNo, &Destinations),
-        publisher: &Publisher,
-        (flags, queues): (MessageFlags, QueueNames<'_>),
-        message: &Message<'_>,
+        transit: Transit<'_>,
+        destinations: &Destinations,
+        flags: MessageFlags,
+        queues: QueueNames<'_>,
         mut taken: usize,
     ) {
-        let origin = publisher.origin;
+        let Transit { account, publisher, message, .. } = transit;
         // Groups without a taker here, with the trail that their message has after this shard.
         let mut left: SmallVec<[(&QueueMembers, Trail); 2]> = SmallVec::new();
         for name in queues.take_while(|name| is_group(name)) {
             let Some(group) = destinations.queue(name) else {
                 let trailer = trailer_of(queues);
-                let provenance = &Provenance::from_trailer(&trailer, publisher);
-                let transit = Transit { account, publisher, message, provenance };
+                let transit = Transit { provenance: &Provenance::from_trailer(&trailer, publisher), ..transit };
                 taken += usize::from(self.router.pass_on(&mut self.local, transit, destinations, name));
                 continue;
             };
@@ -139,8 +139,7 @@ impl Shard {
                 Some(pos) => onward.push((group, trail, pos)),
                 None => {
                     let trailer = trailer_of(queues);
-                    let provenance = &Provenance::from_trailer(&trailer, publisher);
-                    let transit = Transit { account, publisher, message, provenance };
+                    let transit = Transit { provenance: &Provenance::from_trailer(&trailer, publisher), ..transit };
                     taken +=
                         usize::from(self.router.pass_on_refused(&mut self.local, transit, destinations, &group.name));
                 }
@@ -155,11 +154,11 @@ impl Shard {
             let no_takers = replies.next().unwrap_or_default();
             let flags = MessageFlags { no_takers, trail: *trail, ..MessageFlags::default() };
             let names = std::iter::once(&*group.name).chain(trailer_of(queues));
-            self.router.siblings.open(*pos).push_message(account, origin, flags, names, message);
+            self.router.siblings.open(*pos).push_message(account, publisher.origin, flags, names, message);
             self.commit_large(io, (*pos).into());
         }
         if taken == 0 && onward.is_empty() {
-            self.router.refuse(&mut self.local, flags.no_takers, account, origin, message);
+            self.router.refuse(&mut self.local, transit, flags.no_takers);
         }
     }
 }
@@ -179,14 +178,8 @@ impl Router {
     }
 
     /// Nobody takes a message that has come here, and it goes nowhere else: the shard of its publisher has to know.
-    fn refuse(
-        &mut self,
-        local: &mut Local,
-        no_takers: NoTakersReply,
-        account: AccountNo,
-        origin: Origin,
-        message: &Message<'_>,
-    ) {
+    fn refuse(&mut self, local: &mut Local, transit: Transit<'_>, no_takers: NoTakersReply) {
+        let Transit { account, publisher: &Publisher { origin, .. }, message, .. } = transit;
         let is_here = origin.shard == self.siblings.shard();
         match no_takers {
             NoTakersReply::Unwanted => {}

@@ -497,8 +497,9 @@ impl Shard {
         let RecordedMessage { account, group, ref message, flow, purpose, .. } = *letter;
         let origin = Source { shard: self.id(), conn: purpose.slot(), cid: flow };
         let publisher = Publisher { origin, here: None, echo: true };
+        let transit = Transit::own(account, &publisher, message);
         if group.is_empty() {
-            return self.publish_for(io, Transit::own(account, &publisher, message));
+            return self.publish_for(io, transit);
         }
         let of_account = &mut self.router.accounts[account];
         let destinations = of_account.destinations(message.destination());
@@ -506,9 +507,9 @@ impl Shard {
             !of_account.crosses && destinations.remote.as_ref().is_none_or(|remote| remote.group(group).is_none());
         let Some(queue) = destinations.queue(group).filter(|_| is_only_here) else {
             let provenance = Provenance { queues: Some(&[group]), is_for_groups_only: true, ..Provenance::OWN };
-            return self.publish_for(io, Transit { account, publisher: &publisher, message, provenance: &provenance });
+            return self.publish_for(io, Transit { provenance: &provenance, ..transit });
         };
-        let is_taken = self.publish_to_group(io, queue, &publisher, message, account);
+        let is_taken = self.publish_to_group(io, transit, queue);
         self.router.after_deliveries(&mut self.local);
         self.flush_if_large(io);
         is_taken

@@ -86,6 +86,18 @@ struct Visit {
     header_bytes: usize,
 }
 
+/// A message that asks for a trace, as a client or another server has sent it.
+#[derive(Clone, Copy)]
+pub(crate) struct TraceRequest<'a> {
+    pub(crate) account: AccountNo,
+    pub(crate) options: TraceOptions<'a>,
+    pub(crate) subject: &'a [u8],
+    pub(crate) body: &'a [u8],
+    pub(crate) header_bytes: usize,
+    /// As announced. Of a message above `max_payload`, `body` has only the headers.
+    pub(crate) size: usize,
+}
+
 /// What becomes of a message that asks for a trace.
 pub(crate) enum Verdict {
     /// The shard is in its scope now, until [`Shard::end_trace`].
@@ -248,14 +260,8 @@ impl Shard {
         let Some((subject, block)) = head_of_oversized(command) else { return };
         let Some(options) = self.router.trace_options(account, block) else { return };
         let body = [block, b"\r\n"].concat();
-        if let Verdict::Traced = self.router.begin_trace_of_size(
-            &mut self.local,
-            (slot, account),
-            options,
-            subject,
-            (&body, block.len()),
-            size,
-        ) {
+        let request = TraceRequest { account, options, subject, body: &body, header_bytes: block.len(), size };
+        if let Verdict::Traced = self.router.begin_trace(&mut self.local, slot, request) {
             self.local.tracer.note_violation(&TOO_LARGE);
             self.end_trace(io);
         }
@@ -332,28 +338,10 @@ impl Router {
         headers::options(headers, self.accounts[account].samples)
     }
 
-    /// Decides about a message with a `options` that a client or another server has sent. `body` has `header_bytes`.
+    /// Decides about the request of the connection in `slot`.
     #[cold]
-    pub(crate) fn begin_trace(
-        &mut self,
-        local: &mut Local,
-        sender: (ConnSlot, AccountNo),
-        options: TraceOptions<'_>,
-        subject: &[u8],
-        (body, header_bytes): (&[u8], usize),
-    ) -> Verdict {
-        self.begin_trace_of_size(local, sender, options, subject, (body, header_bytes), body.len() - 2)
-    }
-
-    fn begin_trace_of_size(
-        &mut self,
-        local: &mut Local,
-        (slot, account): (ConnSlot, AccountNo),
-        options: TraceOptions<'_>,
-        subject: &[u8],
-        (body, header_bytes): (&[u8], usize),
-        size: usize,
-    ) -> Verdict {
+    pub(crate) fn begin_trace(&mut self, local: &mut Local, slot: ConnSlot, request: TraceRequest<'_>) -> Verdict {
+        let TraceRequest { account, options, subject, body, header_bytes, size } = request;
         let access = Arc::clone(&self.config.access);
         let facts = access.account(account);
         let max_payload = self.config.max_payload_of(account);
@@ -400,10 +388,8 @@ impl Router {
             max_payload,
             progress: Mutex::default(),
         });
-        self.enter_trace(
-            local,
-            Scope { trace, account: None, is_exported: false, import: None, destination: destination.into() },
-        );
+        let scope = Scope { trace, account: None, is_exported: false, import: None, destination: destination.into() };
+        self.enter_trace(local, scope);
         Verdict::Traced
     }
 
@@ -472,9 +458,8 @@ impl Router {
         let mut imports = facts.crossings.iter().flat_map(|crossings| &crossings.stream_imports);
         let import = imports.find(|import| import.from == outer.trace.account && import.brings(message.destination()));
         let (account, import) = (Some(facts.name.clone()), import.cloned().map(Arc::new));
-        self.within(local, Some(Scope { account, is_exported: true, import, ..outer }), |router, local| {
-            route(router, local, message)
-        })
+        let scope = Scope { account, is_exported: true, import, ..outer };
+        self.within(local, Some(scope), |router, local| route(router, local, message))
     }
 
     /// Routes a traced `request` in the account of a service, which account `asking` has under the subject `from`.
