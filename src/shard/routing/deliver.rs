@@ -147,7 +147,7 @@ impl Shard {
         let wants_503 = options.no_responders && message.reply_bytes != 0;
         let spread = self.publish_along(io, Transit::own(account, &publisher, message), &destinations, wants_503);
         if spread.is_nowhere() && wants_503 {
-            self.router.no_responders(&mut self.local, account, conn_slot, message.subject, message.reply());
+            self.router.no_responders(&mut self.local, account, publisher.origin, message.subject, message.reply());
         }
         self.router.after_deliveries(&mut self.local);
     }
@@ -297,7 +297,7 @@ impl Shard {
             self.router.inquiries.close(inquiry);
         }
         if spread.is_nowhere() && wants_503 {
-            self.router.no_responders(&mut self.local, account, conn_slot, message.subject, message.reply());
+            self.router.no_responders(&mut self.local, account, publisher.origin, message.subject, message.reply());
         }
         self.router.after_deliveries(&mut self.local);
     }
@@ -489,12 +489,16 @@ impl Router {
 
     pub(crate) fn send_stalls(&mut self, local: &mut Local) {
         for (origin, millis) in std::mem::take(&mut local.due.stalls) {
-            if origin.shard == self.siblings.shard() {
-                local.stall(origin.conn, origin.cid, millis);
-            } else {
-                let pos = self.siblings.position(origin.shard);
-                self.siblings.open(pos).push_stall(origin, millis);
-            }
+            self.stall(local, origin, millis);
+        }
+    }
+
+    /// [`Local::stall`] on the shard of the publisher.
+    pub(crate) fn stall(&mut self, local: &mut Local, origin: Origin, millis: u8) {
+        if origin.shard == self.siblings.shard() {
+            local.stall(origin.conn, origin.cid, millis);
+        } else if let Some(pos) = self.siblings.find(origin.shard) {
+            self.siblings.open(pos).push_stall(origin, millis);
         }
     }
 }

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 
 use crate::auth::AccountNo;
 use crate::shard::links::batch::{Origin, Share};
-use crate::shard::slots::ConnSlot;
 use crate::wire::message::Message;
 
 /// Most requests that are remembered, and most bytes of their subjects. Beyond that the oldest are forgotten, and who
@@ -22,9 +21,7 @@ const WEIGHT: u32 = 1 << 30;
 #[derive(Debug)]
 pub(crate) struct Inquiry {
     /// The client's connection.
-    pub(crate) conn: ConnSlot,
-    /// Its id.
-    pub(crate) cid: u64,
+    pub(crate) origin: Origin,
     /// The client's account.
     pub(crate) account: AccountNo,
     /// Sum of the shares that are out; 0 if nothing is asked any more.
@@ -71,8 +68,7 @@ impl Inquiries {
         text.extend_from_slice(message.reply());
         self.text_bytes += text.len();
         let subject_bytes = message.subject.len();
-        let Origin { conn, cid, .. } = origin;
-        self.known.push_back(Inquiry { conn, cid, account, outstanding: 0, text, subject_bytes });
+        self.known.push_back(Inquiry { origin, account, outstanding: 0, text, subject_bytes });
         self.first + self.known.len() as u64 - 1
     }
 
@@ -119,6 +115,7 @@ impl Inquiries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::slots::ConnSlot;
     use crate::wire::message::Tail;
 
     const ORIGIN: Origin = Origin { shard: 1, conn: ConnSlot(2), cid: 3 };
@@ -142,7 +139,7 @@ mod tests {
         let found = inquiries.refuse(other).expect("its only destination");
         assert_eq!((found.subject(), found.reply(), found.account), (&b"two"[..], &b"in.box"[..], AccountNo(4)));
         let found = inquiries.refuse(Share { weight: whole.weight - third, ..whole }).expect("all have refused");
-        assert_eq!((found.subject(), found.conn, found.cid), (&b"one"[..], ConnSlot(2), 3));
+        assert_eq!((found.subject(), found.origin), (&b"one"[..], ORIGIN));
         assert!(inquiries.refuse(whole).is_none(), "it has had its answer");
     }
 

@@ -31,7 +31,7 @@ impl Shard {
                 BatchItem::Burst { account, origin, burst } => self.receive_burst(io, account, origin, &burst),
                 BatchItem::NoResponders { account, origin, subject, reply } => {
                     if self.local.has(origin.conn, origin.cid) {
-                        self.router.no_responders(&mut self.local, account, origin.conn, subject, reply);
+                        self.router.no_responders(&mut self.local, account, origin, subject, reply);
                         self.router.remove_finished(&mut self.local);
                     }
                 }
@@ -183,17 +183,9 @@ impl Router {
         let is_here = origin.shard == self.siblings.shard();
         match no_takers {
             NoTakersReply::Unwanted => {}
-            NoTakersReply::FromOne if is_here => {
-                if local.has(origin.conn, origin.cid) {
-                    self.no_responders(local, account, origin.conn, message.subject, message.reply());
-                }
-            }
+            _ if !is_here && broken(Rule::NoRemoteStatus) => {}
+            NoTakersReply::FromOne => self.no_responders(local, account, origin, message.subject, message.reply()),
             NoTakersReply::FromAll(share) if is_here => self.refused(local, share),
-            _ if broken(Rule::NoRemoteStatus) => {}
-            NoTakersReply::FromOne => {
-                let pos = self.siblings.position(origin.shard);
-                self.siblings.open(pos).push_no_responders(account, origin, message.subject, message.reply());
-            }
             NoTakersReply::FromAll(share) => {
                 let pos = self.siblings.position(origin.shard);
                 self.siblings.open(pos).push_refusal(origin, share);
@@ -207,9 +199,7 @@ impl Router {
             return;
         }
         let Some(inquiry) = self.inquiries.refuse(share) else { return };
-        if local.has(inquiry.conn, inquiry.cid) {
-            self.no_responders(local, inquiry.account, inquiry.conn, inquiry.subject(), inquiry.reply());
-        }
+        self.no_responders(local, inquiry.account, inquiry.origin, inquiry.subject(), inquiry.reply());
     }
 
     /// Answers a request that nobody took, if the requester listens on the reply itself.
@@ -217,27 +207,27 @@ impl Router {
         &mut self,
         local: &mut Local,
         account: AccountNo,
-        conn_slot: ConnSlot,
+        origin: Origin,
         subject: &[u8],
         reply: &[u8],
     ) {
+        if let Some(pos) = self.siblings.find(origin.shard) {
+            return self.siblings.open(pos).push_no_responders(account, origin, subject, reply);
+        }
+        if origin.shard != self.siblings.shard() || !local.has(origin.conn, origin.cid) {
+            return;
+        }
         let destinations = self.accounts[account].destinations(reply);
-        let own = destinations.plain.iter().find(|slot| local.subs[**slot].conn == conn_slot);
-        let Some(&slot) = own.filter(|_| local.conns[conn_slot].options.no_responders) else { return };
+        let own = destinations.plain.iter().find(|slot| local.subs[**slot].conn == origin.conn);
+        let Some(&slot) = own.filter(|_| local.conns[origin.conn].options.no_responders) else { return };
         let mut tail = Vec::with_capacity(subject.len() + 64);
         let (header_bytes, argument_bytes) = message::push_no_responders(&mut tail, subject);
-        let status = Message {
-            subject: reply,
-            to: b"",
-            reply_bytes: 0,
-            header_bytes,
-            argument_bytes,
-            tail: Tail::Joined(&tail),
-        };
+        let tail = Tail::Joined(&tail);
+        let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
         // It is no message of the subject: the subscription does not count it.
-        let conn = &mut local.conns[conn_slot];
+        let conn = &mut local.conns[origin.conn];
         conn.out.write_message(&mut local.buffers, &local.subs[slot].sid, &status);
-        local.due.write(conn_slot, conn);
+        local.due.write(origin.conn, conn);
     }
 }
 

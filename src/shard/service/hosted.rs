@@ -404,14 +404,7 @@ impl Shard {
                 }
                 ServiceAction::SetAdmission(it) => _ = self.local.shared.admission.send_replace(Some(it.clone())),
                 ServiceAction::SteerClock(steering) => hosted.clock.steer(steering),
-                ServiceAction::Stall { source, millis } if source.shard == self.id() => {
-                    self.local.stall(source.conn, source.cid, millis);
-                }
-                ServiceAction::Stall { source, millis } => {
-                    if let Some(pos) = self.router.siblings.find(source.shard) {
-                        self.router.siblings.open(pos).push_stall(source, millis);
-                    }
-                }
+                ServiceAction::Stall { source, millis } => self.router.stall(&mut self.local, source, millis),
                 ServiceAction::SetSuspended { source, is_on } => {
                     hosted.holds.set_suspended(source, is_on);
                     let signal = (if is_on { Signal::Suspend } else { Signal::Resume })(source.conn, source.cid);
@@ -483,12 +476,8 @@ impl Shard {
             let status = Message { subject: reply, to: b"", reply_bytes: 0, header_bytes, argument_bytes, tail };
             let publisher = Publisher { origin: Source::of_service(self.id()), here: None, echo: true };
             self.publish_for(io, Transit::own(account, &publisher, &status));
-        } else if source.shard == self.id() {
-            if self.local.has(source.conn, source.cid) {
-                self.router.no_responders(&mut self.local, account, source.conn, subject, reply);
-            }
-        } else if let Some(pos) = self.router.siblings.find(source.shard) {
-            self.router.siblings.open(pos).push_no_responders(account, source, subject, reply);
+        } else {
+            self.router.no_responders(&mut self.local, account, source, subject, reply);
         }
     }
 
@@ -530,7 +519,8 @@ impl Shard {
             Some(shard) => self.router.siblings.find(shard).map_or(SiblingMask::NONE, SiblingMask::from),
         };
         if !mask.is_empty() {
-            self.router.feed_for(&mut self.local, source, mask);
+            let here = (source.shard == own && self.local.has(source.conn, source.cid)).then_some(source.conn);
+            self.router.feed(&mut self.local, &Publisher { origin: source, here, echo: true }, mask);
             let block = (said.len() > INLINE_BODY_MAX).then(|| Bytes::copy_from_slice(said));
             for pos in mask.iter() {
                 self.router.siblings.open(pos).push_relay(source, said, block.as_ref());
@@ -571,13 +561,6 @@ impl Router {
         }
         local.intake.ignore(slot);
         local.subs.remove(slot);
-    }
-
-    /// Notes that a connection, if it is of this shard, has something in the open batches of the siblings of `mask`.
-    fn feed_for(&mut self, local: &mut Local, source: Source, mask: SiblingMask) {
-        if source.shard == self.siblings.shard() && local.has(source.conn, source.cid) {
-            self.feed(local, &Publisher { origin: source, here: Some(source.conn), echo: true }, mask);
-        }
     }
 }
 
