@@ -16,7 +16,8 @@ use crate::server::persistence::start::{CannotStart, Protocols, assemble};
 use crate::shard;
 use crate::shard::memory::Budget;
 use crate::shard::service::{
-    Interest, Outbox, Service, ServiceAction, ServiceMessage, Source, Subscription, Surroundings, TURN_BYTES,
+    Interest, Outbox, Service, ServiceAction, ServiceMessage, ShardControl, Source, Subscription, Surroundings,
+    TURN_BYTES,
 };
 use crate::shard::slots::ConnSlot;
 use crate::sim::storage::disk::Disk;
@@ -386,8 +387,10 @@ impl World {
                     let is_meant = |one: &Subscription| one.tag == tag && one.pattern == pattern;
                     self.instances[index].subscriptions.retain(|one| !is_meant(one));
                 }
-                ServiceAction::SetSuspended { source, is_on: true } => self.suspended.push(source.cid),
-                ServiceAction::SetSuspended { source, is_on: false } => {
+                ServiceAction::Control(ShardControl::SetSuspended { source, is_on: true }) => {
+                    self.suspended.push(source.cid)
+                }
+                ServiceAction::Control(ShardControl::SetSuspended { source, is_on: false }) => {
                     let place = self.suspended.iter().position(|cid| *cid == source.cid);
                     self.suspended.remove(place.expect("only who is suspended is resumed"));
                 }

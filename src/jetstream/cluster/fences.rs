@@ -18,7 +18,7 @@ use crate::auth::AccountNo;
 use crate::base::clock::Tick;
 use crate::jetstream::Server;
 use crate::jetstream::relay::RelayMessage;
-use crate::shard::service::{Outbox, RouteEvent, Source};
+use crate::shard::service::{Outbox, RouteEvent, ShardControl, Source};
 
 /// Later ones are greater. All routes have passed the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,7 +89,7 @@ impl Fences {
     pub(in crate::jetstream) fn ping_routes(&mut self, out: &mut Outbox) {
         let latest = self.latest();
         if std::mem::replace(&mut self.pinged, latest) < latest {
-            out.ping_routes(latest.0);
+            out.control(ShardControl::PingRoutes(latest.0));
         }
     }
 

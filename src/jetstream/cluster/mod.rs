@@ -130,7 +130,7 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::base::server_id::ServerId;
 use crate::config::jetstream::Options;
 use crate::shard;
-use crate::shard::service::{Admission, Interest, Outbox, Roster, Source};
+use crate::shard::service::{Admission, Interest, Outbox, Roster, ShardControl, Source};
 use crate::storage::log::StreamId;
 use crate::storage::replication::{Birth, Event, GroupId, Seat};
 use crate::storage::shared::{MetaReplica, Places, SharedLog};
@@ -992,11 +992,11 @@ impl Cluster {
         }
         let (me, version) = (self.peers.me, self.directory.version);
         if let Some(cluster) = self.peers.cluster.filter(|_| self.announced.version.replace(version) != Some(version)) {
-            context.out.announce_meta_group(cluster, version);
+            context.out.control(ShardControl::AnnounceMetaGroup(cluster, version));
         }
         let admission = Admission { serves_alone: self.founding.may_serve_alone(), voters: self.directory.voters() };
         if self.announced.admission.replace(admission.clone()).is_none_or(|told| told != admission) {
-            context.out.set_admission(admission);
+            context.out.control(ShardControl::SetAdmission(Box::new(admission)));
         }
         let fault = self.find_fault(context);
         if let Some(fault) = fault.as_ref().filter(|_| fault != self.health.fault) {

@@ -4,7 +4,7 @@ use super::{Hop, JetStream, ShardEnv};
 use crate::base::server_id::ServerId;
 use crate::jetstream::home::{Context, HandoverFrame, Home, Released, StoreView};
 use crate::jetstream::relay::{HandoverNews, RelayMessage};
-use crate::shard::service::{Source, Surroundings};
+use crate::shard::service::{ShardControl, Source, Surroundings};
 use crate::storage::shared::PlaceKey;
 
 impl JetStream {
@@ -18,7 +18,7 @@ impl JetStream {
     pub(super) fn handover_news(&mut self, env: &mut ShardEnv<'_>, number: u64, news: HandoverNews) {
         match news {
             HandoverNews::Pause(subjects) => {
-                env.out.pause_clients(number, subjects);
+                env.out.control(ShardControl::PauseClients(number, subjects));
                 self.new_pauses.push(number);
             }
             HandoverNews::Sync => self.new_pauses.push(number),
@@ -32,7 +32,7 @@ impl JetStream {
                 for (home, log) in self.homes.iter_mut().zip(&mut *env.logs).filter(|_| is_over) {
                     home.forwarding.handover_ended(context!(self, env, log), &home.streams, number);
                 }
-                env.out.resume_clients(number);
+                env.out.control(ShardControl::ResumeClients(number));
             }
         }
     }

@@ -22,8 +22,8 @@ use crate::base::cluster_version::ClusterVersion;
 use crate::shard;
 use crate::shard::memory::Figures;
 use crate::shard::service::{
-    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, Source, StreamOutcome, Subscription,
-    Surroundings,
+    Due, LagState, Letter, Outbox, Purpose, RouteEvent, ServiceMessage, ShardControl, Source, StreamOutcome,
+    Subscription, Surroundings,
 };
 use crate::storage::consumer::Consumer;
 use crate::storage::log::{LogId, Pending, StreamId};
@@ -268,7 +268,9 @@ impl JetStream {
         let former = std::mem::replace(&mut self.server.membership, membership);
         let Membership { mode, version, steering, is_unconfirmed, .. } = self.server.membership;
         env.logs.iter_mut().for_each(|log| log.groups.raise_version(env.now, &mut log.store, version));
-        steering.filter(|_| steering != former.steering).into_iter().for_each(|steering| env.out.steer_clock(steering));
+        if let Some(steering) = steering.filter(|_| steering != former.steering) {
+            env.out.control(ShardControl::SteerClock(steering));
+        }
         if let Some(until) = self.server.membership.confirmation_deadline
             && Some(until) != former.confirmation_deadline
         {
@@ -476,7 +478,7 @@ impl JetStream {
             Some(RelayMessage::Route(progress)) => self.server.fences.learn(progress),
             Some(RelayMessage::Claims(claims)) => _ = self.claims.add(env.now.tick(), claims),
             Some(RelayMessage::Handover(number, news)) => self.handover_news(env, number, news),
-            Some(RelayMessage::ResumePulls(changes)) => env.out.resume_pulls(changes),
+            Some(RelayMessage::ResumePulls(changes)) => env.out.control(ShardControl::ResumePulls(changes)),
             Some(RelayMessage::Mirror(change)) => self.server.alternates.replace(*change),
             Some(RelayMessage::Number(change)) => self.server.stream_numbers.apply(change),
             Some(RelayMessage::Purged { number }) => self.purges.shard_done(office!(self, env), number),

@@ -90,7 +90,7 @@ impl Local {
 }
 
 impl Neighbours {
-    /// See [`Outbox::ping_routes`](crate::shard::service::Outbox::ping_routes).
+    /// See [`ShardControl::PingRoutes`](crate::shard::service::ShardControl::PingRoutes).
     pub(crate) fn ping_routes(&mut self, local: &mut Local, number: u64) {
         for slot in self.slots.clone().into_values() {
             let neighbour = local.neighbour(slot);

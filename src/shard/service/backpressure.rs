@@ -11,7 +11,7 @@ use std::collections::HashMap;
 
 use foldhash::fast::RandomState;
 
-use super::{Outbox, Source};
+use super::{Outbox, ShardControl, Source};
 use crate::shard::memory::Budget;
 use crate::storage::store::Store;
 
@@ -33,7 +33,7 @@ impl Backpressure {
     /// Suspends a publisher, unless it is suspended. Gives what it has published since, `bytes` included.
     pub(crate) fn suspend(&mut self, source: Source, bytes: usize, out: &mut Outbox) -> usize {
         let published = self.suspended.entry(source).or_insert_with(|| {
-            out.set_suspended(source, true);
+            out.control(ShardControl::SetSuspended { source, is_on: true });
             0
         });
         *published += bytes;
@@ -53,7 +53,7 @@ impl Backpressure {
     /// Resumes those that have no reason to wait any longer.
     pub(crate) fn resume_if(&mut self, out: &mut Outbox, is_free: impl Fn(&Source) -> bool) {
         for (source, _) in self.suspended.extract_if(|source, _| is_free(source)) {
-            out.set_suspended(source, false);
+            out.control(ShardControl::SetSuspended { source, is_on: false });
         }
     }
 
@@ -68,7 +68,7 @@ impl Backpressure {
         out: &mut Outbox,
     ) -> bool {
         if source.purpose().is_some() {
-            out.stall(source, STALL_MS);
+            out.control(ShardControl::Stall { source, millis: STALL_MS });
         }
         // Nobody is left waiting for a disk that fails.
         let why = if store.log().fault().is_some() {

@@ -20,7 +20,8 @@ use super::interest::{Listeners, Watches, imports_service};
 use super::outbox::RecordedMessage;
 use super::signals::Signal;
 use super::{
-    Due, Outbox, Roster, Service, ServiceAction, Source, Subscription, Surroundings, TURN_BYTES, each_pattern,
+    Due, Outbox, Roster, Service, ServiceAction, ShardControl, Source, Subscription, Surroundings, TURN_BYTES,
+    each_pattern,
 };
 use crate::auth::{AccountHold, AccountNo};
 use crate::base::clock::{Clock, Tick};
@@ -292,12 +293,9 @@ impl Shard {
             rounds += 1;
             had_turn = self.local.intake.is_empty();
             if had_turn {
-                let interest = &mut Listeners {
-                    accounts: &mut self.router.accounts,
-                    access: &self.config.access,
-                    awaited: &self.router.awaited,
-                };
-                let (meter, may_deliver) = (WorkMeter::start(), !self.router.siblings.is_spilled());
+                let Router { accounts, awaited, siblings, .. } = &mut self.router;
+                let interest = &mut Listeners { accounts, access: &self.config.access, awaited };
+                let (meter, may_deliver) = (WorkMeter::start(), !siblings.is_spilled());
                 hosted.turn(may_deliver, self.local.thresholds.pace_bytes, interest, &mut self.peers);
                 is_spent = meter.is_step_done();
                 self.carry_out(io, &mut hosted);
@@ -398,31 +396,7 @@ impl Shard {
                 }
                 ServiceAction::Relay { to, source, said } => self.relay(io, to, source, said),
                 ServiceAction::Frame { to, frame } => self.peers.send(to, frame),
-                ServiceAction::PingRoutes(number) => self.router.neighbours.ping_routes(&mut self.local, number),
-                ServiceAction::AnnounceMetaGroup(id, version) => {
-                    _ = self.local.shared.meta_group.send_replace(Some((id, version)))
-                }
-                ServiceAction::SetAdmission(it) => _ = self.local.shared.admission.send_replace(Some(it.clone())),
-                ServiceAction::SteerClock(steering) => hosted.clock.steer(steering),
-                ServiceAction::Stall { source, millis } => self.router.stall(&mut self.local, source, millis),
-                ServiceAction::SetSuspended { source, is_on } => {
-                    hosted.holds.set_suspended(source, is_on);
-                    let signal = (if is_on { Signal::Suspend } else { Signal::Resume })(source.conn, source.cid);
-                    self.service.send_signal(&mut self.local, &mut self.router.siblings, source.shard, signal);
-                }
-                ServiceAction::PauseClients(number, subjects) => {
-                    hosted.holds.pauses.insert(number);
-                    self.local.client_pauses.begin(number, subjects.clone());
-                }
-                ServiceAction::ResumeClients(number) => {
-                    hosted.holds.pauses.remove(&number);
-                    self.router.resume_clients(&mut self.local, number);
-                }
-                ServiceAction::ResumePulls(changes) => {
-                    let Router { accounts, config, awaited, neighbours, .. } = &mut self.router;
-                    let interest = &mut Listeners { accounts, access: &config.access, awaited };
-                    neighbours.resume_pulls(self.local.now, changes, interest, &mut hosted.outbox);
-                }
+                ServiceAction::Control(control) => self.obey_service(hosted, control),
                 ServiceAction::Subscribe(_) if hosted.is_withdrawn => {}
                 ServiceAction::Subscribe(subscription) => {
                     let slot = self.router.listen(&mut self.local, &subscription);
@@ -453,6 +427,37 @@ impl Shard {
             }
         }
         unheard
+    }
+
+    fn obey_service(&mut self, hosted: &mut Hosted, control: &ShardControl) {
+        let Self { local, router, .. } = self;
+        match *control {
+            ShardControl::PingRoutes(number) => router.neighbours.ping_routes(local, number),
+            ShardControl::AnnounceMetaGroup(id, version) => {
+                _ = local.shared.meta_group.send_replace(Some((id, version)))
+            }
+            ShardControl::SetAdmission(ref it) => _ = local.shared.admission.send_replace(Some((**it).clone())),
+            ShardControl::SteerClock(steering) => hosted.clock.steer(steering),
+            ShardControl::Stall { source, millis } => router.stall(local, source, millis),
+            ShardControl::SetSuspended { source, is_on } => {
+                hosted.holds.set_suspended(source, is_on);
+                let signal = (if is_on { Signal::Suspend } else { Signal::Resume })(source.conn, source.cid);
+                self.service.send_signal(local, &mut router.siblings, source.shard, signal);
+            }
+            ShardControl::PauseClients(number, ref subjects) => {
+                hosted.holds.pauses.insert(number);
+                local.client_pauses.begin(number, (**subjects).clone());
+            }
+            ShardControl::ResumeClients(number) => {
+                hosted.holds.pauses.remove(&number);
+                router.resume_clients(local, number);
+            }
+            ShardControl::ResumePulls(ref changes) => {
+                let Router { accounts, config, awaited, neighbours, .. } = router;
+                let interest = &mut Listeners { accounts, access: &config.access, awaited };
+                neighbours.resume_pulls(local.now, changes, interest, &mut hosted.outbox);
+            }
+        }
     }
 
     /// Answers a request with 503. Where somebody waits for the answer in another account or on another server, it

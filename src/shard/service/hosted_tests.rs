@@ -11,7 +11,7 @@ use crate::base::clock::{Clock, Tick};
 use crate::config::Options;
 use crate::config::access::accounts::Account;
 use crate::shard::fake::{self, EPOCH, Place, World};
-use crate::shard::service::{Due, Outbox, Service, ServiceMessage, Source, Subscription, Surroundings};
+use crate::shard::service::{Due, Outbox, Service, ServiceMessage, ShardControl, Source, Subscription, Surroundings};
 use crate::shard::snapshot::{Fault, Opaque, ServiceSnapshot, Want};
 use crate::shard::{Next, Shard};
 use crate::storage::log::{Answer, LogId, Outcome, Request, RequestId, Slot};
@@ -63,7 +63,7 @@ impl Service for Echo {
                 out.send(mail.reply, b"", b"as you like");
                 state.deliveries.extend((0..1000).map(|n| n.to_string()));
             }
-            (ASK, Some((_, "slow"))) => out.stall(mail.source, 5),
+            (ASK, Some((_, "slow"))) => out.control(ShardControl::Stall { source: mail.source, millis: 5 }),
             _ => out.send(mail.reply, b"", mail.payload),
         }
     }

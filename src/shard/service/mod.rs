@@ -56,7 +56,7 @@ pub(crate) mod signals;
 
 pub(crate) use backpressure::Backpressure;
 pub use outbox::Outbox;
-pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, TURN_BYTES};
+pub(crate) use outbox::{Letter, OutboxPosition, ServiceAction, ShardControl, TURN_BYTES};
 pub(crate) use purpose::Purpose;
 pub(crate) use return_path::{ReturnPath, UsedImport};
 pub(crate) use roster::Admission;
@@ -242,7 +242,7 @@ pub enum RouteEvent {
         /// Its account, if it leads to a hub.
         hub_of: Option<AccountNo>,
     },
-    /// It has answered the [PING](Outbox::ping_routes) with this number: what it brings from now on was sent after that.
+    /// It has answered the [PING](ShardControl::PingRoutes) with this number: what it brings from now on was sent after that.
     Answered(u64),
     /// Comes behind its last message.
     Closed,

@@ -45,15 +45,7 @@ enum RecordedAction {
     Publish(RecordedLetter),
     Relay { to: Option<u16>, source: Source, said_bytes: u32 },
     Frame { to: ServerId, frame_bytes: u32 },
-    PingRoutes(u64),
-    AnnounceMetaGroup(u32, ClusterVersion),
-    SetAdmission(Box<Admission>),
-    SteerClock(Steering),
-    Stall { source: Source, millis: u8 },
-    SetSuspended { source: Source, is_on: bool },
-    PauseClients(u64, Box<PausedSubjects>),
-    ResumeClients(u64),
-    ResumePulls(Vec<LeaderChange>),
+    Control(ShardControl),
     Subscribe { account: AccountNo, tag: u64, of_own_shard: bool, pattern_bytes: u32 },
     Unsubscribe { account: AccountNo, tag: u64, pattern_bytes: u32 },
     Watch { account: AccountNo, subject_bytes: u32, is_on: bool },
@@ -94,29 +86,8 @@ pub(crate) enum ServiceAction<'a> {
     },
     /// Send a frame to a peer.
     Frame { to: ServerId, frame: &'a [u8] },
-    /// Send a PING on each route of this shard.
-    PingRoutes(u64),
-    /// Tell other servers that this one is in the meta group with this id, and of this version.
-    AnnounceMetaGroup(u32, ClusterVersion),
-    /// Tell the topology what decides whether leafnodes share this server's JetStream.
-    SetAdmission(&'a Admission),
-    /// Have the service's clock go by another calendar.
-    SteerClock(Steering),
-    /// Read a connection more slowly.
-    Stall {
-        /// Which.
-        source: Source,
-        /// For so many milliseconds.
-        millis: u8,
-    },
-    /// Stop reading a connection, or undo that.
-    SetSuspended { source: Source, is_on: bool },
-    /// Have the clients of this shard wait that publish to these subjects.
-    PauseClients(u64, &'a PausedSubjects),
-    /// End the pause with this number.
-    ResumeClients(u64),
-    /// Ask new leaders for the rest of the pull requests that this shard has forwarded.
-    ResumePulls(&'a [LeaderChange]),
+    /// Anything that has no text in the outbox.
+    Control(&'a ShardControl),
     /// Listen.
     Subscribe(Subscription),
     /// End the subscription with this tag and pattern.
@@ -127,6 +98,30 @@ pub(crate) enum ServiceAction<'a> {
     Refuse { account: AccountNo, source: Source, subject: &'a [u8], reply: &'a [u8] },
     /// Say this to the instance of a shard, followed by the description of a connection of this one.
     RelayAbout { to: u16, account: AccountNo, source: Source, said: &'a [u8] },
+}
+
+/// What a service asks of its shard beside messages and subscriptions.
+#[derive(Debug)]
+pub(crate) enum ShardControl {
+    /// Send a PING on each route of this shard, whose PONG is [told](super::RouteEvent::Answered) with this number. A route
+    /// that is far behind skips numbers, but never the last.
+    PingRoutes(u64),
+    /// Tell other servers that this one is in the meta group with this id and version: only then do requests cross gateways.
+    AnnounceMetaGroup(u32, ClusterVersion),
+    /// Tell the topology what decides whether leafnodes share this server's JetStream.
+    SetAdmission(Box<Admission>),
+    /// See [`Clock::steer`](crate::base::clock::Clock::steer).
+    SteerClock(Steering),
+    /// Read a connection more slowly, for so many milliseconds.
+    Stall { source: Source, millis: u8 },
+    /// Stop reading a client's connection, until this is undone as often.
+    SetSuspended { source: Source, is_on: bool },
+    /// Begin a [pause](crate::shard::connection::client_pauses), which holds from the service's next turn on at the latest.
+    PauseClients(u64, Box<PausedSubjects>),
+    /// End the pause with this number.
+    ResumeClients(u64),
+    /// Ask new leaders for the rest of the [pull requests](crate::shard::neighbours::forwarded_pulls) of this shard.
+    ResumePulls(Vec<LeaderChange>),
 }
 
 /// A message that is to be published.
@@ -318,48 +313,8 @@ impl Outbox {
         self.entries.push(RecordedAction::Relay { to, source, said_bytes });
     }
 
-    /// Has each route of this shard sent a PING, whose PONG is [told](super::RouteEvent::Answered) with this number. A
-    /// route that is far behind skips numbers, but never the last.
-    pub(crate) fn ping_routes(&mut self, number: u64) {
-        self.entries.push(RecordedAction::PingRoutes(number));
-    }
-
-    /// Has other servers told that this one is in the meta group with this id: only then do requests cross gateways.
-    pub(crate) fn announce_meta_group(&mut self, id: u32, version: ClusterVersion) {
-        self.entries.push(RecordedAction::AnnounceMetaGroup(id, version));
-    }
-
-    pub(crate) fn set_admission(&mut self, admission: Admission) {
-        self.entries.push(RecordedAction::SetAdmission(Box::new(admission)));
-    }
-
-    /// See [`Clock::steer`](crate::base::clock::Clock::steer).
-    pub(crate) fn steer_clock(&mut self, steering: Steering) {
-        self.entries.push(RecordedAction::SteerClock(steering));
-    }
-
-    /// Has a connection read more slowly.
-    pub(crate) fn stall(&mut self, source: Source, millis: u8) {
-        self.entries.push(RecordedAction::Stall { source, millis });
-    }
-
-    /// Has a client's connection not read, until this is undone as often.
-    pub(super) fn set_suspended(&mut self, source: Source, is_on: bool) {
-        self.entries.push(RecordedAction::SetSuspended { source, is_on });
-    }
-
-    /// Begins a [pause](crate::shard::connection::client_pauses), which holds from the service's next turn on at the latest.
-    pub(crate) fn pause_clients(&mut self, number: u64, subjects: Box<PausedSubjects>) {
-        self.entries.push(RecordedAction::PauseClients(number, subjects));
-    }
-
-    pub(crate) fn resume_clients(&mut self, number: u64) {
-        self.entries.push(RecordedAction::ResumeClients(number));
-    }
-
-    /// See [`forwarded_pulls`](crate::shard::neighbours::forwarded_pulls).
-    pub(crate) fn resume_pulls(&mut self, changes: Vec<LeaderChange>) {
-        self.entries.push(RecordedAction::ResumePulls(changes));
+    pub(crate) fn control(&mut self, control: ShardControl) {
+        self.entries.push(RecordedAction::Control(control));
     }
 
     fn text(&mut self, text: &[u8]) -> u32 {
@@ -427,20 +382,10 @@ impl Outbox {
             part
         };
         self.entries.iter().map(move |entry| match *entry {
-            RecordedAction::Publish(RecordedLetter {
-                account,
-                flow,
-                purpose,
-                number,
-                to_bytes,
-                group_bytes,
-                subject_bytes,
-                tail_bytes,
-                reply_bytes,
-                header_bytes,
-                argument_bytes,
-            }) => {
-                let (to, group, subject) = (part(to_bytes), part(group_bytes), part(subject_bytes));
+            RecordedAction::Publish(ref letter) => {
+                let RecordedLetter { account, flow, purpose, number, tail_bytes, argument_bytes, .. } = *letter;
+                let (to, group, subject) =
+                    (part(letter.to_bytes), part(letter.group_bytes), part(letter.subject_bytes));
                 let tail = if tail_bytes > argument_bytes {
                     Tail::Joined(part(tail_bytes))
                 } else {
@@ -450,8 +395,8 @@ impl Outbox {
                 let message = Message {
                     subject,
                     to,
-                    reply_bytes: reply_bytes as usize,
-                    header_bytes: header_bytes as usize,
+                    reply_bytes: letter.reply_bytes as usize,
+                    header_bytes: letter.header_bytes as usize,
                     argument_bytes: argument_bytes as usize,
                     tail,
                 };
@@ -461,15 +406,7 @@ impl Outbox {
                 ServiceAction::Relay { to, source, said: part(said_bytes) }
             }
             RecordedAction::Frame { to, frame_bytes } => ServiceAction::Frame { to, frame: part(frame_bytes) },
-            RecordedAction::PauseClients(number, ref subjects) => ServiceAction::PauseClients(number, subjects),
-            RecordedAction::ResumeClients(number) => ServiceAction::ResumeClients(number),
-            RecordedAction::ResumePulls(ref changes) => ServiceAction::ResumePulls(changes),
-            RecordedAction::PingRoutes(number) => ServiceAction::PingRoutes(number),
-            RecordedAction::AnnounceMetaGroup(id, version) => ServiceAction::AnnounceMetaGroup(id, version),
-            RecordedAction::SetAdmission(ref admission) => ServiceAction::SetAdmission(admission),
-            RecordedAction::SteerClock(steering) => ServiceAction::SteerClock(steering),
-            RecordedAction::Stall { source, millis } => ServiceAction::Stall { source, millis },
-            RecordedAction::SetSuspended { source, is_on } => ServiceAction::SetSuspended { source, is_on },
+            RecordedAction::Control(ref control) => ServiceAction::Control(control),
             RecordedAction::Subscribe { account, tag, of_own_shard, pattern_bytes } => {
                 let pattern = part(pattern_bytes).to_vec();
                 ServiceAction::Subscribe(Subscription { account, pattern, tag, of_own_shard })

@@ -6,7 +6,7 @@ use super::{CLUSTER_ACK, Streaming};
 use crate::auth::AccountNo;
 use crate::base::clock::{Clock, Tick};
 use crate::base::server_id::ServerId;
-use crate::shard::service::{Due, Interest, Outbox, Source, Subscription};
+use crate::shard::service::{Due, Interest, Outbox, ShardControl, Source, Subscription};
 use crate::storage::log::{LogId, StreamId};
 use crate::storage::replication::Event;
 use crate::storage::shared::{ChannelChange, SharedLog};
@@ -140,7 +140,7 @@ impl Streaming {
             Notice::Version(version) => {
                 logs.iter_mut().for_each(|log| log.groups.raise_version(now, &mut log.store, version))
             }
-            Notice::Calendar(steering) => out.steer_clock(steering),
+            Notice::Calendar(steering) => out.control(ShardControl::SteerClock(steering)),
             Notice::SetAside { name, number } => {
                 let place = self.home_of(name.as_bytes()).expect("it is told to the channel's shard");
                 if let Some(of) = self.clustered().replicas.forget(&logs[place], &name, number) {
