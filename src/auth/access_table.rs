@@ -41,7 +41,7 @@ use crate::wire::jwt::{moment, unix_seconds};
 use crate::wire::tls::{Subject, SubjectKey, TlsOptions};
 
 /// An account, by its number in the [`AccessTable`]: what connections, interest and messages between shards carry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AccountNo(pub(crate) u32);
 
 impl AccountNo {

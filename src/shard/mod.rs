@@ -274,7 +274,7 @@ fn nanos(duration: Duration) -> u64 {
 }
 
 /// State that all shards share: counters touched at accept and close only.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ServerState {
     /// Begins the tags of reply subjects that this server makes.
     answer_tag: [u8; 4],
@@ -299,16 +299,9 @@ impl ServerState {
     pub fn new(shards: usize) -> Self {
         Self {
             answer_tag: std::array::from_fn(|_| digit(fastrand::u64(..))),
-            lame_duck: AtomicBool::new(false),
             next_cid: AtomicU64::new(1),
-            accepted: AtomicU64::new(0),
-            connections: AtomicUsize::new(0),
             connections_by_shard: (0..shards).map(|_| AtomicUsize::new(0)).collect(),
-            directory: Directory::default(),
-            arrivals: Arrivals::default(),
-            buckets: Buckets::default(),
-            meta_group: Default::default(),
-            admission: Default::default(),
+            ..Self::default()
         }
     }
 

@@ -22,7 +22,6 @@ use super::read_ahead::ReadAhead;
 use super::stops::Stops;
 use crate::auth::{AccountNo, Basis, PermissionsId, Permits, Presence, UserInfo};
 use crate::base::clock::{Moment, Tick};
-use crate::config::DEFAULT_ACCOUNT;
 use crate::config::access::authorization::ConnectionType;
 use crate::shard::links::masks::SiblingMask;
 use crate::shard::neighbours::Neighbour;
@@ -103,7 +102,7 @@ pub(crate) struct Undecided {
 }
 
 /// Fields of CONNECT that only monitoring and logs need.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ClientIdentity {
     pub(crate) name: String,
     pub(crate) lang: String,
@@ -111,18 +110,6 @@ pub(crate) struct ClientIdentity {
     pub(crate) user: Option<String>,
     /// Name of the account.
     pub(crate) account: Arc<str>,
-}
-
-impl Default for ClientIdentity {
-    fn default() -> Self {
-        Self {
-            name: String::new(),
-            lang: String::new(),
-            version: String::new(),
-            user: None,
-            account: DEFAULT_ACCOUNT.into(),
-        }
-    }
 }
 
 /// Pings of one connection.

@@ -147,7 +147,7 @@ struct Sibling {
 }
 
 /// All links of a shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Siblings {
     shard: u16,
     posts: Arc<[Post]>,
@@ -190,26 +190,8 @@ impl Siblings {
             held: Vec::new(),
             noted: 0,
         };
-        Self {
-            shard: links.shard,
-            posts: links.posts,
-            siblings: links.siblings.into_iter().map(sibling).collect(),
-            filled: SiblingMask::NONE,
-            fed: SiblingMask::NONE,
-            spilled: SiblingMask::NONE,
-            hidden: SiblingMask::NONE,
-            to_wake: SiblingMask::NONE,
-            to_tell: SiblingMask::NONE,
-            topics: 0,
-            heard: SiblingMask::NONE,
-            stamp: 0,
-            shown: 0,
-            interest: InterestBatch::default(),
-            waiting_interest: (0, 0),
-            ring_slots: links.ring_slots,
-            spare: Vec::new(),
-            noted_at: 0,
-        }
+        let MeshEnds { shard, posts, ring_slots, siblings } = links;
+        Self { shard, posts, ring_slots, siblings: siblings.into_iter().map(sibling).collect(), ..Self::default() }
     }
 
     pub(crate) fn shard(&self) -> u16 {

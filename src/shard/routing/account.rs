@@ -109,7 +109,7 @@ impl Destinations {
 }
 
 /// The members of one queue group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct QueueMembers {
     /// Name of the group.
     pub(crate) name: Box<[u8]>,
@@ -137,6 +137,7 @@ pub(crate) struct Usage {
 }
 
 /// One account on one shard.
+#[derive(Default)]
 pub(crate) struct Account {
     /// Account name.
     pub(crate) name: Rc<str>,
@@ -242,43 +243,14 @@ impl Watched {
 impl Account {
     /// The first account of a shard, without a name.
     pub(super) fn new(has_siblings: bool) -> Self {
-        Self::sharing(AccountNo::DEFAULT, Rc::default(), InterestIndex::default(), has_siblings)
+        Self { generation: 1, has_siblings, ..Self::default() }
     }
 
     /// Another one of the same shard.
+    #[cold]
     pub(super) fn another(&self, number: AccountNo) -> Self {
-        Self::sharing(number, Rc::clone(&self.changed), self.index.for_next_account(), self.has_siblings)
-    }
-
-    fn sharing(number: AccountNo, changed: Rc<ChangedAccounts>, index: InterestIndex, has_siblings: bool) -> Self {
-        Self {
-            name: "".into(),
-            crosses: false,
-            maps: false,
-            samples: false,
-            usage: Usage::default(),
-            subscription_bytes: 0,
-            memory: MemoryCharge::default(),
-            number,
-            changed,
-            index,
-            generation: 1,
-            memo: DestinationMemo::default(),
-            last: None,
-            matches: Matches::default(),
-            interest: Tally::default(),
-            has_siblings,
-            filtered: FilteredMembers::default(),
-            holders: HashMap::default(),
-            journalled: Journalled::Nobody,
-            journal: Vec::new(),
-            untold: Vec::new(),
-            joined: None,
-            service_slots: Box::default(),
-            watched: None,
-            choosy: 0,
-            by_stream: 0,
-        }
+        let (changed, index) = (Rc::clone(&self.changed), self.index.for_next_account());
+        Self { number, changed, index, ..Self::new(self.has_siblings) }
     }
 
     /// Makes it the account that an access table describes.
@@ -411,13 +383,7 @@ impl Account {
             }
         }
         for group in &self.matches.queues {
-            let mut queue = QueueMembers {
-                name: group.name[..].into(),
-                local: Vec::new(),
-                siblings: SmallVec::new(),
-                sibling_weight: 0,
-                is_denied: false,
-            };
+            let mut queue = QueueMembers { name: group.name[..].into(), ..QueueMembers::default() };
             for target in &group.members {
                 match *target {
                     Target::Sub(slot) => queue.local.push(slot),

@@ -71,7 +71,7 @@ const SERVER_BYTES: usize = 5;
 const TAG_BYTES: usize = SERVER_BYTES + 2;
 
 /// The answers that a shard waits for.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Awaited {
     tag: [u8; TAG_BYTES],
     by_id: HashMap<u64, PendingRequest, foldhash::fast::RandomState>,
@@ -125,13 +125,7 @@ impl Awaited {
         let mut tag = [b'.'; TAG_BYTES];
         tag[..4].copy_from_slice(&server);
         tag[SERVER_BYTES..].copy_from_slice(&[digit(u64::from(shard) / 62), digit(u64::from(shard) % 62)]);
-        Self {
-            tag,
-            by_id: HashMap::default(),
-            expiry: VecDeque::new(),
-            traces: VecDeque::new(),
-            sibling_paths: HashMap::new(),
-        }
+        Self { tag, ..Self::default() }
     }
 
     /// One token that names this shard among those of all servers.

@@ -139,7 +139,7 @@ pub(crate) struct RecordedMessage<'a> {
 }
 
 /// Where a message is to go, and how it looks.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Letter<'a> {
     pub(crate) account: AccountNo,
     /// Whose subscribers get it.
@@ -160,18 +160,9 @@ pub(crate) struct Letter<'a> {
 
 impl<'a> Letter<'a> {
     /// A reply without headers and payload for all subscribers of a subject.
+    #[inline]
     pub(crate) fn to(account: AccountNo, to: &'a [u8]) -> Self {
-        Self {
-            account,
-            to,
-            group: b"",
-            subject: b"",
-            reply: b"",
-            header_bytes: 0,
-            payload_bytes: 0,
-            flow: 0,
-            purpose: Purpose::Reply,
-        }
+        Self { account, to, ..Self::default() }
     }
 
     /// As [`Letter::to`], but streams may store it.

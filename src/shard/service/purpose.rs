@@ -11,9 +11,10 @@ use crate::shard::slots::ConnSlot;
 use crate::wire::message::Message;
 
 /// Why the server sends a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// It goes to an inbox that a request has named.
+    #[default]
     Reply,
     /// Streams may store it: an advisory, a republished message, a push delivery.
     Publication,
