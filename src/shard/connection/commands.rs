@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::conn::Sub;
+use super::life::Occasion;
 use super::permission::Permission;
 use super::trace;
 use crate::auth::{AccountNo, Receives};
@@ -381,8 +382,7 @@ impl Local {
         let conn = &mut self.conns[slot];
         conn.ponged |= conn.pings.started;
         if std::mem::take(&mut conn.owes_info) {
-            let line = self.info_line(slot, true);
-            self.say(slot, &line);
+            self.send_info(slot, Occasion::Connect);
         }
     }
 

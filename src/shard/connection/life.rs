@@ -1,6 +1,6 @@
 //! Birth, ageing and death of connections: accept, pings, deadlines, closing, lame duck, drain.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,10 @@ const LINGER: u64 = 100_000_000;
 
 /// Why a client gets an INFO.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Occasion {
+pub(super) enum Occasion {
+    /// Its own address is not known yet.
+    BeforeProxyHeader,
+    /// The answer to CONNECT adds the account.
     Connect,
     SendAway,
     Other,
@@ -52,7 +55,7 @@ impl Shard {
         tracing::debug!("{} - Client connection created", self.local.conns[slot].label());
         if greeting != Greeting::AfterHandshake {
             let is_told_later = greeting == Greeting::BeforeHandshake && self.config.proxy_protocol;
-            self.local.greet(slot, (!is_told_later).then_some(peer.ip()));
+            self.local.send_info(slot, if is_told_later { Occasion::BeforeProxyHeader } else { Occasion::Other });
         }
         if is_full {
             self.close(slot, CloseReason::MaximumConnections);
@@ -251,12 +254,10 @@ impl Shard {
 
     /// Sends INFO to all clients that understand it.
     pub(crate) fn inform_clients(&mut self) {
-        let slots: Vec<ConnSlot> = self.local.conns.iter().map(|(slot, _)| slot).collect();
-        for slot in slots {
+        for slot in Vec::from_iter(self.local.open_clients()) {
             let conn = &self.local.conns[slot];
-            if conn.options.async_info && conn.ponged && conn.closing.is_none() {
-                let line = self.local.info_line(slot, false);
-                self.local.say(slot, &line);
+            if conn.options.async_info && conn.ponged {
+                self.local.send_info(slot, Occasion::Other);
             }
         }
     }
@@ -314,33 +315,17 @@ impl Shard {
 }
 
 impl Local {
-    /// Sends the INFO that every client gets first, with the client's own address if that is known already.
-    pub(crate) fn greet(&mut self, slot: ConnSlot, client_ip: Option<IpAddr>) {
-        let line = self.info(slot, client_ip, Occasion::Other);
-        self.say(slot, &line);
-    }
-
-    /// INFO for one client; `answers_connect` adds the account.
-    pub(crate) fn info_line(&self, slot: ConnSlot, answers_connect: bool) -> Vec<u8> {
-        self.info(
-            slot,
-            Some(self.conns[slot].peer.ip()),
-            if answers_connect { Occasion::Connect } else { Occasion::Other },
-        )
-    }
-
     /// Tells one client what all are told in lame duck mode; `false` if it would not understand.
     pub(crate) fn send_away(&mut self, slot: ConnSlot) -> bool {
         let conn = &self.conns[slot];
         let understands = conn.options.async_info && conn.ponged;
         if understands {
-            let line = self.info(slot, Some(conn.peer.ip()), Occasion::SendAway);
-            self.say(slot, &line);
+            self.send_info(slot, Occasion::SendAway);
         }
         understands
     }
 
-    fn info(&self, slot: ConnSlot, client_ip: Option<IpAddr>, occasion: Occasion) -> Vec<u8> {
+    pub(super) fn send_info(&mut self, slot: ConnSlot, occasion: Occasion) {
         let answers_connect = occasion == Occasion::Connect;
         let conn = &self.conns[slot];
         let access = &self.config.access;
@@ -351,7 +336,7 @@ impl Local {
         let cluster = &self.cluster;
         let facts = ClientFacts {
             client_id: conn.cid,
-            client_ip,
+            client_ip: (occasion != Occasion::BeforeProxyHeader).then(|| conn.peer.ip()),
             lame_duck: occasion == Occasion::SendAway || self.shared.lame_duck.load(Ordering::Relaxed),
             auth_required: asks,
             tls_first: conn.tls.as_ref().is_some_and(|tls| tls.first),
@@ -366,7 +351,8 @@ impl Local {
             Some(info) if conn.websocket.is_some() => info,
             _ => &self.config.info,
         };
-        info::line(server, &facts)
+        let line = info::line(server, &facts);
+        self.say(slot, &line);
     }
 
     /// The first ping to a client that need not log in comes in time even if it never sends CONNECT.

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::life::Occasion;
 use crate::shard::Shard;
 use crate::shard::io::Io;
 use crate::shard::slots::ConnSlot;
@@ -86,8 +87,8 @@ impl Shard {
     /// A client that was expected to begin the handshake has not: it gets INFO without TLS.
     pub(crate) fn greet_before_handshake<I: Io>(&mut self, io: &mut I, slot: ConnSlot) {
         self.local.now = io.now();
-        if let Some(conn) = self.local.conns.get(slot).filter(|conn| conn.closing.is_none()) {
-            self.local.greet(slot, Some(conn.peer.ip()));
+        if self.local.conns.get(slot).is_some_and(|conn| conn.closing.is_none()) {
+            self.local.send_info(slot, Occasion::Other);
         }
     }
 
@@ -99,10 +100,8 @@ impl Shard {
             let label = conn.label();
             tracing::debug!("{label} - TLS handshake complete");
             tracing::debug!("{label} - TLS version {}, cipher suite {}", facts.version, facts.cipher_suite);
-            let (first, peer) = (facts.first, conn.peer);
-            conn.tls = Some(Arc::from(facts));
-            if first {
-                self.local.greet(slot, Some(peer.ip()));
+            if conn.tls.insert(Arc::from(facts)).first {
+                self.local.send_info(slot, Occasion::Other);
             }
         }
         self.begin(slot);
