@@ -486,17 +486,10 @@ impl Account {
         self.count_choosy(pattern, 1);
         self.index.insert(pattern, queue, Target::Sub(slot));
         self.note(None, pattern, queue, 1);
-        if subject::has_wildcard(pattern) {
-            self.generation += 1;
-        } else {
-            self.memo.patch(pattern, self.generation, |destinations| match queue {
-                None => {
-                    destinations.plain.push(slot);
-                    true
-                }
-                Some(_) => false,
-            });
-        }
+        self.update_memo(pattern, queue, |destinations| {
+            destinations.plain.push(slot);
+            true
+        });
     }
 
     /// Removes a subscription of this shard.
@@ -513,17 +506,13 @@ impl Account {
         self.count_choosy(pattern, -i32::from(was_there));
         debug_assert!(was_there, "a live subscription stands in the index");
         self.note(None, pattern, queue, -1);
-        if subject::has_wildcard(pattern) {
-            self.generation += 1;
-        } else {
-            self.memo.patch(pattern, self.generation, |destinations| {
-                if queue.is_some() || destinations.plain.len() > PATCH_SCAN_MAX {
-                    return false;
-                }
-                destinations.plain.retain(|known| *known != slot);
-                true
-            });
-        }
+        self.update_memo(pattern, queue, |destinations| {
+            if destinations.plain.len() > PATCH_SCAN_MAX {
+                return false;
+            }
+            destinations.plain.retain(|known| *known != slot);
+            true
+        });
     }
 
     /// Another shard's interest in `key` changed.
@@ -531,23 +520,27 @@ impl Account {
         self.replace(key, |weight| Target::Sibling { pos, weight }, old, new);
         let (pattern, queue) = split_key(key);
         self.note(None, pattern, queue, i64::from(new) - i64::from(old));
+        self.update_memo(pattern, queue, |destinations| {
+            if new == 0 {
+                return false;
+            }
+            destinations.siblings |= pos;
+            true
+        });
+    }
+
+    /// Voids the destinations that a subscription changes, unless it is literal and plain, and `patch` has corrected them.
+    fn update_memo(&mut self, pattern: &[u8], queue: Option<&[u8]>, patch: impl FnOnce(&mut Destinations) -> bool) {
         if subject::has_wildcard(pattern) {
             self.generation += 1;
         } else {
-            self.memo.patch(pattern, self.generation, |destinations| {
-                if queue.is_some() || new == 0 {
-                    return false;
-                }
-                destinations.siblings |= pos;
-                true
-            });
+            self.memo.patch(pattern, self.generation, |destinations| queue.is_none() && patch(destinations));
         }
     }
 
     /// A member of a queue group on another shard begins or ceases to be filtered by these rules.
     pub(crate) fn sibling_filter(&mut self, pos: SiblingPos, key: &[u8], rules: &Arc<Permissions>, begins: bool) {
-        let (pattern, queue) = split_key(key);
-        self.filtered.change(pos, (pattern, queue.expect("only members are told")), rules, begins);
+        self.filtered.change(pos, key, rules, begins);
         (self.last, self.generation) = (None, self.generation + 1);
     }
 

@@ -10,6 +10,7 @@ use super::QueueMembers;
 use crate::auth::rights::permissions::Permissions;
 use crate::base::subject;
 use crate::shard::links::masks::SiblingPos;
+use crate::shard::routing::tally::split_key;
 
 /// So many are known of a group: each new subject is held against all of them. Simulations also meet unknown ones.
 const FILTERS_MAX: usize = if cfg!(test) { 1 } else { 128 };
@@ -29,13 +30,8 @@ struct Filter {
 
 impl FilteredMembers {
     /// One has come or gone.
-    pub(super) fn change(
-        &mut self,
-        pos: SiblingPos,
-        (pattern, group): (&[u8], &[u8]),
-        rules: &Arc<Permissions>,
-        comes: bool,
-    ) {
+    pub(super) fn change(&mut self, pos: SiblingPos, key: &[u8], rules: &Arc<Permissions>, comes: bool) {
+        let (pattern, Some(group)) = split_key(key) else { unreachable!("only members are told") };
         let filters = self.0.entry(group.into()).or_default();
         let has_room = filters.len() < FILTERS_MAX;
         match filters.iter_mut().find(|it| it.pos == pos && *it.pattern == *pattern && it.rules.receive_alike(rules)) {

@@ -141,11 +141,7 @@ impl Account {
         }
         self.replace(key, |weight| Target::Neighbour { holder: number, weight }, old, new);
         let (pattern, queue) = split_key(key);
-        if subject::has_wildcard(pattern) {
-            self.generation += 1;
-        } else {
-            self.memo.patch(pattern, self.generation, |_| false);
-        }
+        self.update_memo(pattern, queue, |_| false);
         let is_near = holder.descriptor.side == Side::Spoke;
         if matches!(holder.stake, Stake::Interest { .. }) && (is_near || self.journalled == Journalled::All) {
             self.note(Some(holder), pattern, queue, i64::from(new) - i64::from(old));
